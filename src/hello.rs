@@ -1,7 +1,8 @@
 //! Example app that needs only this binary: an HTTP server that responds with one line.
 //!
 //! The line names app, version, task and port, read from the task's environment; `GREETING` replaces
-//! "hello", and `RESPONSE_DELAY_MS` makes each response take longer. Apps start it with `exec /proc/$PPID/exe hello`: the parent of a process task is the shim,
+//! "hello", and `RESPONSE_DELAY_MS` delays each response.
+//! Apps start it with `exec /proc/$PPID/exe hello`: the parent of a process task is the shim,
 //! which is this binary.
 
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -34,6 +34,8 @@ pub mod controllers;
 pub mod service;
 
 pub mod api;
+#[cfg(not(feature = "sim"))]
+pub mod dns;
 
 pub mod cli;
 pub mod daemon;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-// A leader allocates a few small objects for every message of every agent.
+// Allocation speed matters: a leader allocates a few small objects for every message of every agent.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -10,10 +10,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
     // One shim runs per process task: start it before anything else uses memory.
-    if let [command, dir] = arguments.as_slice()
+    if let [command, dir, task_command @ ..] = arguments.as_slice()
         && command == "shim"
     {
-        std::process::exit(platformd::agent::shim::main(std::path::Path::new(dir)));
+        let dir = std::path::Path::new(dir);
+        std::process::exit(match task_command {
+            [] => platformd::agent::shim::main(dir),
+            _ => platformd::agent::shim::run_command(dir, task_command),
+        });
     }
     if arguments.first().is_some_and(|command| command == "proxy") {
         platformd::env::process::detach(c"platformd-proxy");

@@ -115,11 +115,12 @@ impl Bench {
         }
     }
 
-    fn creates(&mut self) {
+    fn creates(&mut self, apps_max: usize) {
         let duration = Duration::from_secs(self.flags.seconds);
         println!("\nfrom {} apps on", self.created);
         for clients in [1, self.flags.clients] {
-            self.create(&Load { clients, duration, requests: usize::MAX });
+            let requests = apps_max.saturating_sub(self.created).max(clients);
+            self.create(&Load { clients, duration, requests });
         }
     }
 
@@ -128,6 +129,7 @@ impl Bench {
         let load = |clients| Load { clients, duration, requests: usize::MAX };
         println!("\nreads with {created} apps");
         self.measure("GET /v2/apps, 4 clients", &load(4), |_| read("/v2/apps".to_owned()));
+        self.measure("GET /v2/groups, 4 clients", &load(4), |_| read("/v2/groups".to_owned()));
         let one = move |number: usize| read(format!("/v2/apps{}", app_id(number * 7919 % created)));
         let what = format!("GET /v2/apps/ID, {} clients", self.flags.clients);
         self.measure(&what, &load(self.flags.clients), one);
@@ -145,7 +147,7 @@ fn main() {
         println!("etcd: NOT RUN, because there is no program `etcd`");
     }
     let mut bench = Bench { cluster, leader, etcd, flags, created: 0 };
-    bench.creates();
+    bench.creates(bench.flags.apps);
     let missing = bench.flags.apps.saturating_sub(bench.created);
     if missing > 0 {
         let load =
@@ -153,7 +155,7 @@ fn main() {
         let first = bench.created;
         bench.created += load.run(&bench.cluster.http[leader], move |number| create(first + number)).sent;
     }
-    bench.creates();
     bench.reads();
+    bench.creates(usize::MAX);
     assert_eq!(bench.cluster.leader(), Some(leader), "the leader changed, so the values are not comparable");
 }

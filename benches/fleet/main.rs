@@ -17,6 +17,7 @@
 )]
 
 mod cluster;
+mod group;
 mod probe;
 mod simulated_agents;
 
@@ -38,12 +39,14 @@ const OTHER_FILES: u64 = 200;
 struct Flags {
     agents: usize,
     instances: usize,
+    group: usize,
     masters: usize,
     rounds: usize,
     cpus: f64,
     agent_cpus: f64,
     starting: bool,
     restart: bool,
+    web_ui: bool,
     deadline: u64,
     hold: u64,
 }
@@ -51,8 +54,10 @@ struct Flags {
 fn usage() -> ! {
     eprintln!(
         "flags: --agents N (200)  --instances N (2000)  --masters N (3)  --rounds N (1)\n\
+         --group N (compare a group of N apps in one PUT with N single PUTs)\n\
          --cpus X (0.01; per instance)  --agent-cpus X (64; per agent)\n\
          --starting (agents report TASK_STARTING first)  --restart (restart the masters at the end)\n\
+         --web-ui (measure the overview; needs chromium, chromedriver and python3)\n\
          --deadline SECONDS (600)  --hold SECONDS (0; stay idle after each round)"
     );
     std::process::exit(64)
@@ -63,12 +68,14 @@ impl Flags {
         let mut flags = Self {
             agents: 200,
             instances: 2_000,
+            group: 0,
             masters: 3,
             rounds: 1,
             cpus: 0.01,
             agent_cpus: 64.0,
             starting: false,
             restart: false,
+            web_ui: false,
             deadline: 600,
             hold: 0,
         };
@@ -78,6 +85,7 @@ impl Flags {
             match arg.as_str() {
                 "--agents" => flags.agents = next().parse().unwrap_or_else(|_| usage()),
                 "--instances" => flags.instances = next().parse().unwrap_or_else(|_| usage()),
+                "--group" => flags.group = next().parse().unwrap_or_else(|_| usage()),
                 "--masters" => flags.masters = next().parse().unwrap_or_else(|_| usage()),
                 "--rounds" => flags.rounds = next().parse().unwrap_or_else(|_| usage()),
                 "--cpus" => flags.cpus = next().parse().unwrap_or_else(|_| usage()),
@@ -86,6 +94,7 @@ impl Flags {
                 "--hold" => flags.hold = next().parse().unwrap_or_else(|_| usage()),
                 "--starting" => flags.starting = true,
                 "--restart" => flags.restart = true,
+                "--web-ui" => flags.web_ui = true,
                 "--bench" => {} // From cargo.
                 _ => usage(),
             }
@@ -114,6 +123,9 @@ fn main() {
             files_max()
         );
         std::process::exit(69);
+    }
+    if flags.group > 0 {
+        return group::compare(&flags);
     }
     println!(
         "{} masters, {} agents, apps with {} instances in total, {} rounds",
@@ -233,10 +245,21 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
         std::thread::sleep(Duration::from_secs(flags.hold));
     }
     simulated_agents.check(&cluster.http[leader], total);
+    if flags.web_ui {
+        measure_overview(&cluster.http[leader]);
+    }
     if flags.restart {
         restart(&mut cluster, &mut simulated_agents, total, flags);
     }
     figures
+}
+
+/// Prints how long a browser takes to show and to update the overview of the web UI.
+fn measure_overview(http: &str) {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/fleet/overview.py");
+    let arguments = [script, &format!("http://{http}"), "/fleet-0", env!("CARGO_TARGET_TMPDIR")];
+    let status = std::process::Command::new("python3").args(arguments).status().expect("python3");
+    assert!(status.success(), "{script}: {status}");
 }
 
 /// Measures the leader while agents only send heartbeats.

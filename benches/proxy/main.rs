@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use load::{Case, Load};
 use platformd::domain::{AppId, ClusterId, TaskId};
-use platformd::protocol::{Endpoint, Fence, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
+use platformd::protocol::{Endpoint, Fence, ProxyReport, Routes, ServiceRoutes, TrafficMode};
 use platformd::testkit::not_run;
 use platformd::transport::Connection;
 
@@ -185,7 +185,7 @@ fn start_platformd(dir: &Path, port: u16, mode: TrafficMode, servers: &[u16]) ->
         };
         let mut agent = Connection::local(stream);
         agent.send(&routes).await.unwrap();
-        while agent.receive::<RoutesApplied>().await.unwrap().unwrap().fence.is_none() {}
+        while agent.receive::<ProxyReport>().await.unwrap().unwrap().routes.fence.is_none() {}
     });
     process
 }

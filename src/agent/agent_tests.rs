@@ -208,6 +208,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         masters,
         hostname: "localhost".to_owned(),
         http: String::new(),
+        ip_address: None,
         probe_host: "127.0.0.1".to_owned(),
         totals: Resources { ports: PortRanges::new([(31000, 31010)]), ..Resources::default() },
         reserved: Default::default(),
@@ -222,6 +223,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         driver: Arc::new(machine.driver()),
         ports: setup.port_in_use.map(|port| Arc::new(PortInUse(port)) as Arc<dyn PortProbe>),
         proxy: None,
+        dns: None,
         clock: Arc::new(SystemClock),
         metrics: Registry::agent().runtime(),
     };
@@ -398,7 +400,7 @@ async fn reconnects_when_master_stops_responding() {
 }
 
 #[tokio::test]
-async fn fails_task_whose_port_is_in_use() {
+async fn drops_task_whose_port_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let machine = FakeMachine::new();
     let mut master = Master::new().await;
@@ -410,10 +412,10 @@ async fn fails_task_whose_port_is_in_use() {
         let launch = TaskLaunch { ports: vec![port(host)], ..a_launch(task, "serve") };
         master.assign(&mut session, vec![Assignment::Run(Box::new(launch))]).await;
     }
-    let failed = session.wait_for_status("a", TaskState::Failed).await;
+    let failed = session.wait_for_status("a", TaskState::Dropped).await;
     assert!(failed.status.message.contains("31007 (by nginx, process 7)"), "{}", failed.status.message);
     session.wait_for_status("b", TaskState::Running).await;
-    assert_eq!((machine.starts(&TaskId::new("a")), agent.view.held_ports()), (0, 1));
+    assert_eq!((machine.starts(&TaskId::new("a")), agent.view.held_port_count()), (0, 1));
     agent.shut_down().await;
 }
 
@@ -468,7 +470,7 @@ async fn stops_and_reports_tasks_without_writable_disk() {
     let killed = session.wait_for_status("a", TaskState::Killed).await;
     session.wait_for_conditions(|conditions| conditions.disk_pressure.is_some()).await;
     master.run(&mut session, "c", "serve").await;
-    let rejected = session.wait_for_status("c", TaskState::Failed).await;
+    let rejected = session.wait_for_status("c", TaskState::Dropped).await;
     assert!(rejected.status.message.contains("disk pressure"), "{}", rejected.status.message);
     assert_eq!((machine.starts(&TaskId::new("c")), machine.running().len()), (0, 1));
 
@@ -528,7 +530,7 @@ async fn fails_task_assigned_while_runtime_is_unavailable() {
     session.wait_for_conditions(AgentConditions::is_empty).await;
     machine.set_unavailable(true);
     master.run(&mut session, "a", "serve").await;
-    let failed = session.wait_for_status("a", TaskState::Failed).await;
+    let failed = session.wait_for_status("a", TaskState::Dropped).await;
     assert!(failed.status.message.contains("fake does not answer"), "{}", failed.status.message);
     master.acknowledge(&mut session, &failed).await;
     machine.set_unavailable(false);

@@ -26,7 +26,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Reads all records in `data_dir`. Renames damaged files; the drivers find their tasks.
+    /// Reads all records in `data_dir`. Renames damaged files; the leader replaces their tasks.
     pub(super) fn load(data_dir: &Path) -> io::Result<(Self, Vec<TaskRecord>)> {
         let directory = data_dir.join(DIRECTORY);
         // Records contain the environment of tasks, which may hold secrets.
@@ -109,7 +109,7 @@ fn read_record(file: &Path) -> Option<TaskRecord> {
         Ok(record) => return Some(record),
         Err(error) => error,
     };
-    tracing::warn!(file = %file.display(), %error, "ignored damaged task record; its task keeps running");
+    tracing::warn!(file = %file.display(), %error, "ignored damaged task record; the leader replaces its task");
     let mut renamed = file.as_os_str().to_owned();
     renamed.push(DAMAGED_SUFFIX);
     if let Err(error) = fs::rename(file, PathBuf::from(renamed)) {

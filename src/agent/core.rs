@@ -10,11 +10,11 @@ use super::driver::{DriverError, TaskHandle};
 use super::effect::{Effect, Input, PortInUse, Timer};
 use super::effect_batch::EffectBatch;
 use super::fence_guard::{FenceCheck, FenceGuard};
-use super::record::{StopReason, TaskRecord};
+use super::record::TaskRecord;
 use super::task::Task;
 use crate::domain::{
-    AgentConditions, AgentInfo, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp,
-    condition_message,
+    AgentConditions, AgentInfo, Evidence, InstanceId, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
+    Timestamp, condition_message,
 };
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask, PROTOCOL_VERSION, Register,
@@ -26,21 +26,26 @@ pub(crate) const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which the agent searches for tasks without a record.
 const LIST_INTERVAL: Duration = Duration::from_secs(20);
-/// The same while there are such tasks.
+/// Search interval while tasks without a record exist.
 const ORPHANS_LIST_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Tasks per message. Others are reported after the next search.
+/// Tasks or volumes per message. Others are reported after the next search.
 const ORPHANED_TASKS_MAX: usize = 512;
 
 /// Number of removed tasks whose final status is kept, so that a late assignment does not start them again.
 const REMOVED_TASKS_MAX: usize = 4096;
+
+/// Failed tasks whose evidence is kept while the agent has no leader.
+const UNSENT_EVIDENCE_MAX: usize = 16;
 
 /// Task ids are used as names of files and containers.
 const TASK_ID_BYTES_MAX: usize = 240;
 
 pub(crate) struct AgentCore {
     info: AgentInfo,
+    /// Whether this agent answers DNS queries.
+    pub(super) has_dns: bool,
     identity_token: IdentityToken,
     tasks: BTreeMap<TaskId, Task>,
     fences: FenceGuard,
@@ -58,7 +63,9 @@ pub(crate) struct AgentCore {
     /// Tasks without a record that must be stopped, with reasons. Handled once the drivers have listed their tasks.
     pending_stops: BTreeMap<TaskId, String>,
     removed_tasks: VecDeque<(TaskId, TaskStatus)>,
-    /// Tasks that were removed while the drivers list theirs. Their list may still contain them.
+    /// Collected while the agent was not registered.
+    unsent_evidence: VecDeque<(TaskId, Evidence)>,
+    /// Tasks that were removed while a listing was in progress. Its result may still contain them.
     removed_while_listing: BTreeSet<TaskId>,
     is_listing: bool,
     is_resend_scheduled: bool,
@@ -89,6 +96,7 @@ impl AgentCore {
     ) -> Self {
         Self {
             info,
+            has_dns: false,
             identity_token,
             tasks: records.into_iter().map(|record| (record.task().clone(), Task::new(record))).collect(),
             fences: FenceGuard::new(last_fence),
@@ -101,6 +109,7 @@ impl AgentCore {
             orphaned_tasks: None,
             pending_stops: BTreeMap::new(),
             removed_tasks: VecDeque::new(),
+            unsent_evidence: VecDeque::new(),
             removed_while_listing: BTreeSet::new(),
             is_listing: false,
             is_resend_scheduled: false,
@@ -201,9 +210,17 @@ impl AgentCore {
             Input::StopSent { task, result } => {
                 self.with_task(&task, |task| task.on_stop_sent(result, batch));
             }
+            Input::TaskReloaded { task, index, result } => {
+                self.with_task(&task, |task| task.on_reloaded(index, result, batch));
+            }
+            Input::EvidenceCollected { task, evidence } => self.send_evidence(task, evidence, batch),
             Input::TaskRemoved { task, result } => self.on_removed(&task, result, batch),
+            Input::VolumesListed(instances) => self.report_volumes(instances, batch),
             Input::ProbeFinished { task, result } => {
                 self.with_task(&task, |task| task.on_probe_finished(&result, batch));
+            }
+            Input::ReadinessChecked { task, result } => {
+                self.with_task(&task, |task| task.on_readiness_checked(result, batch));
             }
             Input::PortsChecked { task, is_listening } => {
                 self.with_task(&task, |task| task.on_ports_checked(is_listening, batch));
@@ -233,6 +250,7 @@ impl AgentCore {
             Timer::RetryStart(_) => {}
             Timer::RetryWait(task) => self.with_task(&task, |task| task.wait_for_exit(batch)),
             Timer::RetryStop(task) => self.with_task(&task, |task| task.retry_stop(batch)),
+            Timer::RetryReload(task) => self.with_task(&task, |task| task.retry_reload(batch)),
             Timer::RetryRemove(task) => self.with_task(&task, |task| task.remove_if_ended(batch)),
             Timer::CheckReadiness(task) => self.with_task(&task, |task| task.check_readiness(batch)),
         }
@@ -262,6 +280,7 @@ impl AgentCore {
             identity_token: self.identity_token.clone(),
             was_refused: self.was_refused,
             held_ports: self.held_ports.clone(),
+            has_dns: self.has_dns,
             tasks: self.tasks.values().filter(is_reported).map(|task| task.record.report()).collect(),
         }));
     }
@@ -278,6 +297,9 @@ impl AgentCore {
                         .iter()
                         .for_each(|report| batch.send(FromAgent::RoutesApplied(report.clone())));
                     self.resend_unacknowledged(batch);
+                    for (task, evidence) in std::mem::take(&mut self.unsent_evidence) {
+                        self.send_evidence(task, evidence, batch);
+                    }
                     self.report_orphaned_tasks(batch);
                 }
             }
@@ -299,6 +321,17 @@ impl AgentCore {
             FromMaster::Routes(routes) => {
                 if self.accept_fence(&routes.fence, batch) {
                     batch.act(Effect::UpdateRoutes(routes));
+                }
+            }
+            FromMaster::Catalog(changes) => {
+                if self.accept_fence(&changes.fence, batch) {
+                    batch.act(Effect::UpdateCatalog(changes));
+                }
+            }
+            FromMaster::RemoveVolumes { fence, instances } => {
+                if self.accept_fence(&fence, batch) {
+                    let unused = instances.into_iter().filter(|instance| !self.has_task_of(instance));
+                    unused.for_each(|instance| batch.act(Effect::RemoveVolumes(instance)));
                 }
             }
             FromMaster::Refuse { .. } => self.was_refused = true,
@@ -348,7 +381,10 @@ impl AgentCore {
 
     fn run_task(&mut self, launch: TaskLaunch, batch: &mut EffectBatch) {
         let id = launch.task.clone();
-        if self.is_shutting_down || self.tasks.contains_key(&id) {
+        if let Some(task) = self.tasks.get_mut(&id) {
+            return task.reload(launch, batch);
+        }
+        if self.is_shutting_down {
             return;
         }
         if !is_valid_file_name(&id) {
@@ -365,7 +401,7 @@ impl AgentCore {
             && let Some(reason) = &self.conditions.disk_pressure
         {
             let message = format!("rejected by the agent: {reason}");
-            task.finish(TaskState::Failed, &message, None, batch);
+            task.finish(TaskState::Dropped, &message, None, batch);
         } else {
             task.start(!is_orphan, batch);
         }
@@ -373,9 +409,8 @@ impl AgentCore {
     }
 
     fn stop_task(&mut self, id: &TaskId, reason: &str, batch: &mut EffectBatch) {
-        let stop_reason = || StopReason::Requested { reason: reason.to_owned() };
         if let Some(task) = self.tasks.get_mut(id) {
-            return task.request_stop(stop_reason(), batch);
+            return task.request_stop(reason, batch);
         }
         if !is_valid_file_name(id) {
             return;
@@ -389,7 +424,7 @@ impl AgentCore {
         let is_orphan = record.handle.is_some();
         let mut task = Task::new(record);
         if is_orphan {
-            task.request_stop(stop_reason(), batch);
+            task.request_stop(reason, batch);
         } else {
             let message = format!("{reason}; the task was no longer on this agent");
             task.finish(TaskState::Killed, &message, None, batch);
@@ -438,6 +473,19 @@ impl AgentCore {
         }
     }
 
+    /// Reports volumes that no task uses. The leader answers with those to delete.
+    fn report_volumes(&self, instances: Vec<InstanceId>, batch: &mut EffectBatch) {
+        let unused = instances.into_iter().filter(|instance| !self.has_task_of(instance));
+        let instances: Vec<InstanceId> = unused.take(ORPHANED_TASKS_MAX).collect();
+        if self.is_registered() && !instances.is_empty() {
+            batch.send(FromAgent::UnusedVolumes { instances });
+        }
+    }
+
+    fn has_task_of(&self, instance: &InstanceId) -> bool {
+        self.tasks.keys().any(|task| task.parts().is_some_and(|(other, _)| other == *instance))
+    }
+
     fn on_port_conflict(&mut self, task: &TaskId, ports: &[PortInUse], batch: &mut EffectBatch) {
         // First, so that the ports of the ended task no longer count as ports of this agent's tasks.
         self.with_task(task, |task| task.on_port_conflict(ports, batch));
@@ -465,12 +513,24 @@ impl AgentCore {
             batch.send(FromAgent::Conditions { conditions: self.conditions.clone() });
         }
         if previous.runtime_unavailable.is_some() && self.conditions.runtime_unavailable.is_none() {
-            for task in self.tasks.values_mut().filter(|task| task.record.launch.container.is_some()) {
+            for task in self.tasks.values_mut().filter(|task| task.record.launch.needs_runtime()) {
                 if !self.is_shutting_down {
                     task.retry_start(batch);
                 }
                 task.retry_stop(batch);
             }
+        }
+    }
+
+    /// The leader ignores evidence that precedes the status update about the failure.
+    fn send_evidence(&mut self, task: TaskId, evidence: Evidence, batch: &mut EffectBatch) {
+        if self.is_registered() {
+            // After the status updates of this batch.
+            return batch.act(Effect::Send(FromAgent::Evidence { task, evidence }));
+        }
+        self.unsent_evidence.push_back((task, evidence));
+        if self.unsent_evidence.len() > UNSENT_EVIDENCE_MAX {
+            self.unsent_evidence.pop_front();
         }
     }
 
@@ -481,6 +541,9 @@ impl AgentCore {
         }
         let Some(task) = self.tasks.remove(id) else { return };
         batch.act(Effect::DeleteRecord(id.clone()));
+        if task.record.launch.has_persistent_volumes() {
+            batch.act(Effect::ListVolumes); // The app may have been deleted.
+        }
         if self.is_listing {
             self.removed_while_listing.insert(id.clone());
         }
@@ -497,8 +560,7 @@ impl AgentCore {
     fn stop_all_tasks(&mut self, batch: &mut EffectBatch) {
         self.is_shutting_down = true;
         for task in self.tasks.values_mut() {
-            let reason = "the agent is shutting down".to_owned();
-            task.request_stop(StopReason::Requested { reason }, batch);
+            task.request_stop("the agent is shutting down", batch);
         }
     }
 

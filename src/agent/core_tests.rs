@@ -15,6 +15,8 @@ use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken, O
 use crate::testkit::a_container;
 
 mod conditions;
+mod evidence;
+mod health;
 mod orphans;
 mod readiness;
 mod restarts;
@@ -26,6 +28,7 @@ pub(super) fn an_agent(boot: &str) -> AgentInfo {
         id: AgentId::new("agent"),
         hostname: "localhost".to_owned(),
         http: String::new(),
+        ip_address: None,
         totals: Resources::default(),
         reserved: Default::default(),
         attributes: Attributes::new(),
@@ -46,13 +49,7 @@ pub(super) fn a_launch(task: &str) -> TaskLaunch {
 }
 
 pub(super) fn a_handle(task: &str) -> TaskHandle {
-    TaskHandle {
-        task: TaskId::new(task),
-        container: None,
-        pid: Some(7),
-        pid_started: Some(1),
-        previous_agent: None,
-    }
+    TaskHandle { pid: Some(7), pid_started: Some(1), ..TaskHandle::new(TaskId::new(task)) }
 }
 
 pub(super) fn a_fence(term: u64, index: u64) -> Fence {
@@ -82,6 +79,7 @@ struct TestAgent {
     core: AgentCore,
     /// Index of the last assignment.
     index: u64,
+    now: Timestamp,
     saved: Vec<TaskRecord>,
 }
 
@@ -96,7 +94,7 @@ impl TestAgent {
 
     fn restarted(records: Vec<TaskRecord>, boot: &str) -> Self {
         let core = AgentCore::new(an_agent(boot), IdentityToken::default(), Some(a_fence(5, 0)), records);
-        Self { core, index: 0, saved: Vec::new() }
+        Self { core, index: 0, now: Timestamp::from_millis(1000), saved: Vec::new() }
     }
 
     fn register(&mut self) -> Vec<String> {
@@ -106,7 +104,7 @@ impl TestAgent {
     }
 
     fn input(&mut self, input: Input) -> Vec<String> {
-        let effects = on_input(&mut self.core, input, Timestamp::from_millis(1000));
+        let effects = on_input(&mut self.core, input, self.now);
         for effect in &effects {
             if let Effect::SaveRecord(record) = effect {
                 self.saved.push(TaskRecord::clone(record));
@@ -178,7 +176,8 @@ fn acknowledged(task: &str, seq: u64) -> Input {
 }
 
 fn probed(failure: Option<&str>) -> Input {
-    let result = ProbeResult { check: 0, failure: failure.map(str::to_owned), is_early: false };
+    let result =
+        ProbeResult { check: 0, failure: failure.map(str::to_owned), response: None, is_early: false };
     Input::ProbeFinished { task: TaskId::new("a"), result }
 }
 
@@ -196,7 +195,7 @@ fn describe(effect: &Effect) -> String {
         Effect::Send(FromAgent::Register(register)) => format!("register {} tasks", register.tasks.len()),
         Effect::Send(FromAgent::HeldPorts { ports }) => format!("held {ports}"),
         Effect::Send(FromAgent::Conditions { conditions }) => {
-            format!("conditions {:?}", conditions.all().collect::<Vec<_>>())
+            format!("conditions {:?}", conditions.messages().collect::<Vec<_>>())
         }
         Effect::Send(FromAgent::Heartbeat { .. }) => "heartbeat".to_owned(),
         Effect::Send(FromAgent::OrphanedTasks { tasks }) => {
@@ -207,6 +206,7 @@ fn describe(effect: &Effect) -> String {
             format!("routes applied {:?}", report.fence.as_ref().map(|fence| fence.index))
         }
         Effect::UpdateRoutes(routes) => format!("update routes {}", routes.fence.index),
+        Effect::UpdateCatalog(changes) => format!("update catalog {}", changes.fence.index),
         Effect::Disconnect(_) => "disconnect".to_owned(),
         Effect::StartTask { launch, check_ports } => {
             format!("start {}{}", launch.task, if *check_ports { "" } else { ", ports unchecked" })
@@ -214,14 +214,20 @@ fn describe(effect: &Effect) -> String {
         Effect::CancelStart(task) => format!("cancel start {task}"),
         Effect::WaitForTask(handle) => format!("wait {}", handle.task),
         Effect::StopTask { handle, grace } => format!("stop {} within {grace:?}", handle.task),
+        Effect::ReloadTask { handle, launch } => format!("reload {} {}", handle.task, launch.reload_index),
+        Effect::CollectEvidence { handle, .. } => format!("collect evidence {}", handle.task),
+        Effect::Send(FromAgent::Evidence { task, .. }) => format!("evidence {task}"),
         Effect::RemoveTask(handle) => format!("remove {}", handle.task),
         Effect::ListTasks => "list".to_owned(),
-        Effect::StartHealthChecks { handle, checks, is_new_task } => {
+        Effect::ListVolumes => "list volumes".to_owned(),
+        Effect::RemoveVolumes(instance) => format!("remove volumes of {instance}"),
+        Effect::Send(FromAgent::UnusedVolumes { instances }) => format!("unused volumes {instances:?}"),
+        Effect::StartHealthChecks { task, checks, is_new_task, .. } => {
             format!(
                 "{} {} health checks {}",
                 if *is_new_task { "start" } else { "resume" },
                 checks.len(),
-                handle.task
+                task
             )
         }
         Effect::CheckPorts { task, ports, .. } => format!("check ports {ports:?} of {task}"),
@@ -328,7 +334,10 @@ fn keeps_tasks_missing_from_full_assignment_list() {
 #[test]
 fn resends_final_status_until_acknowledged_then_removes_task() {
     let mut agent = TestAgent::with_running_task(a_launch("a"));
-    agent.check(ended("a", code(0)), &["save a Finished", "send a.2 Finished", "after 5s ResendStatuses"]);
+    agent.check(
+        ended("a", code(0)),
+        &["save a Finished", "send a.2 Finished", "collect evidence a", "after 5s ResendStatuses"],
+    );
     agent.check(Input::TimerFired(Timer::ResendStatuses), &["send a.2 Finished", "after 5s ResendStatuses"]);
     agent.check(acknowledged("a", 1), &[]);
     agent.check(acknowledged("a", 2), &["remove a"]);
@@ -490,7 +499,7 @@ fn keeps_task_running_while_driver_is_not_answering() {
 }
 
 #[test]
-fn reports_occupied_port_and_fails_task() {
+fn reports_occupied_port_and_drops_task() {
     let mut agent = TestAgent::new();
     let ports = vec![PortBinding { host: 31000, container: 31000, transport: PortProtocol::Tcp }];
     let resources = Resources { ports: PortRanges::of([31000]), ..Resources::default() };
@@ -499,7 +508,7 @@ fn reports_occupied_port_and_fails_task() {
     let ports = vec![PortInUse { port: 31000, process: Some("nginx, process 7".to_owned()) }];
     agent.check(
         Input::PortConflict { task: TaskId::new("a"), ports },
-        &["save a Failed", "held [31000-31000]", "send a.1 Failed", "after 5s ResendStatuses"],
+        &["save a Dropped", "held [31000-31000]", "send a.1 Dropped", "after 5s ResendStatuses"],
     );
     let message = &agent.saved.last().unwrap().status.message;
     assert!(message.contains("31000") && message.contains("nginx, process 7"), "{message}");
@@ -512,29 +521,6 @@ fn excludes_own_task_ports_from_occupied_ports() {
     let resources = Resources { ports: PortRanges::of([31000]), ..Resources::default() };
     let mut agent = TestAgent::with_running_task(TaskLaunch { resources, ..a_launch("a") });
     agent.check(Input::PortsScanned(PortRanges::of([31000, 31001])), &["held [31001-31001]"]);
-}
-
-#[test]
-fn reports_health_only_when_it_changes() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 0));
-    agent.check(probed(None), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
-    agent.check(probed(None), &[]);
-    agent.check(probed(Some("no")), &["save a Running", "send a.3 Running"]);
-    assert!(!agent.saved.last().unwrap().status.health[0].alive);
-}
-
-#[test]
-fn kills_task_after_repeated_health_check_failures() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Command, 1));
-    agent.input(probed(None));
-    agent.check(
-        probed(Some("exit 1")),
-        &["save a Killing", "send a.3 Killing", "stop health checks a", "stop a within 3s"],
-    );
-    agent.check(probed(Some("exit 1")), &[]);
-    agent.input(ended("a", code(143)));
-    let message = &agent.saved.last().unwrap().status.message;
-    assert_eq!(message, "Task was killed since health check failed. Reason: exit 1");
 }
 
 #[test]

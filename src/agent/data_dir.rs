@@ -1,6 +1,7 @@
 //! The agent's data directory: the agent's identity, the latest fence, and a lock that excludes other processes.
 //!
-//! A copy of the directory has the same agent id but another [`Incarnation`], so masters detect and refuse it.
+//! An agent with a copy of the directory has the same agent id, but another boot id or data directory in its [`Incarnation`].
+//! Masters refuse it while the original agent is connected.
 
 use std::io;
 use std::path::{Path, PathBuf};

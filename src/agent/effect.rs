@@ -7,8 +7,11 @@ use std::time::Duration;
 use super::driver::{DriverError, Ended, Started, TaskHandle};
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
-use crate::domain::{LaunchCheck, PortRanges, TaskId, TaskLaunch};
-use crate::protocol::{Fence, FromAgent, FromMaster, Routes, RoutesApplied};
+use crate::domain::{
+    Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
+    TaskId, TaskLaunch,
+};
+use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, Routes, RoutesApplied};
 
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -35,19 +38,35 @@ pub(crate) enum Input {
         task: TaskId,
         result: Result<(), DriverError>,
     },
+    TaskReloaded {
+        task: TaskId,
+        /// [`TaskLaunch::reload_index`] of the configuration.
+        index: u64,
+        result: Result<(), DriverError>,
+    },
     TaskRemoved {
         task: TaskId,
         result: Result<(), DriverError>,
     },
     TasksListed(Result<Vec<TaskHandle>, DriverError>),
+    /// Instances with persistent volumes on this agent.
+    VolumesListed(Vec<InstanceId>),
     ProbeFinished {
         task: TaskId,
         result: ProbeResult,
+    },
+    ReadinessChecked {
+        task: TaskId,
+        result: ReadinessResult,
     },
     /// Whether all TCP ports of the task accept connections.
     PortsChecked {
         task: TaskId,
         is_listening: bool,
+    },
+    EvidenceCollected {
+        task: TaskId,
+        evidence: Evidence,
     },
     /// Ports of the agent's ranges that other programs use.
     PortsScanned(PortRanges),
@@ -77,11 +96,12 @@ pub(crate) enum Timer {
     RetryStart(TaskId),
     RetryWait(TaskId),
     RetryStop(TaskId),
+    RetryReload(TaskId),
     RetryRemove(TaskId),
     CheckReadiness(TaskId),
 }
 
-#[expect(
+#[allow(
     clippy::large_enum_variant,
     reason = "created one at a time and moved immediately; never stored in collections"
 )]
@@ -107,12 +127,29 @@ pub(crate) enum Effect {
         /// Time from TERM to KILL.
         grace: Duration,
     },
+    /// Replaces the files of keys and sends SIGHUP, so that the task reads its configuration again.
+    ReloadTask {
+        handle: TaskHandle,
+        launch: Box<TaskLaunch>,
+    },
+    /// Reads the last output of an ended task.
+    CollectEvidence {
+        handle: TaskHandle,
+        responses: Vec<FailedResponse>,
+    },
     /// Removes the files or the container of an ended task.
     RemoveTask(TaskHandle),
+    /// Lists tasks and volumes.
     ListTasks,
+    ListVolumes,
+    /// Deletes the persistent volumes of an instance.
+    RemoveVolumes(InstanceId),
     StartHealthChecks {
-        handle: TaskHandle,
-        checks: Vec<LaunchCheck>,
+        task: TaskId,
+        /// Each with what it checks: the task, or a container of a pod.
+        checks: Vec<(TaskHandle, LaunchCheck)>,
+        /// `None` if the task has none, or has passed it.
+        readiness_check: Option<LaunchReadinessCheck>,
         /// False if the task was already running when the agent started.
         is_new_task: bool,
     },
@@ -125,6 +162,8 @@ pub(crate) enum Effect {
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),
+    /// Passes changes of the service catalog on to the DNS server.
+    UpdateCatalog(CatalogChanges),
     StartTimer {
         delay: Duration,
         timer: Timer,

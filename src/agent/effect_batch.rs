@@ -78,7 +78,7 @@ impl EffectBatch {
     }
 }
 
-/// A status with a new state that keeps the health, the addresses and, while the task runs, the readiness of the
+/// A status with a new state that keeps the check results, the addresses and, while the task runs, the readiness of the
 /// previous one.
 pub(super) fn next_status(
     previous: &TaskStatus,
@@ -88,6 +88,7 @@ pub(super) fn next_status(
 ) -> TaskStatus {
     TaskStatus {
         health: previous.health.clone(),
+        readiness: previous.readiness.clone(),
         ip_addresses: previous.ip_addresses.clone(),
         ready: previous.ready && state == TaskState::Running,
         ..TaskStatus::new(state, at, message)

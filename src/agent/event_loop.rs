@@ -8,7 +8,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::HostProxy;
 use super::checkpoint::Checkpoints;
 use super::core::{AgentCore, on_input};
 use super::data_dir::AgentDataDir;
@@ -18,7 +17,8 @@ use super::leader_connection::{self, ConnectionEvent};
 use super::operations::Operations;
 use super::record::TaskRecord;
 use super::view::AgentView;
-use crate::domain::{AgentConditions, PortRanges, TaskId, Timestamp};
+use super::{HostDns, HostProxy};
+use crate::domain::{AgentConditions, PortRanges, TaskId, TaskState, Timestamp};
 use crate::env::{self, Clock};
 use crate::protocol::{Fence, FromAgent, FromMaster, RoutesApplied};
 use crate::transport::Security;
@@ -43,6 +43,8 @@ pub(super) struct EventLoop {
     pub(super) proxy: Option<Arc<dyn HostProxy>>,
     /// `None` if this agent does not report the state of a proxy.
     pub(super) proxy_report: Option<watch::Receiver<RoutesApplied>>,
+    /// `None` if this agent answers no DNS queries.
+    pub(super) dns: Option<Arc<dyn HostDns>>,
     pub(super) view: Arc<AgentView>,
     pub(super) inputs: mpsc::Receiver<Input>,
     pub(super) masters: Vec<String>,
@@ -211,6 +213,7 @@ impl EventLoop {
             match effect {
                 Effect::SaveFence(fence) => self.unsaved.fence = Some(fence.clone()),
                 Effect::SaveRecord(record) => {
+                    log_progress(self.view.task(record.task()).as_ref(), record);
                     self.view.set_task(record);
                     self.unsaved.records.insert(record.task().clone(), TaskRecord::clone(record));
                 }
@@ -272,10 +275,19 @@ impl EventLoop {
             Effect::CancelStart(task) => self.operations.cancel_start(&task),
             Effect::WaitForTask(handle) => self.operations.wait(handle),
             Effect::StopTask { handle, grace } => self.operations.stop(handle, grace),
+            Effect::ReloadTask { handle, launch } => self.operations.reload(handle, launch),
+            Effect::CollectEvidence { handle, responses } => {
+                self.operations.collect_evidence(handle, responses);
+            }
             Effect::RemoveTask(handle) => self.operations.remove(handle),
-            Effect::ListTasks => self.operations.list(),
-            Effect::StartHealthChecks { handle, checks, is_new_task } => {
-                self.operations.start_health_checks(&handle, checks, is_new_task);
+            Effect::ListTasks => {
+                self.operations.list();
+                self.operations.list_volumes();
+            }
+            Effect::ListVolumes => self.operations.list_volumes(),
+            Effect::RemoveVolumes(instance) => self.operations.remove_volumes(instance),
+            Effect::StartHealthChecks { task, checks, readiness_check, is_new_task } => {
+                self.operations.start_health_checks(&task, checks, readiness_check, is_new_task);
             }
             Effect::CheckPorts { task, ports, is_container } => {
                 self.operations.check_ports(task, ports, is_container);
@@ -284,6 +296,11 @@ impl EventLoop {
             Effect::UpdateRoutes(routes) => {
                 if let Some(proxy) = self.proxy.as_ref().filter(|_| self.proxy_report.is_some()) {
                     proxy.update_routes(routes);
+                }
+            }
+            Effect::UpdateCatalog(changes) => {
+                if let Some(dns) = &self.dns {
+                    dns.update_catalog(changes);
                 }
             }
             Effect::StartTimer { delay, timer } => self.operations.start_timer(delay, timer),
@@ -306,6 +323,30 @@ async fn next_report(report: &mut Option<watch::Receiver<RoutesApplied>>) -> Opt
     let report = report.as_mut()?;
     report.changed().await.ok()?;
     Some(report.borrow_and_update().clone())
+}
+
+/// Logs the start and the end of a task.
+fn log_progress(previous: Option<&TaskRecord>, record: &TaskRecord) {
+    let (task, app, status) = (record.task(), &record.launch.app, &record.status);
+    let previous = previous.map(|record| record.status.state);
+    if previous == Some(status.state) {
+        return;
+    }
+    match status.state {
+        TaskState::Running => {
+            let handle = record.handle.as_ref();
+            let container = handle.and_then(|handle| handle.container.as_deref());
+            let ports: Vec<u16> = record.launch.ports.iter().map(|port| port.host).collect();
+            tracing::info!(%task, app, pid = handle.and_then(|handle| handle.pid), container, ?ports, "task started");
+        }
+        TaskState::Failed | TaskState::Lost => {
+            tracing::info!(%task, app, reason = status.message, "task failed");
+        }
+        state if state.is_terminal() => {
+            tracing::info!(%task, app, state = state.as_str(), reason = status.message, "task ended");
+        }
+        _ => {}
+    }
 }
 
 fn log_condition_changes(previous: &AgentConditions, current: &AgentConditions) {

@@ -1,7 +1,7 @@
 //! Describes how a task ended.
 
 use super::driver::Ended;
-use crate::domain::TaskLaunch;
+use crate::domain::{Exit, TaskLaunch};
 
 pub(super) const HOST_REBOOTED: &str = "the host was rebooted";
 
@@ -28,14 +28,20 @@ pub(super) fn describe(ended: &Ended, launch: &TaskLaunch) -> String {
     if !ended.message.is_empty() {
         return ended.message.clone();
     }
-    let exit = &ended.exit;
-    match (exit.out_of_memory, exit.signal, exit.code) {
-        (true, ..) => format!("Command ran out of memory: the limit is {} MiB", launch.resources.mem),
-        (false, Some(signal), _) => match SIGNALS.iter().find(|(number, _)| *number == signal) {
+    if ended.exit.out_of_memory {
+        return format!("Command ran out of memory: the limit is {} MiB", launch.resources.mem);
+    }
+    describe_exit(&ended.exit)
+}
+
+pub(super) fn describe_exit(exit: &Exit) -> String {
+    match (exit.signal, exit.code) {
+        _ if exit.out_of_memory => "Command ran out of memory".to_owned(),
+        (Some(signal), _) => match SIGNALS.iter().find(|(number, _)| *number == signal) {
             Some((_, name)) => format!("Command terminated with signal {name}"),
             None => format!("Command terminated with signal {signal}"),
         },
-        (false, None, Some(code)) => format!("Command exited with status {code}"),
-        (false, None, None) => "ended with unknown exit status".to_owned(),
+        (None, Some(code)) => format!("Command exited with status {code}"),
+        (None, None) => "ended with unknown exit status".to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use crate::protocol::Fence;
 
 #[derive(Debug)]
 pub(super) struct FenceGuard {
-    /// Its index is the highest of this epoch. A leader with a lower one was restored from a backup.
+    /// Holds the highest log index seen in this epoch. A leader with a lower index was restored from a backup.
     latest: Option<Fence>,
     /// Index of the latest assignments in this term. Ignores acknowledgements, which may overtake assignments.
     assignments_index: u64,

@@ -1,21 +1,18 @@
-//! Runs health checks: HTTP, TCP and commands. `health_evaluation` decides what the results mean.
+//! Runs health checks: HTTP, HTTPS, TCP and commands. `health_evaluation` decides what the results mean.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::header::{HOST, USER_AGENT};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::StatusCode;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::effect::Input;
 use super::health_evaluation::{self, ProbeResult};
-use crate::domain::{HealthProtocol, LaunchCheck};
-use crate::env::net::TcpStream;
+use super::http_probe::{self, HttpResponse, HttpTarget};
+use crate::domain::evidence::RESPONSE_BYTES_MAX;
+use crate::domain::{HealthProtocol, LaunchCheck, TaskId};
 
 /// Concurrent probes of one agent, as in Marathon.
 pub(super) const PROBES_MAX: usize = 256;
@@ -31,7 +28,9 @@ const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One health check of one task.
 pub(super) struct HealthProbe {
-    pub(super) check: LaunchCheck,
+    pub(super) launch: LaunchCheck,
+    pub(super) task: TaskId,
+    /// The task, or the container of a pod that the check belongs to.
     pub(super) handle: TaskHandle,
     pub(super) host: String,
     /// False if the task was already running when the agent started.
@@ -41,12 +40,24 @@ pub(super) struct HealthProbe {
     pub(super) results: mpsc::Sender<Input>,
 }
 
+struct Failure {
+    cause: String,
+    /// Beginning of the response's body.
+    response: Option<String>,
+}
+
+impl From<String> for Failure {
+    fn from(cause: String) -> Self {
+        Self { cause, response: None }
+    }
+}
+
 /// `None` if the probe was inconclusive.
-type Outcome = Option<Result<(), String>>;
+type Outcome = Option<Result<(), Failure>>;
 
 /// Never returns. The caller drops the future when the task ends.
 pub(super) async fn probe_repeatedly(probe: HealthProbe) {
-    let check = &probe.check.check;
+    let check = &probe.launch.check;
     let period = check.interval.max(INTERVAL_MIN);
     let first_delay = if health_evaluation::is_mesos_check(check.protocol) {
         if probe.is_new_task { check.delay } else { check.delay.min(period) }
@@ -58,7 +69,7 @@ pub(super) async fn probe_repeatedly(probe: HealthProbe) {
     loop {
         schedule.tick().await;
         let outcome = probe.probe().await;
-        if probe.is_conclusive(&outcome).await {
+        if !probe.is_runtime_failure(&outcome).await {
             probe.report(outcome, false).await;
         }
     }
@@ -74,102 +85,85 @@ impl HealthProbe {
             let is_success = matches!(outcome, Some(Ok(())));
             self.report(outcome, true).await;
             if is_success {
-                return self.check.check.interval.max(INTERVAL_MIN);
+                return self.launch.check.interval.max(INTERVAL_MIN);
             }
             sleep(EARLY_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
         }
         Duration::ZERO
     }
 
-    /// Ignores failures of containers while the container runtime is unavailable, since it may be their cause.
-    async fn is_conclusive(&self, outcome: &Outcome) -> bool {
-        let failed = matches!(outcome, Some(Err(_)));
-        if !failed || self.handle.container.is_none() {
-            return true;
-        }
-        matches!(timeout(RUNTIME_TIMEOUT, self.driver.check_available()).await, Ok(Ok(())))
+    /// Whether the check of a container may have failed because the container runtime is unavailable.
+    async fn is_runtime_failure(&self, outcome: &Outcome) -> bool {
+        matches!(outcome, Some(Err(_)))
+            && self.handle.needs_runtime()
+            && !matches!(timeout(RUNTIME_TIMEOUT, self.driver.check_available()).await, Ok(Ok(())))
     }
 
     async fn report(&self, outcome: Outcome, is_early: bool) {
         let Some(outcome) = outcome else { return };
-        let result = ProbeResult { check: self.check.index, failure: outcome.err(), is_early };
-        let _ = self.results.send(Input::ProbeFinished { task: self.handle.task.clone(), result }).await;
+        let (failure, response) = match outcome {
+            Ok(()) => (None, None),
+            Err(failure) => (Some(failure.cause), failure.response),
+        };
+        let result = ProbeResult { check: self.launch.index, failure, response, is_early };
+        let _ = self.results.send(Input::ProbeFinished { task: self.task.clone(), result }).await;
     }
 
     async fn probe(&self) -> Outcome {
         let Ok(_permit) = self.permits.acquire().await else { return None };
-        let limit = self.check.check.timeout.max(TIMEOUT_MIN);
+        let limit = self.launch.check.timeout.max(TIMEOUT_MIN);
         match timeout(limit, self.send_probe(limit)).await {
             Ok(outcome) => outcome,
-            Err(_) => Some(Err(format!("no response within {limit:?}"))),
+            Err(_) => Some(Err(format!("no response within {limit:?}").into())),
         }
     }
 
     async fn send_probe(&self, limit: Duration) -> Outcome {
-        match self.check.check.protocol {
-            HealthProtocol::Http | HealthProtocol::MesosHttp => self.probe_http().await,
-            HealthProtocol::Tcp | HealthProtocol::MesosTcp => Some(self.connect().await.map(drop)),
+        match self.launch.check.protocol {
+            HealthProtocol::Http | HealthProtocol::MesosHttp => self.probe_http(false).await,
+            HealthProtocol::Tcp | HealthProtocol::MesosTcp => Some(self.probe_tcp().await),
             HealthProtocol::Command => self.probe_command(limit).await,
-            HealthProtocol::Https | HealthProtocol::MesosHttps => {
-                Some(Err(health_evaluation::NO_HTTPS.to_owned()))
+            HealthProtocol::Https | HealthProtocol::MesosHttps => self.probe_http(true).await,
+        }
+    }
+
+    async fn probe_tcp(&self) -> Result<(), Failure> {
+        http_probe::connect(&self.host, self.port()?).await.map(drop).map_err(Failure::from)
+    }
+
+    async fn probe_http(&self, is_https: bool) -> Outcome {
+        match self.request(is_https).await {
+            Ok(response) if response.status.is_informational() && self.launch.check.ignore_http_1xx => None,
+            Ok(response) if is_healthy(response.status) => Some(Ok(())),
+            Ok(response) => {
+                Some(Err(Failure { cause: response.status.to_string(), response: Some(response.body) }))
             }
+            Err(cause) => Some(Err(cause.into())),
         }
     }
 
-    async fn connect(&self) -> Result<TcpStream, String> {
-        let port = self.check.host_port.ok_or("the health check has no host port")?;
-        let connected = TcpStream::connect((self.host.as_str(), port)).await;
-        connected.map_err(|error| format!("cannot connect to {}:{port}: {error}", self.host))
+    async fn request(&self, is_https: bool) -> Result<HttpResponse, String> {
+        let path = self.launch.check.path.as_deref().unwrap_or("/");
+        let target = HttpTarget { host: &self.host, port: self.port()?, path, is_https };
+        http_probe::get(&target, |status| !is_healthy(status), RESPONSE_BYTES_MAX).await
     }
 
-    async fn probe_http(&self) -> Outcome {
-        match self.request_status().await {
-            Ok(status) if status.is_informational() && self.check.check.ignore_http_1xx => None,
-            Ok(status) if (200..400).contains(&status.as_u16()) => Some(Ok(())),
-            Ok(status) => Some(Err(status.to_string())),
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    async fn request_status(&self) -> Result<StatusCode, String> {
-        let stream = self.connect().await?;
-        let path = self.check.check.path.as_deref().unwrap_or("/");
-        let slash = if path.starts_with('/') { "" } else { "/" };
-        let port = self.check.host_port.unwrap_or_default();
-        let request = Request::get(format!("{slash}{path}"))
-            .header(HOST, format!("{}:{port}", self.host))
-            .header(USER_AGENT, "platformd-health-check")
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| format!("invalid path {path:?}: {error}"))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| error.to_string())?;
-        let mut response = std::pin::pin!(sender.send_request(request));
-        let response = tokio::select! {
-            response = &mut response => response,
-            closed = connection => match closed {
-                Ok(()) => response.await,
-                Err(error) => Err(error),
-            },
-        };
-        response.map(|response| response.status()).map_err(|error| response_error(&error))
+    fn port(&self) -> Result<u16, String> {
+        self.launch.host_port.ok_or_else(|| "the health check has no host port".to_owned())
     }
 
     async fn probe_command(&self, limit: Duration) -> Outcome {
-        let command = self.check.check.command.as_deref().unwrap_or_default();
+        let command = self.launch.check.command.as_deref().unwrap_or_default();
         match self.driver.run_check(&self.handle, command, limit).await {
             Ok(0) => Some(Ok(())),
-            Ok(code) => Some(Err(format!("Command exited with status {code}"))),
+            Ok(code) => Some(Err(format!("Command exited with status {code}").into())),
             // Not a failure of the check. The end of the task is reported separately.
             Err(DriverError::Unavailable { .. } | DriverError::Missing) => None,
-            Err(error) => Some(Err(error.to_string())),
+            Err(error) => Some(Err(error.to_string().into())),
         }
     }
 }
 
-fn response_error(error: &hyper::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("no HTTP response: {error}: {source}"),
-        None => format!("no HTTP response: {error}"),
-    }
+fn is_healthy(status: StatusCode) -> bool {
+    (200..400).contains(&status.as_u16())
 }

@@ -14,13 +14,14 @@ use super::driver::fake::{FakeDriver, FakeMachine};
 use super::effect::Input;
 use super::health::{HealthProbe, probe_repeatedly};
 use super::health_evaluation::ProbeResult;
-use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck};
+use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck, TaskId};
 use crate::env;
 use crate::env::net::TcpListener;
+use crate::transport::test_server;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A check every 50 ms.
+/// A check that runs at the minimum interval.
 fn a_check(protocol: HealthProtocol) -> HealthCheck {
     HealthCheck {
         protocol,
@@ -61,7 +62,8 @@ async fn serve(response: &'static str) -> (u16, Arc<std::sync::Mutex<String>>) {
 fn start(check: HealthCheck, port: Option<u16>, driver: FakeDriver) -> mpsc::Receiver<Input> {
     let (results, inputs) = mpsc::channel(100);
     env::spawn(probe_repeatedly(HealthProbe {
-        check: LaunchCheck { index: 2, check, host_port: port },
+        launch: LaunchCheck { index: 2, check, host_port: port },
+        task: TaskId::new("a"),
         handle: a_handle("a"),
         host: "127.0.0.1".to_owned(),
         is_new_task: true,
@@ -178,7 +180,28 @@ async fn reports_command_exit_code_and_skips_unavailable_runtime() {
 }
 
 #[tokio::test]
-async fn reports_https_checks_as_unsupported() {
-    let failure = first_failure(HealthProtocol::Https, "").await.unwrap();
-    assert!(failure.contains("HTTPS checks are not supported"), "{failure}");
+async fn sends_https_requests_without_checking_certificates() {
+    for (acceptor, protocol) in
+        test_server::acceptors().into_iter().zip([HealthProtocol::Https, HealthProtocol::MesosHttps])
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        env::spawn(async move {
+            for response in ["HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 503 Service Unavailable\r\n\r\nno index"] {
+                let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+                let _request = stream.read(&mut [0; 1024]).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.shutdown().await.unwrap();
+            }
+        });
+        let mut inputs = start(a_check(protocol), Some(port), FakeMachine::new().driver());
+        assert_eq!(next_result(&mut inputs).await.failure, None, "{protocol:?}");
+        let failed = next_result(&mut inputs).await;
+        assert_eq!(failed.failure.as_deref(), Some("503 Service Unavailable"), "{protocol:?}");
+        assert_eq!(failed.response.as_deref(), Some("no index"), "{protocol:?}");
+    }
+    let (port, _) = serve("HTTP/1.1 200 OK\r\n\r\n").await;
+    let mut inputs = start(a_check(HealthProtocol::Https), Some(port), FakeMachine::new().driver());
+    let failure = next_result(&mut inputs).await.failure.unwrap();
+    assert!(failure.starts_with("no TLS connection"), "{failure}");
 }

@@ -22,8 +22,8 @@ const REFUSED_DELAY_MAX: Duration = Duration::from_secs(15);
 /// Longest wait for the response to a registration, which may need a commit.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Heartbeats without a response after which the agent reconnects, plus [`SILENCE_MARGIN`]. The first one may have been
-/// quiet, that is, without a response.
+/// The agent reconnects if the leader is silent for this many heartbeat intervals plus [`SILENCE_MARGIN`]. The first
+/// heartbeat in that time may be `quiet`, which requests no response.
 const HEARTBEATS_MISSED_MAX: u32 = 4;
 const SILENCE_MARGIN: Duration = Duration::from_millis(500);
 /// Minimum and maximum of the interval that a master may request.
@@ -85,7 +85,7 @@ pub(super) async fn run(masters: Vec<String>, security: Security, events: mpsc::
 }
 
 impl LeaderConnection {
-    /// Connects to `leader`, or to the next master without one, and serves the connection until it ends. Returns the
+    /// Connects to `leader`, or to the next master if it is `None`, and serves the connection until it ends. Returns the
     /// leader's address after a redirect. Otherwise waits before it returns `None`.
     async fn connect_once(&mut self, leader: Option<String>) -> Option<String> {
         let Some(address) = leader.or_else(|| self.next_address()) else {

@@ -18,13 +18,18 @@ pub mod driver;
 mod effect;
 mod effect_batch;
 mod event_loop;
+mod evidence;
+mod exec;
 mod exit_text;
 mod fence_guard;
+mod files;
 mod health;
 mod health_evaluation;
 #[cfg(all(test, not(feature = "sim")))]
 mod health_tests;
+mod http_probe;
 mod leader_connection;
+mod log_sink;
 mod operations;
 #[cfg(not(feature = "sim"))]
 mod port_probe;
@@ -33,6 +38,7 @@ mod process_identity;
 #[cfg(not(feature = "sim"))]
 mod proxy;
 mod readiness;
+mod readiness_probe;
 mod record;
 #[cfg(not(feature = "sim"))]
 pub mod resources;
@@ -42,7 +48,9 @@ pub mod shim;
 #[cfg(not(feature = "sim"))]
 mod sock_diag;
 mod task;
+mod task_reload;
 mod task_start;
+mod usage;
 mod view;
 
 use std::io;
@@ -60,16 +68,18 @@ use self::event_loop::{EventLoop, INPUTS_MAX, Unsaved};
 use self::operations::Operations;
 use crate::domain::{AgentId, AgentInfo, Attributes, PortRanges, Reserved, Resources};
 use crate::env::Clock;
-use crate::protocol::{Routes, RoutesApplied};
-use crate::telemetry::RuntimeMetrics;
+use crate::protocol::{CatalogChanges, RecentTraffic, Routes, RoutesApplied};
+use crate::telemetry::{RuntimeMetrics, Samples};
 use crate::transport::Security;
 
 pub use self::data_dir::{AgentDataDir, DataDirError};
+pub use self::driver::KEPT_OUTPUT_BYTES;
+pub use self::log_sink::{LogSink, LogTarget};
 #[cfg(not(feature = "sim"))]
 pub use self::port_probe::KernelPorts;
 #[cfg(not(feature = "sim"))]
 pub use self::proxy::{ProxyClient, ProxySettings, RunningProxy, stop_proxy};
-pub use self::record::{StopReason, TaskRecord};
+pub use self::record::TaskRecord;
 pub use self::routes::{MetricsPage, router};
 pub use self::view::AgentView;
 
@@ -82,6 +92,8 @@ pub struct AgentSettings {
     pub hostname: String,
     /// Advertised address of the agent's HTTP server.
     pub http: String,
+    /// Address of this machine for other machines.
+    pub ip_address: Option<String>,
     /// Host that health checks connect to, usually `127.0.0.1`.
     pub probe_host: String,
     /// All resources that tasks may use, including `reserved`.
@@ -96,7 +108,7 @@ pub struct AgentSettings {
     pub boot_id: String,
     /// Set by `platformd dev`. Otherwise, tasks keep running after a shutdown.
     pub stop_tasks_on_shutdown: bool,
-    /// Whether this agent connects the proxy of its host with the leader. False for the further agents of a host.
+    /// Whether this agent connects the proxy of its host with the leader. True for at most one agent per host.
     pub feeds_proxy: bool,
 }
 
@@ -107,6 +119,8 @@ pub struct AgentDependencies {
     pub ports: Option<Arc<dyn PortProbe>>,
     /// `None` if service ports are not served on this host.
     pub proxy: Option<Arc<dyn HostProxy>>,
+    /// `None` if this agent answers no DNS queries.
+    pub dns: Option<Arc<dyn HostDns>>,
     pub clock: Arc<dyn Clock>,
     pub metrics: RuntimeMetrics,
 }
@@ -136,6 +150,18 @@ pub trait HostProxy: Send + Sync + 'static {
 
     /// The report for the leader.
     fn report(&self) -> watch::Receiver<RoutesApplied>;
+
+    /// Requests of the last seconds, of one app or of all.
+    fn recent_traffic(&self, app: Option<&str>) -> RecentTraffic;
+
+    /// Adds the proxy's metrics.
+    fn sample(&self, samples: &mut Samples);
+}
+
+/// The DNS server of this host.
+pub trait HostDns: Send + Sync + 'static {
+    /// Passes on a message of the leader.
+    fn update_catalog(&self, changes: CatalogChanges);
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -172,7 +198,7 @@ impl Agent {
         records.iter().for_each(|record| view.set_task(record));
         let (results, inputs) = mpsc::channel(INPUTS_MAX);
         let clock = Arc::clone(&parts.clock);
-        let proxy = parts.proxy.clone();
+        let (proxy, dns) = (parts.proxy.clone(), parts.dns.clone());
         let proxy_report = proxy.as_ref().filter(|_| settings.feeds_proxy).map(|proxy| proxy.report());
         let operations = Operations::new(parts, settings.probe_host, results);
         let port_ranges = settings.totals.ports.clone();
@@ -180,6 +206,7 @@ impl Agent {
             id: data_dir.agent_id().clone(),
             hostname: settings.hostname,
             http: settings.http,
+            ip_address: settings.ip_address,
             totals: settings.totals,
             reserved: settings.reserved,
             attributes: settings.attributes,
@@ -192,14 +219,17 @@ impl Agent {
             return Err(AgentError::Info(validation_error));
         }
         let identity_token = data_dir.identity_token().clone();
+        let mut core = AgentCore::new(info, identity_token, data_dir.latest_fence().cloned(), records);
+        core.has_dns = dns.is_some();
         let event_loop = EventLoop {
-            core: AgentCore::new(info, identity_token, data_dir.latest_fence().cloned(), records),
+            core,
             data_dir,
             checkpoints,
             clock,
             operations,
             proxy,
             proxy_report,
+            dns,
             view: Arc::clone(&view),
             inputs,
             masters: settings.masters,

@@ -16,10 +16,14 @@ use super::AgentDependencies;
 use super::checkpoint::Checkpoints;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::effect::{Input, PortInUse, Timer};
+use super::evidence;
 use super::health::{self, HealthProbe, PROBES_MAX};
 use super::readiness;
+use super::readiness_probe::probe_until_ready;
 use super::{HostProxy, PortProbe};
-use crate::domain::{LaunchCheck, PortRanges, TaskId, TaskLaunch};
+use crate::domain::{
+    FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, TaskId, TaskLaunch,
+};
 use crate::env;
 use crate::telemetry::RuntimeMetrics;
 
@@ -27,6 +31,9 @@ use crate::telemetry::RuntimeMetrics;
 const STARTS_MAX: usize = 32;
 /// Concurrent stops and removals. Separate from starts, which may wait for images.
 const STOPS_MAX: usize = 32;
+
+/// Ended tasks whose output is read at the same time.
+const OUTPUTS_MAX: usize = 4;
 
 /// Dropping this value cancels the operations. Tasks keep running.
 pub(super) struct Operations {
@@ -42,6 +49,7 @@ pub(super) struct Operations {
     start_permits: Arc<Semaphore>,
     stop_permits: Arc<Semaphore>,
     probe_permits: Arc<Semaphore>,
+    output_permits: Arc<Semaphore>,
 }
 
 impl Operations {
@@ -59,6 +67,7 @@ impl Operations {
             start_permits: Arc::new(Semaphore::new(STARTS_MAX)),
             stop_permits: Arc::new(Semaphore::new(STOPS_MAX)),
             probe_permits: Arc::new(Semaphore::new(PROBES_MAX)),
+            output_permits: Arc::new(Semaphore::new(OUTPUTS_MAX)),
         }
     }
 
@@ -72,7 +81,7 @@ impl Operations {
 
     pub(super) fn start(&mut self, launch: Box<TaskLaunch>, check_ports: bool) {
         let (driver, permits) = (self.driver.clone(), self.start_permits.clone());
-        let call = self.timed_call("start", launch.container.is_some());
+        let call = self.timed_call("start", launch.needs_runtime());
         let port_probe = self.port_probe.clone().filter(|_| check_ports);
         let proxy = self.proxy.clone().filter(|_| check_ports);
         let cancellation = CancellationToken::new();
@@ -120,7 +129,7 @@ impl Operations {
 
     pub(super) fn stop(&mut self, handle: TaskHandle, grace: Duration) {
         let (driver, permits) = (self.driver.clone(), self.stop_permits.clone());
-        let call = self.timed_call("stop", handle.container.is_some());
+        let call = self.timed_call("stop", handle.needs_runtime());
         self.spawn(async move {
             let _permit = permits.acquire().await;
             let result = call.run(driver.stop(&handle, grace)).await;
@@ -128,9 +137,26 @@ impl Operations {
         });
     }
 
+    pub(super) fn reload(&mut self, handle: TaskHandle, launch: Box<TaskLaunch>) {
+        let driver = self.driver.clone();
+        self.spawn(async move {
+            let result = driver.reload(&handle, &launch).await;
+            Input::TaskReloaded { task: handle.task, index: launch.reload_index, result }
+        });
+    }
+
+    pub(super) fn collect_evidence(&mut self, handle: TaskHandle, responses: Vec<FailedResponse>) {
+        let (driver, permits) = (self.driver.clone(), self.output_permits.clone());
+        self.spawn(async move {
+            let _permit = permits.acquire().await;
+            let evidence = evidence::collect(&*driver, &handle, responses).await;
+            Input::EvidenceCollected { task: handle.task, evidence }
+        });
+    }
+
     pub(super) fn remove(&mut self, handle: TaskHandle) {
         let (driver, permits) = (self.driver.clone(), self.stop_permits.clone());
-        let call = self.timed_call("remove", handle.container.is_some());
+        let call = self.timed_call("remove", handle.needs_runtime());
         self.start_cancellations.remove(&handle.task);
         self.spawn(async move {
             let _permit = permits.acquire().await;
@@ -144,12 +170,29 @@ impl Operations {
         self.spawn(async move { Input::TasksListed(driver.list().await) });
     }
 
+    pub(super) fn list_volumes(&mut self) {
+        let driver = self.driver.clone();
+        self.spawn(async move { Input::VolumesListed(driver.list_volumes().await) });
+    }
+
+    /// Only logs errors: the next `list_volumes` finds the remaining volumes again.
+    pub(super) fn remove_volumes(&mut self, instance: InstanceId) {
+        let (driver, permits) = (self.driver.clone(), self.stop_permits.clone());
+        self.running.spawn(async move {
+            let _permit = permits.acquire().await;
+            match driver.remove_volumes(&instance).await {
+                Ok(()) => tracing::info!(%instance, "deleted persistent volumes"),
+                Err(error) => tracing::warn!(%instance, %error, "failed to delete persistent volumes"),
+            }
+        });
+    }
+
     fn timed_call(&self, operation: &'static str, is_container: bool) -> TimedCall {
         let driver_name = if is_container { "docker" } else { "process" };
         TimedCall { metrics: self.metrics.clone(), driver_name, operation }
     }
 
-    /// Determines which of `ports` are in use. `ports` must not include those of the agent's own tasks.
+    /// Determines which of `ports` are in use. `ports` must not include the ports of the agent's own tasks.
     pub(super) fn scan_ports(&mut self, ports: PortRanges) {
         let Some(probe) = self.port_probe.clone() else { return };
         self.spawn(async move { Input::PortsScanned(env::blocking(move || probe.in_use(&ports)).await) });
@@ -180,16 +223,18 @@ impl Operations {
 
     pub(super) fn start_health_checks(
         &mut self,
-        handle: &TaskHandle,
-        checks: Vec<LaunchCheck>,
+        task: &TaskId,
+        checks: Vec<(TaskHandle, LaunchCheck)>,
+        readiness_check: Option<LaunchReadinessCheck>,
         is_new_task: bool,
     ) {
-        self.stop_health_checks(&handle.task);
+        self.stop_health_checks(task);
         let mut started = Vec::with_capacity(checks.len());
-        for check in checks {
+        for (handle, launch) in checks {
             let probing = health::probe_repeatedly(HealthProbe {
-                check,
-                handle: handle.clone(),
+                launch,
+                task: task.clone(),
+                handle,
                 host: self.probe_host.clone(),
                 is_new_task,
                 driver: self.driver.clone(),
@@ -198,7 +243,13 @@ impl Operations {
             });
             started.push(self.running.spawn(env::inherit_rng(probing)));
         }
-        self.checks.insert(handle.task.clone(), started);
+        if let Some(check) = readiness_check {
+            let (host, permits) = (self.probe_host.clone(), self.probe_permits.clone());
+            let results = self.results.clone();
+            let probing = probe_until_ready(task.clone(), check, host, permits, results);
+            started.push(self.running.spawn(env::inherit_rng(probing)));
+        }
+        self.checks.insert(task.clone(), started);
     }
 
     /// Checks whether a task accepts connections. Without a port probe, as in the simulator, tasks have no sockets and

@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::io;
+use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use super::driver::Usage;
 
 /// A combination of process id, start time and boot id, which is never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +24,13 @@ pub(crate) struct ProcessIdentity {
 struct Stat {
     parent: i32,
     session: i32,
+    /// CPU time in clock ticks, including that of ended children.
+    cpu_ticks: u64,
     started: u64,
 }
+
+/// Clock ticks per second in `/proc`. The same on all architectures that Rust supports.
+const TICKS_PER_SECOND: u64 = 100;
 
 impl ProcessIdentity {
     /// The process that currently has this id.
@@ -84,6 +92,25 @@ pub(crate) fn children_of(parent: i32) -> Vec<i32> {
     all_pids().filter(|pid| stat(*pid).is_some_and(|now| now.parent == parent)).collect()
 }
 
+/// What the processes of a session use. `None` if there are none.
+pub(crate) fn session_usage(session: i32) -> Option<Usage> {
+    let members: Vec<(i32, Stat)> = all_pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
+    let members = members.into_iter().filter(|(_, stat)| stat.session == session);
+    members.fold(None, |sum: Option<Usage>, (pid, stat)| {
+        let sum = sum.unwrap_or_default();
+        let cpu_time = sum.cpu_time + Duration::from_millis(stat.cpu_ticks * 1000 / TICKS_PER_SECOND);
+        Some(Usage { cpu_time, memory_bytes: sum.memory_bytes + resident_bytes(pid).unwrap_or(0) })
+    })
+}
+
+/// From a line such as `VmRSS:      1234 kB`. Kernel threads and zombies have none.
+fn resident_bytes(pid: i32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kibibytes =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"))?;
+    kibibytes.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
+}
+
 /// The kernel's id of this boot, or an empty string if it is not available.
 pub(crate) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
@@ -110,9 +137,11 @@ fn stat(pid: i32) -> Option<Stat> {
 /// Source: proc_pid_stat(5).
 fn parse_stat(text: &str) -> Option<Stat> {
     let fields: Vec<&str> = text.rsplit_once(") ")?.1.split_whitespace().collect();
+    let cpu_times = fields.get(11..15)?.iter().map(|ticks| ticks.parse::<u64>().ok());
     Some(Stat {
         parent: fields.get(1)?.parse().ok()?,
         session: fields.get(3)?.parse().ok()?,
+        cpu_ticks: cpu_times.sum::<Option<u64>>()?,
         started: fields.get(19)?.parse().ok()?,
     })
 }
@@ -125,7 +154,7 @@ mod tests {
     fn parses_stat_with_parentheses_in_process_name() {
         let text = "7 (a) b) S 1 7 6 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 4242 1 2";
         let stat = parse_stat(text).unwrap();
-        assert_eq!((stat.parent, stat.session, stat.started), (1, 6, 4242));
+        assert_eq!((stat.parent, stat.session, stat.started, stat.cpu_ticks), (1, 6, 4242, 5 + 6 + 7 + 8));
     }
 
     #[test]

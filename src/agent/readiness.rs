@@ -1,7 +1,8 @@
 //! Decides whether a running task is ready for traffic.
 //!
-//! With health checks, a task is ready while all of them pass. Without any, it is ready once it has run for
-//! [`MIN_READY`] and accepts connections on all of its TCP ports. Then it stays ready until it stops.
+//! A task with checks is ready while all health checks pass, once its readiness check has passed. A task without checks is
+//! ready once it has run for `min_ready` and accepts connections on all of its TCP ports. Then it stays ready until it
+//! stops.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::health_evaluation::executed_checks;
 use super::task::Task;
-use crate::domain::{HealthResult, LaunchCheck, MIN_READY, PortProtocol, TaskState};
+use crate::domain::{PortProtocol, ReadinessResult, TaskState};
 use crate::env::net::TcpStream;
 
 /// Minimum and maximum delay before the ports of a task are checked again. In between, the delay is a tenth of the time
@@ -24,17 +25,35 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Docker's proxy accepts every connection, and closes it at once if the container does not listen.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Whether each check that the agent runs has succeeded last.
-pub(super) fn passes_checks(checks: &[LaunchCheck], results: &[HealthResult]) -> bool {
-    let passes = |index: u32| results.iter().any(|result| result.check == index && result.alive);
-    executed_checks(checks).iter().all(|launch| passes(launch.index))
-}
-
 impl Task {
-    /// Starts the wait for [`MIN_READY`] if the task has no health checks.
-    pub(super) fn await_readiness(&self, batch: &mut EffectBatch) {
+    /// Whether the latest result of each health check that the agent runs is good, and the readiness check has passed.
+    pub(super) fn passes_checks(&self) -> bool {
+        let results = &self.record.status.health;
+        let passes = |index: u32| results.iter().any(|result| result.check == index && result.alive);
+        let checks = executed_checks(&self.record.launch);
+        checks.iter().all(|launch| passes(launch.index)) && self.has_passed_readiness_check()
+    }
+
+    pub(super) fn has_passed_readiness_check(&self) -> bool {
+        self.record.status.readiness.as_ref().is_none_or(|result| result.is_ready)
+    }
+
+    pub(super) fn on_readiness_checked(&mut self, result: ReadinessResult, batch: &mut EffectBatch) {
+        let status = &mut self.record.status;
+        let is_new = status.readiness.as_ref().is_some_and(|last| !last.is_ready && **last != result);
+        if status.state != TaskState::Running || !is_new {
+            return;
+        }
+        status.readiness = Some(Box::new(result));
+        self.record.status.ready = self.passes_checks();
+        let message = self.record.status.message.clone();
+        self.set_status(TaskState::Running, &message, batch);
+    }
+
+    /// Checks the ports of a task without checks after `min_ready`.
+    pub(super) fn schedule_readiness_check(&self, batch: &mut EffectBatch) {
         if self.can_become_ready() {
-            let delay = MIN_READY.saturating_sub(self.running_for(batch));
+            let delay = self.record.launch.min_ready.saturating_sub(self.running_for(batch));
             batch.start_timer(delay, Timer::CheckReadiness(self.record.task().clone()));
         }
     }
@@ -48,7 +67,7 @@ impl Task {
         if ports.is_empty() {
             return self.on_ports_checked(true, batch);
         }
-        let is_container = self.record.launch.container.is_some();
+        let is_container = self.record.launch.needs_runtime();
         batch.act(Effect::CheckPorts { task: self.record.task().clone(), ports, is_container });
     }
 
@@ -69,7 +88,7 @@ impl Task {
 
     fn can_become_ready(&self) -> bool {
         let status = &self.record.status;
-        status.state == TaskState::Running && !status.ready && self.record.launch.health_checks.is_empty()
+        status.state == TaskState::Running && !status.ready && !self.has_checks()
     }
 
     fn running_for(&self, batch: &EffectBatch) -> Duration {

@@ -10,7 +10,7 @@ use crate::domain::{Process, Resources, TaskId, TaskLaunch, TaskState, TaskStatu
 use crate::protocol::{StatusUpdate, TaskReport};
 
 /// Time from TERM to KILL if the launch is unknown. Marathon's default.
-const DEFAULT_KILL_GRACE: Duration = Duration::from_secs(3);
+pub(super) const DEFAULT_KILL_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {
@@ -29,29 +29,9 @@ pub struct TaskRecord {
     /// Status updates that no leader has acknowledged, oldest first. At most one per state.
     #[serde(default)]
     pub unacknowledged: VecDeque<StatusUpdate>,
-    /// Set once a stop was requested.
+    /// Why the task has to stop. Set once the leader or the shutdown of the agent has requested it.
     #[serde(default)]
-    pub stop: Option<StopReason>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StopReason {
-    /// By the leader, or by the shutdown of the agent.
-    Requested { reason: String },
-    /// Contains the last failure of the health check.
-    Unhealthy { cause: String },
-}
-
-impl StopReason {
-    pub fn message(&self) -> String {
-        match self {
-            Self::Requested { reason } => reason.clone(),
-            // Marathon's text, which clients may parse in `lastTaskFailure`.
-            Self::Unhealthy { cause } => {
-                format!("Task was killed since health check failed. Reason: {cause}")
-            }
-        }
-    }
+    pub stop: Option<String>,
 }
 
 impl TaskRecord {
@@ -77,13 +57,39 @@ impl TaskRecord {
             process: Process::Image,
             container: None,
             env: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            fetch: Vec::new(),
+            volumes: Vec::new(),
+            agent_volumes: Vec::new(),
+            mounts: Vec::new(),
             user: None,
             resources: Resources::default(),
+            limits: Default::default(),
             ports: Vec::new(),
             health_checks: Vec::new(),
+            readiness_check: None,
             kill_grace: DEFAULT_KILL_GRACE,
+            min_ready: crate::domain::MIN_READY,
+            reload_index: 0,
+            containers: Vec::new(),
         };
         Self::accepted(launch, boot_id, now)
+    }
+
+    /// The record that one container of this pod would have as a task of its own.
+    pub fn of_container(&self, task: &TaskId) -> Option<Self> {
+        let container = self.launch.containers.iter().find(|container| container.task() == *task)?;
+        let pod = self.handle.as_ref().and_then(|handle| handle.pod.as_ref());
+        let handle = pod.and_then(|pod| pod.containers.iter().find(|handle| handle.task == *task)).cloned();
+        let launch = TaskLaunch { task: task.clone(), ..container.launch.clone() };
+        Some(Self { launch, handle, ..self.clone() })
+    }
+
+    /// What a health check runs in: the container that defines it, or the task.
+    pub fn checked_handle(&self, check: u32) -> TaskHandle {
+        let container = self.launch.container_of_check(check);
+        let record = container.and_then(|container| self.of_container(&container.task()));
+        record.as_ref().unwrap_or(self).handle_or_id_only()
     }
 
     pub fn task(&self) -> &TaskId {
@@ -94,15 +100,9 @@ impl TaskRecord {
         self.status.state.is_terminal()
     }
 
-    /// The handle. Before the start, one with only the task's id, which is enough for drivers to find the task.
+    /// Before the start, returns a handle with only the task's id, which is enough for drivers to find the task.
     pub fn handle_or_id_only(&self) -> TaskHandle {
-        self.handle.clone().unwrap_or_else(|| TaskHandle {
-            task: self.task().clone(),
-            container: self.launch.container.as_ref().map(|_| String::new()),
-            pid: None,
-            pid_started: None,
-            previous_agent: None,
-        })
+        self.handle.clone().unwrap_or_else(|| TaskHandle::of_launch(&self.launch))
     }
 
     /// Sets the status and queues it for the leader. Replaces a queued update of the same state, which bounds the queue.

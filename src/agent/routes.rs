@@ -5,19 +5,27 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
+use super::HostProxy;
+use super::driver::{DriverError, OutputLine, OutputRange, SANDBOX, TaskDriver, TaskHandle};
+use super::exec::CommandRunner;
+use super::files::{self, SandboxFile};
 use super::record::TaskRecord;
+use super::usage::usage_json;
 use super::view::AgentView;
 use crate::domain::{TaskId, Timestamp};
 use crate::env;
 use crate::env::fs::FileExt;
+use crate::protocol::EXEC_PROTOCOL;
 use crate::telemetry::RenderedMetrics;
+use crate::transport::Security;
 
 /// Maximum number of bytes of output per response.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
@@ -33,22 +41,32 @@ struct Context {
     metrics: MetricsPage,
     tasks_dir: PathBuf,
     driver: Arc<dyn TaskDriver>,
+    proxy: Option<Arc<dyn HostProxy>>,
+    commands: Option<CommandRunner>,
 }
 
-/// `tasks_dir` is the parent directory of the tasks' directories.
+/// `tasks_dir` is the parent directory of the tasks' directories. `exec` authenticates masters that run commands in tasks;
+/// `None` forbids such commands.
 pub fn router(
     view: Arc<AgentView>,
     metrics: MetricsPage,
     tasks_dir: PathBuf,
     driver: Arc<dyn TaskDriver>,
+    proxy: Option<Arc<dyn HostProxy>>,
+    exec: Option<Security>,
 ) -> Router {
+    let commands =
+        exec.map(|security| CommandRunner { view: view.clone(), driver: driver.clone(), security });
     Router::new()
         .route("/ping", get(|| async { "pong" }))
         .route("/metrics", get(show_metrics))
+        .route("/v1/exec", post(run_command))
         .route("/v1/tasks", get(list_tasks))
+        .route("/v1/tasks/{id}/files", get(read_file))
+        .route("/v1/usage", get(show_usage))
         .route("/v1/tasks/{id}/logs", get(stream_logs))
         .route("/v1/tasks/{id}/{stream}", get(show_output))
-        .with_state(Context { view, metrics, tasks_dir, driver })
+        .with_state(Context { view, metrics, tasks_dir, driver, proxy, commands })
 }
 
 async fn show_metrics(State(context): State<Context>, headers: HeaderMap) -> Response {
@@ -65,6 +83,8 @@ struct TaskBody {
     app: String,
     state: &'static str,
     message: String,
+    /// Whether it can receive traffic.
+    ready: bool,
     pid: Option<i32>,
     container: Option<String>,
     ports: Vec<u16>,
@@ -79,6 +99,7 @@ impl TaskBody {
             app: record.launch.app,
             state: record.status.state.as_str(),
             message: record.status.message,
+            ready: record.status.ready,
             pid: handle.as_ref().and_then(|handle| handle.pid),
             container: handle.and_then(|handle| handle.container),
             ports: record.launch.ports.iter().map(|port| port.host).collect(),
@@ -96,6 +117,16 @@ async fn list_tasks(State(context): State<Context>) -> Response {
     axum::Json(Tasks { tasks }).into_response()
 }
 
+#[derive(Deserialize)]
+struct UsageQuery {
+    app: Option<String>,
+}
+
+async fn show_usage(State(context): State<Context>, Query(query): Query<UsageQuery>) -> Response {
+    let Context { view, driver, proxy, .. } = &context;
+    axum::Json(usage_json(view, &**driver, proxy.as_deref(), query.app.as_deref()).await).into_response()
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct LogRange {
@@ -103,6 +134,8 @@ struct LogRange {
     tail: Option<u32>,
     /// Time in Marathon's format.
     since: Option<String>,
+    /// Whether each line starts with the time at which it was written.
+    timestamps: bool,
 }
 
 /// stdout and stderr of a process or container, in the order in which they were written.
@@ -122,20 +155,99 @@ async fn stream_logs(
     let task = TaskId::new(id.as_str());
     let record = context.view.task(&task);
     // The output of the latest tasks is kept for some time after they were removed.
-    let removed = || TaskHandle { task, container: None, pid: None, pid_started: None, previous_agent: None };
+    let removed = || TaskHandle::new(task);
     let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
         return not_found(format!("task {id:?} has not started yet"));
     };
+    let with_times = range.timestamps;
     let range = OutputRange { follow: range.follow, tail: range.tail, since };
     match context.driver.output(&handle, range).await {
         Ok(output) => {
-            ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(output)).into_response()
+            let mut is_new_line = true;
+            let text = output.map(move |lines| lines.map(|lines| text(&lines, with_times, &mut is_new_line)));
+            ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
         }
         Err(DriverError::Missing) => {
             not_found(format!("task {id:?} is not on this agent, or its output was deleted"))
         }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
+}
+
+/// `is_new_line` is whether the text before ended with a line break.
+fn text(lines: &[OutputLine], with_times: bool, is_new_line: &mut bool) -> Bytes {
+    let mut text = Vec::with_capacity(lines.iter().map(|line| line.text.len() + 32).sum());
+    for line in lines {
+        if with_times && *is_new_line {
+            // A dash if the time is unknown, so that every line has the same fields.
+            text.extend_from_slice(line.at.map_or("- ".to_owned(), |at| format!("{at} ")).as_bytes());
+        }
+        text.extend_from_slice(&line.text);
+        *is_new_line = line.text.ends_with(b"\n");
+    }
+    text.into()
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct FileQuery {
+    /// Relative to the sandbox.
+    path: String,
+}
+
+/// Lists a directory of a task's sandbox, or returns a file.
+async fn read_file(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    Query(FileQuery { path }): Query<FileQuery>,
+) -> Response {
+    let Some(record) = context.view.task(&TaskId::new(id.as_str())) else {
+        return not_found(format!("task {id:?} is not on this agent; files are deleted when a task ends"));
+    };
+    if let Some(response) = refuse_pod(&record) {
+        return response;
+    }
+    let sandbox = context.tasks_dir.join(record.task().as_str()).join(SANDBOX);
+    match files::open(&sandbox, &path).await {
+        Ok(SandboxFile::Directory(entries)) => {
+            axum::Json(serde_json::json!({ "path": path, "entries": entries })).into_response()
+        }
+        Ok(SandboxFile::File { name, bytes, content }) => {
+            let name: String =
+                name.chars().map(|it| if it.is_ascii_graphic() && it != '"' { it } else { '_' }).collect();
+            let headers = [
+                // Browsers must not show files of tasks as pages of this server.
+                (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+                (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+                (header::CONTENT_LENGTH, bytes.to_string()),
+            ];
+            (headers, Body::from_stream(content)).into_response()
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            not_found(format!("{path:?} does not exist in the sandbox of task {id}"))
+        }
+        Err(error) => {
+            let leads_out = error.kind() == std::io::ErrorKind::CrossesDevices;
+            let reason = if leads_out { "it is outside".to_owned() } else { error.to_string() };
+            let text = format!("cannot read {path:?} in the sandbox of task {id}: {reason}\n");
+            (StatusCode::FORBIDDEN, text).into_response()
+        }
+    }
+}
+
+/// Upgrades the connection of a master to one for a command in a task.
+async fn run_command(State(context): State<Context>, mut request: Request) -> Response {
+    let Some(commands) = context.commands else {
+        let text = "commands in tasks are not allowed; start the agent with --allow exec\n";
+        return (StatusCode::FORBIDDEN, text).into_response();
+    };
+    if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != EXEC_PROTOCOL) {
+        let text = format!("expected an upgrade to {EXEC_PROTOCOL}; use 'platformd exec'\n");
+        return (StatusCode::UPGRADE_REQUIRED, text).into_response();
+    }
+    env::spawn(commands.serve(hyper::upgrade::on(&mut request)));
+    let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, EXEC_PROTOCOL)];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
 #[derive(Deserialize)]
@@ -156,6 +268,9 @@ async fn show_output(
     let Some(record) = context.view.task(&TaskId::new(id.as_str())) else {
         return not_found(format!("task {id:?} not found on this agent"));
     };
+    if let Some(response) = refuse_pod(&record) {
+        return response;
+    }
     if let Some(container) = record.handle.and_then(|handle| handle.container) {
         return not_found(format!("Docker stores the output of containers; run: docker logs {container}"));
     }
@@ -204,6 +319,13 @@ fn read_range(
     Ok((start, bytes))
 }
 
+/// Each container of a pod has its own sandbox and output files.
+fn refuse_pod(record: &TaskRecord) -> Option<Response> {
+    let container = record.launch.containers.first()?.task();
+    let task = record.task();
+    Some(not_found(format!("task {task} is a pod; add the name of a container to the id, as in {container}")))
+}
+
 fn not_found(text: String) -> Response {
     (StatusCode::NOT_FOUND, text + "\n").into_response()
 }
@@ -239,7 +361,7 @@ mod tests {
         let metrics: MetricsPage =
             Arc::new(|_| RenderedMetrics { content_type: "text/plain", body: "up 1\n".to_owned() });
         let driver = Arc::new(crate::agent::driver::fake::FakeMachine::new().driver());
-        let router = router(view, metrics, dir.path().to_owned(), driver);
+        let router = router(view, metrics, dir.path().to_owned(), driver, None, None);
 
         assert_eq!(get(&router, "/ping").await, (200, "pong".to_owned()));
         assert_eq!(get(&router, "/metrics").await, (200, "up 1\n".to_owned()));

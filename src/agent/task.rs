@@ -1,17 +1,17 @@
-//! Lifecycle of one task: stop, end and removal. `task_start` handles the start.
+//! Lifecycle of one task: stop, end and removal. `task_start` handles the start, `task_reload` changed keys.
 //!
 //! A [`Task`] consists of the record on disk and the operations in progress.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::driver::{DriverError, Ended};
+use super::driver::{DriverError, Ended, TaskHandle};
 use super::effect::{Effect, Timer};
 use super::effect_batch::{EffectBatch, next_status};
 use super::exit_text;
 use super::health_evaluation::{self, ProbeResult};
-use super::readiness::passes_checks;
-use super::record::{StopReason, TaskRecord};
-use crate::domain::{Exit, TaskState, TaskStatus};
+use super::record::TaskRecord;
+use crate::domain::{Exit, FailedResponse, TaskLaunch, TaskState, TaskStatus};
 
 /// First delay after a failed driver call. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -31,8 +31,13 @@ pub(super) struct Task {
     is_removing: bool,
     pub(super) is_start_retry_scheduled: bool,
     is_stop_retry_scheduled: bool,
+    /// Configuration that the task does not have yet. See `task_reload`.
+    pub(super) newer_launch: Option<Box<TaskLaunch>>,
+    pub(super) is_reloading: bool,
     /// Number of consecutive failed driver calls.
     pub(super) failed_attempts: u32,
+    /// The latest response to each health check that failed.
+    failed_responses: BTreeMap<u32, String>,
 }
 
 impl Task {
@@ -47,7 +52,10 @@ impl Task {
             is_removing: false,
             is_start_retry_scheduled: false,
             is_stop_retry_scheduled: false,
+            newer_launch: None,
+            is_reloading: false,
             failed_attempts: 0,
+            failed_responses: BTreeMap::new(),
         }
     }
 
@@ -59,7 +67,7 @@ impl Task {
             }
             return;
         }
-        let is_container = self.record.handle.as_ref().is_some_and(|handle| handle.container.is_some());
+        let is_container = self.record.handle.as_ref().is_some_and(TaskHandle::needs_runtime);
         if self.record.boot_id != boot_id && !is_container {
             return self.finish(TaskState::Lost, exit_text::HOST_REBOOTED, None, batch);
         }
@@ -68,23 +76,22 @@ impl Task {
             (_, Some(_)) => self.send_stop(batch),
             (Some(_), None) => {
                 self.start_health_checks(false, batch);
-                self.await_readiness(batch);
+                self.schedule_readiness_check(batch);
             }
         }
         self.wait_for_exit(batch);
     }
 
     /// Reports the task as killing and stops it. Later calls have no effect.
-    pub(super) fn request_stop(&mut self, reason: StopReason, batch: &mut EffectBatch) {
+    pub(super) fn request_stop(&mut self, reason: &str, batch: &mut EffectBatch) {
         if self.record.is_ended() || self.record.stop.is_some() {
             return;
         }
-        let message = reason.message();
-        self.record.stop = Some(reason);
-        if self.has_health_checks() {
+        self.record.stop = Some(reason.to_owned());
+        if self.has_checks() {
             batch.act(Effect::StopHealthChecks(self.record.task().clone()));
         }
-        self.set_status(TaskState::Killing, &message, batch);
+        self.set_status(TaskState::Killing, reason, batch);
         if self.is_starting {
             // `on_started` stops the task. A concurrent stop could miss what the start creates.
             batch.act(Effect::CancelStart(self.record.task().clone()));
@@ -147,7 +154,9 @@ impl Task {
         let was_rebooted = self.record.boot_id != boot_id;
         match result {
             Ok(ended) if self.record.stop.is_some() => self.finish_killed(Some(ended.exit), batch),
-            Err(DriverError::Missing) if self.record.stop.is_some() => self.finish_killed(None, batch),
+            Err(DriverError::Missing | DriverError::Interrupted(_)) if self.record.stop.is_some() => {
+                self.finish_killed(None, batch);
+            }
             Ok(ended) if was_rebooted => {
                 self.finish(TaskState::Lost, exit_text::HOST_REBOOTED, Some(ended.exit), batch);
             }
@@ -155,6 +164,8 @@ impl Task {
                 let message = if was_rebooted { exit_text::HOST_REBOOTED } else { exit_text::MISSING };
                 self.finish(TaskState::Lost, message, None, batch);
             }
+            // Unlike `Lost`, does not delay the next launch.
+            Err(DriverError::Interrupted(reason)) => self.finish(TaskState::Killed, reason, None, batch),
             Ok(ended) => {
                 let is_success = ended.exit.code == Some(0) && !ended.exit.out_of_memory;
                 let state = if is_success { TaskState::Finished } else { TaskState::Failed };
@@ -175,14 +186,13 @@ impl Task {
         }
         let launch_check = self.record.launch.health_checks.iter().find(|check| check.index == result.check);
         let Some(check) = launch_check.map(|launch| launch.check.clone()) else { return };
+        self.failed_responses.extend(result.response.clone().map(|response| (result.check, response)));
         let since = self.record.running_since.unwrap_or(batch.now);
         let health = &mut self.record.status.health;
-        let evaluation = health_evaluation::evaluate(&check, health, result, since, batch.now);
-        let ready = passes_checks(&self.record.launch.health_checks, health);
+        let should_report = health_evaluation::evaluate(&check, health, result, since, batch.now);
+        let ready = self.passes_checks();
         let is_ready_changed = std::mem::replace(&mut self.record.status.ready, ready) != ready;
-        if let Some(cause) = evaluation.kill_reason {
-            self.request_stop(StopReason::Unhealthy { cause }, batch);
-        } else if evaluation.should_report || is_ready_changed {
+        if should_report || is_ready_changed {
             let message = self.record.status.message.clone();
             self.set_status(TaskState::Running, &message, batch);
         }
@@ -196,16 +206,22 @@ impl Task {
         exit: Option<Exit>,
         batch: &mut EffectBatch,
     ) {
-        if self.has_health_checks() && self.record.stop.is_none() {
+        if self.has_checks() && self.record.stop.is_none() {
             batch.act(Effect::StopHealthChecks(self.record.task().clone()));
         }
         self.failed_attempts = 0;
         let status = next_status(&self.record.status, state, batch.now, message);
         batch.send_update(self.record.queue_update(TaskStatus { exit, ..status }));
+        let is_unhealthy = self.record.status.health.iter().any(|result| !result.alive);
+        if exit.is_some() && state != TaskState::Lost && (self.record.stop.is_none() || is_unhealthy) {
+            let responses = std::mem::take(&mut self.failed_responses).into_iter();
+            let responses = responses.map(|(check, body)| FailedResponse { check, body }).collect();
+            batch.act(Effect::CollectEvidence { handle: self.record.handle_or_id_only(), responses });
+        }
     }
 
     pub(super) fn finish_killed(&mut self, exit: Option<Exit>, batch: &mut EffectBatch) {
-        let message = self.record.stop.as_ref().map(StopReason::message).unwrap_or_default();
+        let message = self.record.stop.clone().unwrap_or_default();
         self.finish(TaskState::Killed, &message, exit, batch);
     }
 
@@ -254,18 +270,24 @@ impl Task {
     }
 
     pub(super) fn start_health_checks(&self, is_new_task: bool, batch: &mut EffectBatch) {
-        if self.has_health_checks() {
-            let checks = health_evaluation::executed_checks(&self.record.launch.health_checks);
+        if self.has_checks() {
+            let launch = &self.record.launch;
+            let checks = health_evaluation::executed_checks(launch).into_iter();
             batch.act(Effect::StartHealthChecks {
-                handle: self.record.handle_or_id_only(),
-                checks,
+                task: self.record.task().clone(),
+                checks: checks.map(|check| (self.record.checked_handle(check.index), check)).collect(),
+                readiness_check: launch
+                    .readiness_check
+                    .clone()
+                    .filter(|_| !self.has_passed_readiness_check()),
                 is_new_task,
             });
         }
     }
 
-    fn has_health_checks(&self) -> bool {
-        !self.record.launch.health_checks.is_empty()
+    pub(super) fn has_checks(&self) -> bool {
+        let launch = &self.record.launch;
+        !launch.health_checks.is_empty() || launch.readiness_check.is_some()
     }
 
     pub(super) fn next_retry_delay(&mut self) -> Duration {

@@ -64,13 +64,15 @@ impl Task {
         self.record.handle = Some(started.handle);
         self.record.running_since = Some(batch.now);
         self.record.status.ip_addresses = started.ip_addresses;
+        self.record.status.readiness = self.record.launch.readiness_check.as_ref().map(|_| Box::default());
         if self.record.stop.is_some() {
             batch.save(self.record.task());
             self.send_stop(batch);
         } else {
             self.set_status(TaskState::Running, "", batch);
             self.start_health_checks(true, batch);
-            self.await_readiness(batch);
+            self.schedule_readiness_check(batch);
+            self.send_reload(batch);
         }
         self.wait_for_exit(batch);
     }
@@ -85,7 +87,8 @@ impl Task {
         }
         if !self.may_exist && self.failed_attempts + 1 >= START_ATTEMPTS_MAX {
             let message = format!("could not be started: {reason}");
-            return self.finish(TaskState::Failed, &message, None, batch);
+            // Not the fault of the task.
+            return self.finish(TaskState::Dropped, &message, None, batch);
         }
         let message = if self.may_exist {
             format!("may be running; will be checked once the runtime is available: {reason}")
@@ -113,8 +116,8 @@ impl Task {
             None => conflict.port.to_string(),
         };
         let ports: Vec<String> = ports.iter().map(describe).collect();
-        let message =
-            format!("host port already in use: {}; free it, or give the app another port", ports.join(", "));
-        self.finish(TaskState::Failed, &message, None, batch);
+        let message = format!("host port already in use: {}", ports.join(", "));
+        // The masters learn which ports are in use, and place the instance where its ports are free.
+        self.finish(TaskState::Dropped, &message, None, batch);
     }
 }

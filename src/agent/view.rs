@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use tokio::sync::watch;
+
 use super::core::AgentCore;
+use super::driver::TaskHandle;
 use super::record::TaskRecord;
 use crate::domain::{TaskId, TaskState};
 use crate::protocol::Fence;
@@ -12,6 +15,8 @@ use crate::telemetry::{Samples, metrics};
 #[derive(Debug, Default)]
 pub struct AgentView {
     tasks: RwLock<BTreeMap<TaskId, TaskRecord>>,
+    /// Notified when a task is added or its record changes, but not when it is removed.
+    changes: watch::Sender<()>,
     summary: RwLock<Summary>,
 }
 
@@ -20,7 +25,7 @@ struct Summary {
     is_registered: bool,
     last_fence: Option<Fence>,
     unacknowledged: usize,
-    held_ports: u32,
+    held_port_count: u32,
     has_disk_pressure: bool,
     closed_service_ports: usize,
 }
@@ -43,8 +48,20 @@ impl AgentView {
         self.read_tasks().values().cloned().collect()
     }
 
+    /// Also returns a single container of a pod, if `task` is its id.
     pub fn task(&self, task: &TaskId) -> Option<TaskRecord> {
-        self.read_tasks().get(task).cloned()
+        let tasks = self.read_tasks();
+        tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Handles of all tasks that have started, each with its app. Includes ended ones that are not removed yet.
+    pub(super) fn started_tasks(&self) -> Vec<(TaskHandle, String)> {
+        let with_app = |record: &TaskRecord| Some((record.handle.clone()?, record.launch.app.clone()));
+        self.read_tasks().values().filter_map(with_app).collect()
     }
 
     /// Whether the agent is registered with a leader.
@@ -57,9 +74,9 @@ impl AgentView {
         self.summary().last_fence
     }
 
-    /// Ports of the agent's ranges that other programs use.
-    pub fn held_ports(&self) -> u32 {
-        self.summary().held_ports
+    /// Number of ports in the agent's ranges that other programs use.
+    pub fn held_port_count(&self) -> u32 {
+        self.summary().held_port_count
     }
 
     pub fn has_disk_pressure(&self) -> bool {
@@ -79,7 +96,7 @@ impl AgentView {
         samples.set_count(&metrics::CONNECTED, &[], summary.is_registered.into());
         samples.set_count(&metrics::LEADER_TERM, &[], summary.last_fence.map_or(0, |fence| fence.term));
         samples.set_count(&metrics::UNACKNOWLEDGED, &[], unacknowledged);
-        samples.set_count(&metrics::HELD_PORTS, &[], summary.held_ports.into());
+        samples.set_count(&metrics::HELD_PORTS, &[], summary.held_port_count.into());
         samples.set_count(&metrics::DISK_PRESSURE, &[], summary.has_disk_pressure.into());
         let closed_ports = u64::try_from(summary.closed_service_ports).unwrap_or(u64::MAX);
         samples.set_count(&metrics::CLOSED_SERVICE_PORTS, &[], closed_ports);
@@ -87,6 +104,7 @@ impl AgentView {
 
     pub(super) fn set_task(&self, record: &TaskRecord) {
         self.write_tasks().insert(record.task().clone(), record.clone());
+        self.changes.send_replace(());
     }
 
     pub(super) fn remove_task(&self, task: &TaskId) {
@@ -98,7 +116,7 @@ impl AgentView {
             is_registered: core.is_registered(),
             last_fence: core.last_fence().cloned(),
             unacknowledged: core.unacknowledged_count(),
-            held_ports: core.held_ports().count(),
+            held_port_count: core.held_ports().count(),
             has_disk_pressure: core.conditions().disk_pressure.is_some(),
             closed_service_ports: core.closed_service_ports(),
         };

@@ -32,7 +32,7 @@ pub struct PathId(String);
 
 impl PathId {
     /// Resolves `.` and `..`.
-    fn of(segments: &[&str]) -> Self {
+    pub(super) fn of(segments: &[&str]) -> Self {
         let mut resolved: Vec<&str> = Vec::new();
         for segment in segments {
             match *segment {
@@ -55,7 +55,7 @@ impl PathId {
         &self.0
     }
 
-    fn child(&self, segment: &str) -> Self {
+    pub(super) fn child(&self, segment: &str) -> Self {
         Self(format!("{}/{segment}", self.0.trim_end_matches('/')))
     }
 }

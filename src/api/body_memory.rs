@@ -77,7 +77,7 @@ impl BodyBuffer {
     }
 
     /// # Errors
-    /// If there is no memory although all older bodies were given up, or if this one was.
+    /// If there is no memory even after giving up all older bodies, or if this body was already given up.
     pub(super) fn extend(&mut self, data: &[u8]) -> Result<(), GivenUp> {
         let before = self.bytes.capacity();
         let needed = self.bytes.len() + data.len();

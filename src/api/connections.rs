@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// When all connections are in use, one out of this many is closed, so that not every new connection has to
-/// look at all others.
-const CLOSED_SHARE: usize = 32;
+/// When all connections are in use, up to `max` divided by this many idle connections are closed at once, so that
+/// not every new connection causes a scan of all connections.
+const CLOSE_BATCH_DIVISOR: usize = 32;
 
 pub(super) struct Connections {
     max: usize,
@@ -20,6 +20,10 @@ pub(super) struct Connections {
     open: Mutex<Open>,
     /// Requests that are being handled.
     handled: AtomicUsize,
+    /// Responses that continue until the client closes them.
+    streams: AtomicUsize,
+    /// Requests that wait for a change of the state.
+    held: AtomicUsize,
     /// Handled requests that wait for the rest of their body.
     awaiting_body: AtomicUsize,
     closed: Notify,
@@ -39,6 +43,7 @@ struct Activity {
     is_handled: AtomicBool,
     awaits_body: AtomicBool,
     has_unread_body: AtomicBool,
+    has_stream: AtomicBool,
     should_close: Notify,
 }
 
@@ -52,8 +57,17 @@ impl Activity {
 
 impl Connections {
     pub(super) fn new(max: usize) -> Arc<Self> {
-        let (open, handled, awaiting_body, closed) = Default::default();
-        Arc::new(Self { max, started_at: Instant::now(), open, handled, awaiting_body, closed })
+        let (open, handled, streams, held, awaiting_body, closed) = Default::default();
+        Arc::new(Self {
+            max,
+            started_at: Instant::now(),
+            open,
+            handled,
+            streams,
+            held,
+            awaiting_body,
+            closed,
+        })
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -70,10 +84,11 @@ impl Connections {
     /// Closes the longest idle connections. Returns whether there were any.
     fn close_idle(&self) -> bool {
         let mut open = self.open();
-        let idle = open.by_number.iter().filter(|(_, it)| !it.is_busy());
+        let idle =
+            open.by_number.iter().filter(|(_, it)| !it.is_busy() && !it.has_stream.load(Ordering::Acquire));
         let mut idle: Vec<(u64, u64)> =
             idle.map(|(number, it)| (it.last_io_millis.load(Ordering::Relaxed), *number)).collect();
-        let count = self.max.div_ceil(CLOSED_SHARE);
+        let count = self.max.div_ceil(CLOSE_BATCH_DIVISOR);
         if idle.len() > count {
             idle.select_nth_unstable(count);
             idle.truncate(count);
@@ -143,7 +158,7 @@ impl Connection {
     }
 
     /// Marks the connection as busy until the result is dropped. A quarter of the connections is kept for
-    /// `reserved` requests: returns `None` if the other ones are busy.
+    /// reserved requests. For any other request, returns `None` if three quarters are busy.
     pub(super) fn begin_request(self: &Arc<Self>, is_reserved: bool) -> Option<Handling> {
         let table = &self.table;
         let busy =
@@ -155,6 +170,23 @@ impl Connection {
         self.set_unread_body(false);
         self.activity.is_handled.store(true, Ordering::Release);
         Some(Handling(Arc::clone(self)))
+    }
+
+    /// Keeps the connection open until the result is dropped, although nothing may be sent for a long time. Returns
+    /// `None` if a quarter of all connections are used like this.
+    pub(super) fn open_stream(self: &Arc<Self>) -> Option<OpenStream> {
+        let has_room = |count: usize| (count < self.table.max.div_ceil(4)).then(|| count + 1);
+        self.table.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).ok()?;
+        self.activity.has_stream.store(true, Ordering::Release);
+        Some(OpenStream(Arc::clone(self)))
+    }
+
+    /// Counts the request as held until the result is dropped. Returns `None` at the limit of held requests:
+    /// 10,240 by default, or five eighths of the connection limit.
+    pub(super) fn hold(self: &Arc<Self>) -> Option<HeldConnection> {
+        let has_room = |count: usize| (count < self.table.max * 5 / 8).then(|| count + 1);
+        self.table.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).ok()?;
+        Some(HeldConnection(Arc::clone(&self.table)))
     }
 
     /// Marks the connection as idle until the result is dropped, since the client has to send more of a body.
@@ -172,6 +204,25 @@ impl Drop for Handling {
     fn drop(&mut self) {
         self.0.activity.is_handled.store(false, Ordering::Release);
         self.0.table.handled.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A request that waits for a change of the state.
+pub(super) struct HeldConnection(Arc<Connections>);
+
+impl Drop for HeldConnection {
+    fn drop(&mut self) {
+        self.0.held.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A response without an end.
+pub(super) struct OpenStream(Arc<Connection>);
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.0.activity.has_stream.store(false, Ordering::Release);
+        self.0.table.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -216,9 +267,18 @@ mod tests {
             assert_eq!(closing, [expected]);
             std::mem::forget(table.add().begin_request(true));
         }
-        // Now all are busy, so the next one has to wait for the end of one.
+        // Now all connections are busy, so a new connection has to wait until another closes.
         assert!(table.make_room().now_or_never().is_none());
         drop((half_sent, open));
+    }
+
+    #[test]
+    fn holds_ten_thousand_requests_and_keeps_connections_for_others() {
+        let connection = Connections::new(16 * 1024).add();
+        let held: Vec<_> = std::iter::from_fn(|| connection.hold()).collect();
+        assert_eq!(held.len(), 10_240);
+        drop(held);
+        assert!(connection.hold().is_some());
     }
 
     #[tokio::test]

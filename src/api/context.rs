@@ -6,16 +6,19 @@ use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::consul::HeldRequests;
 use super::error::ApiError;
-use super::v2::AppLists;
+use super::event_feed::EventFeed;
+use super::v2::{AppLists, EncodedApps};
 use crate::domain::{AgentId, Strategy, Timestamp};
-use crate::endpoints::ClosedPort;
+use crate::endpoints::{ClosedPort, SharedCatalog};
 use crate::env::Clock;
 use crate::scheduler::{IneligibleAgents, draining_agents};
 use crate::service::ClusterService;
 use crate::state::ClusterState;
 use crate::store::{Leadership, Master, StateStore, View};
 use crate::telemetry::Registry;
+use crate::transport::Security;
 
 /// Shared by all request handlers. Cheap to clone.
 #[derive(Clone)]
@@ -32,7 +35,14 @@ pub struct Context {
     pub members: Arc<dyn Members>,
     pub step_down: Arc<dyn StepDown>,
     pub availability: Arc<dyn AvailabilitySource>,
+    /// The service catalog.
+    pub catalog: Arc<SharedCatalog>,
     pub app_lists: Arc<AppLists>,
+    pub encoded_apps: Arc<EncodedApps>,
+    pub events: Arc<EventFeed>,
+    pub held_requests: Arc<HeldRequests>,
+    /// Authenticates agents that run commands of clients.
+    pub security: Security,
 }
 
 impl Context {
@@ -129,6 +139,8 @@ pub struct Member {
     pub votes: bool,
     /// Whether it answers this master.
     pub is_reachable: bool,
+    /// Log entries that it has not received yet. Only the leader knows.
+    pub entries_behind: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

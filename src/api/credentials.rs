@@ -14,8 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::{Digest, SHA256, digest};
 
-use super::ApiError;
+use super::{ApiError, consul};
 use crate::env::private_file::{PrivateFileError, read_private};
+use crate::service::as_user;
 
 /// Users per file. Larger organizations need a proxy with a user directory.
 const USERS_MAX: usize = 100;
@@ -40,7 +41,8 @@ pub enum CredentialsError {
 
 /// Users of the API. Only digests are compared, so that timing reveals nothing about a password.
 pub struct Credentials {
-    digests: Vec<Digest>,
+    /// Names, and digests of names with passwords.
+    users: Vec<(Arc<str>, Digest)>,
     /// `Authorization` header for programs that use the same file.
     first: String,
 }
@@ -74,8 +76,12 @@ impl Credentials {
         if pairs.len() > USERS_MAX {
             return Err(CredentialsError::TooMany);
         }
-        let digests = pairs.into_iter().map(|pair| digest(&SHA256, pair.as_bytes())).collect();
-        Ok(Self { digests, first: format!("Basic {first}") })
+        let user = |pair: &str| {
+            let name = pair.split(':').next().unwrap_or_default();
+            (name.into(), digest(&SHA256, pair.as_bytes()))
+        };
+        let users = pairs.into_iter().map(user).collect();
+        Ok(Self { users, first: format!("Basic {first}") })
     }
 
     /// Value of the `Authorization` header with the first credentials of the file.
@@ -83,15 +89,14 @@ impl Credentials {
         &self.first
     }
 
-    fn authorize(&self, headers: &HeaderMap) -> bool {
+    /// The user who sent the request.
+    fn authorize(&self, headers: &HeaderMap) -> Option<Arc<str>> {
         let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let parts = value.and_then(|value| value.split_once(' '));
         let encoded = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let Some(pair) = encoded.and_then(|(_, encoded)| BASE64.decode(encoded.trim()).ok()) else {
-            return false;
-        };
-        let given = digest(&SHA256, &pair);
-        self.digests.iter().any(|valid| valid.as_ref() == given.as_ref())
+        let given = digest(&SHA256, &encoded.and_then(|(_, encoded)| BASE64.decode(encoded.trim()).ok())?);
+        let found = self.users.iter().find(|(_, valid)| valid.as_ref() == given.as_ref());
+        found.map(|(name, _)| Arc::clone(name))
     }
 }
 
@@ -103,9 +108,36 @@ pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>
     }
 }
 
-async fn authenticate(State(credentials): State<Arc<Credentials>>, request: Request, next: Next) -> Response {
-    if PUBLIC_PATHS.contains(&request.uri().path()) || credentials.authorize(request.headers()) {
+/// Attributes changes by requests without credentials to `user`, if set.
+pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
+    match user {
+        None => router,
+        Some(user) => router.layer(middleware::from_fn(move |request: Request, next: Next| {
+            as_user(Arc::clone(&user), next.run(request))
+        })),
+    }
+}
+
+async fn authenticate(
+    State(credentials): State<Arc<Credentials>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Some(token) = consul::token_of(&request) {
+        // Converts the token to basic authentication, which the leader also receives if the request is forwarded.
+        if let Ok(value) = HeaderValue::try_from(format!("Basic {}", BASE64.encode(token))) {
+            request.headers_mut().insert(header::AUTHORIZATION, value);
+        }
+    }
+    let user = credentials.authorize(request.headers());
+    if let Some(user) = user {
+        return as_user(user, next.run(request)).await;
+    }
+    if PUBLIC_PATHS.contains(&request.uri().path()) {
         return next.run(request).await;
+    }
+    if consul::is_consul_path(request.uri().path()) {
+        return consul::permission_denied();
     }
     let message = "Credentials are missing or wrong. Use basic authentication with a user from the \
                    --http-credentials file, for example: curl -u NAME:PASSWORD.";
@@ -167,11 +199,31 @@ mod tests {
         assert_eq!(status("/ping", None).await, (StatusCode::OK, false));
     }
 
+    #[tokio::test]
+    async fn accepts_tokens_of_consul_clients() {
+        let check = async |target: &str, header: Option<(&str, &str)>, expected: StatusCode| {
+            let credentials = Credentials::parse("ann:secret").unwrap();
+            let router = Router::new().route("/v1/kv/{*key}", get(|| async {}));
+            let mut request = Request::get(target);
+            if let Some((name, value)) = header {
+                request = request.header(name, value);
+            }
+            let guarded = require_credentials(router, Some(Arc::new(credentials)));
+            let response = guarded.oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status(), expected, "{target} {header:?}");
+        };
+        check("/v1/kv/a", Some(("x-consul-token", "ann:secret")), StatusCode::OK).await;
+        check("/v1/kv/a", Some(("authorization", "Bearer ann:secret")), StatusCode::OK).await;
+        check("/v1/kv/a?token=ann:secret", None, StatusCode::OK).await;
+        check("/v1/kv/a?token=ann:x", None, StatusCode::FORBIDDEN).await;
+        check("/v1/kv/a", None, StatusCode::FORBIDDEN).await;
+    }
+
     #[test]
     fn authorizes_own_requests_with_first_credentials() {
         let credentials = Credentials::parse("ann:a\nbob:b").unwrap();
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, credentials.authorization().parse().unwrap());
-        assert!(credentials.authorize(&headers));
+        assert_eq!(credentials.authorize(&headers).as_deref(), Some("ann"));
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::extract::JSON;
 use super::headers::FORMER_LEADER;
+use super::write_request::warn;
 use crate::api::wire::decode::{AppError, BodyError};
 use crate::api::wire::deployment::locked_json;
 use crate::service::ServiceError;
@@ -24,6 +25,7 @@ pub struct ApiError {
     /// This master lost leadership before it handled the request, so the master that forwarded it can safely
     /// resend it to the new leader.
     lost_leadership: bool,
+    warnings: Vec<String>,
 }
 
 impl ApiError {
@@ -33,7 +35,7 @@ impl ApiError {
     }
 
     pub fn with_body(status: StatusCode, body: Value) -> Self {
-        Self { status, body, lost_leadership: false }
+        Self { status, body, lost_leadership: false, warnings: Vec::new() }
     }
 
     /// Uses the standard name of the status as message, like Marathon's servlet.
@@ -48,8 +50,25 @@ impl ApiError {
         Self::with_body(StatusCode::NOT_FOUND, body)
     }
 
+    #[must_use]
+    pub fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self { warnings, ..self }
+    }
+
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    pub fn message(&self) -> &str {
+        self.body.get("message").and_then(Value::as_str).unwrap_or_default()
+    }
+
     pub fn missing_app(id: impl std::fmt::Display) -> Self {
         Self::missing(format!("App '{id}' does not exist"))
+    }
+
+    pub fn missing_group(path: &str) -> Self {
+        Self::missing(format!("Group '{path}' does not exist"))
     }
 
     /// 404 for a path that the API does not have.
@@ -75,10 +94,13 @@ impl From<ServiceError> for ApiError {
         match error {
             ServiceError::Violations(violations) => AppError::NotValid(violations).into(),
             ServiceError::NotFound(message) => Self::new(StatusCode::NOT_FOUND, message),
+            ServiceError::Conflict(message) => Self::new(StatusCode::CONFLICT, message),
+            ServiceError::Invalid(message) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, message),
             ServiceError::AppExists(app) => {
                 Self::new(StatusCode::CONFLICT, format!("An app with id [{app}] already exists."))
             }
             ServiceError::Locked(by) => Self::with_body(StatusCode::CONFLICT, locked_json(&by)),
+            ServiceError::CannotPromote(..) => Self::new(StatusCode::CONFLICT, error.to_string()),
             ServiceError::TooManyDeployments(max) => Self::new(
                 StatusCode::FORBIDDEN,
                 format!(
@@ -137,6 +159,7 @@ impl IntoResponse for ApiError {
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
         }
+        warn(&mut response, &self.warnings);
         if self.lost_leadership {
             response.headers_mut().insert(FORMER_LEADER, HeaderValue::from_static("true"));
         }

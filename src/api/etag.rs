@@ -23,14 +23,14 @@ impl ETag {
     }
 
     /// Whether the client already has this content.
-    fn is_known(&self, request: &HeaderMap) -> bool {
+    pub(super) fn is_known(&self, request: &HeaderMap) -> bool {
         let opaque = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
         let own = self.0.to_str().map(opaque).unwrap_or_default();
         let values = request.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).map(opaque).any(|tag| tag == own || tag == "*")
     }
 
-    /// `respond` with this tag, or 304 if the client already has the content.
+    /// Returns the result of `respond` with this tag, or 304 if the client already has the content.
     pub(super) fn respond(self, request: &HeaderMap, respond: impl FnOnce() -> Response) -> Response {
         let mut response =
             if self.is_known(request) { StatusCode::NOT_MODIFIED.into_response() } else { respond() };

@@ -21,7 +21,7 @@ pub const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Parameters that are read with [`Query::flag`].
-const FLAGS: [&str; 5] = ["force", "partialUpdate", "scale", "stale", "wipe"];
+const FLAGS: [&str; 6] = ["dryRun", "force", "partialUpdate", "scale", "stale", "wipe"];
 
 /// Query parameters in order. Names may repeat.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +37,11 @@ impl Query {
     /// The first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether a parameter is present, with or without a value.
+    pub fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
     }
 
     /// Every value of a parameter.

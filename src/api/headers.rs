@@ -14,6 +14,9 @@ pub const LEADER: HeaderName = HeaderName::from_static("x-marathon-leader");
 /// Masters that forwarded the request.
 pub const VIA: HeaderName = HeaderName::from_static("x-marathon-via");
 
+/// Addresses of the client of a forwarded request and of intermediate hops.
+pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
 /// Log index of a write.
 pub const INDEX: HeaderName = HeaderName::from_static("x-platformd-index");
 
@@ -33,7 +36,11 @@ const FIXED: [(HeaderName, HeaderValue); 5] = [
 ];
 
 /// Counts the request and adds headers to the response.
-pub(super) async fn complete(State(context): State<Context>, request: Request, next: Next) -> Response {
+pub(super) async fn add_and_record_metrics(
+    State(context): State<Context>,
+    request: Request,
+    next: Next,
+) -> Response {
     let started_at = Instant::now();
     let metrics = context.metrics.api();
     let _active = metrics.begin();

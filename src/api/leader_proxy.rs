@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
@@ -22,10 +22,11 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::error::ApiError;
 use super::extract::{Query, incomplete};
-use super::headers::{FORMER_LEADER, VIA};
+use super::headers::{FORMER_LEADER, FORWARDED_FOR, INDEX, VIA};
+use super::{consul, event_stream};
 use crate::env::{self, net::TcpStream};
 use crate::service::ServiceError;
-use crate::store::{Leadership, Master};
+use crate::store::{Leadership, Master, View};
 
 /// Longest wait for a leader, or for the next one after a leader was lost. Source: Marathon tries 10 times,
 /// 250 ms apart.
@@ -60,8 +61,6 @@ const HOP_BY_HOP: [HeaderName; 9] = [
     header::UPGRADE,
     header::EXPECT,
 ];
-
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// A leader in one term. If the same master is elected again, it counts as another leader.
 #[derive(Clone)]
@@ -103,6 +102,50 @@ pub(super) async fn forward_unless_leader(
         return bad_gateway("Detected proxying loop.").into_response();
     }
     respond(&context, request, next).await.unwrap_or_else(IntoResponse::into_response)
+}
+
+/// A copy of the state that includes every write acknowledged before this call. Works on every master: the leader tells
+/// the others which log entry they have to wait for.
+///
+/// # Errors
+/// 502 or 503 if there is no leader that can confirm the state.
+pub(super) async fn latest_view(context: &Context, client: &HeaderMap) -> Result<View, ApiError> {
+    if context.leadership().is_leader {
+        return Ok(context.store().consistent_snapshot().await?);
+    }
+    let index = context.held_requests.leader_index(leader_index(context, client)).await?;
+    let mut applied = context.store().applied_index();
+    let catching_up = applied.wait_for(|applied| *applied >= index);
+    match tokio::time::timeout(LEADER_WAIT, catching_up).await {
+        Ok(Ok(_)) => Ok(context.store().snapshot()),
+        _ => {
+            let why = "this master has not received the latest log entries from the leader";
+            Err(ServiceError::Unavailable(why.to_owned()).into())
+        }
+    }
+}
+
+/// Asks the leader for the index of a state that includes every acknowledged write, with the client's credentials.
+async fn leader_index(context: &Context, client: &HeaderMap) -> Result<u64, ApiError> {
+    let (leader, sender) = match find_responder(context, Instant::now() + LEADER_WAIT).await? {
+        Responder::Local(_) => return Ok(context.store().consistent_snapshot().await?.index),
+        Responder::Remote(leader, sender) => (leader, sender),
+    };
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = Uri::from_static("/v1/index");
+    if let Some(credentials) = client.get(header::AUTHORIZATION) {
+        request.headers_mut().insert(header::AUTHORIZATION, credentials.clone());
+    }
+    request.headers_mut().insert(header::HOST, HeaderValue::from_static("leader"));
+    let response = match forward(context, &leader, sender, request).await {
+        Ok(response) => response,
+        Err(ForwardError::Final(error)) => return Err(error),
+        Err(ForwardError::Lost) => {
+            return Err(failed("The leader failed while it handled the request.", true));
+        }
+    };
+    let index = response.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
+    index.ok_or_else(|| bad_gateway("The leader did not confirm the state."))
 }
 
 /// The leader's response to a read that this master can also answer. `None` if this master is the leader or cannot reach
@@ -176,7 +219,7 @@ fn repeatable(request: &Request) -> Option<Request> {
     Some(repeat)
 }
 
-/// A simulation is a read, although it is a POST.
+/// A what-if simulation is a read, although it is a POST.
 pub(super) fn is_read(request: &Request) -> bool {
     request.method().is_safe() || request.uri().path() == "/v1/what-if"
 }
@@ -191,14 +234,18 @@ fn bad_gateway(message: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, message)
 }
 
-/// Whether every master handles the request itself: information about the master, and stale reads.
+/// Whether every master handles the request itself: information about the master, streams, and stale reads.
 fn is_local_route(request: &Request) -> bool {
     let path = request.uri().path();
     let is_own = matches!(path, "/" | "/ui" | "/ping" | "/ready" | "/metrics" | "/v1/members")
         || path.starts_with("/ui/")
         || path.starts_with("/v1/tasks/")
-        || path.starts_with("/metrics/");
-    is_own || (is_read(request) && Query::of(request.uri()).is_stale())
+        || (path.starts_with("/v1/apps/") && path.ends_with("/logs"))
+        || path.starts_with("/metrics/")
+        || path == "/v2/openapi.json"
+        || path.trim_end_matches('/') == "/v2/events"
+        || (path == "/v1/events" && event_stream::is_requested(request.headers()));
+    is_own || consul::is_read(request) || (is_read(request) && Query::of(request.uri()).is_stale())
 }
 
 /// This master's entry in the via header.

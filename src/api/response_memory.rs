@@ -27,27 +27,27 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// Time that a client always has to read a response.
 const READ_TIME_MIN: Duration = Duration::from_secs(20);
 
-static HELD: Mutex<Held> = Mutex::new(Held::new());
+static LARGE_RESPONSES: Mutex<LargeResponses> = Mutex::new(LargeResponses::new());
 
-struct Held {
+struct LargeResponses {
     bytes: usize,
     last_number: u64,
     /// In the order of their start.
-    responses: BTreeMap<u64, HeldResponse>,
+    responses: BTreeMap<u64, LargeResponse>,
 }
 
-struct HeldResponse {
+struct LargeResponse {
     bytes: usize,
     started_at: Instant,
     connection: Arc<Connection>,
 }
 
-impl Held {
+impl LargeResponses {
     const fn new() -> Self {
         Self { bytes: 0, last_number: 0, responses: BTreeMap::new() }
     }
 
-    fn remove(&mut self, number: u64) -> Option<HeldResponse> {
+    fn remove(&mut self, number: u64) -> Option<LargeResponse> {
         let response = self.responses.remove(&number)?;
         self.bytes -= response.bytes;
         Some(response)
@@ -65,16 +65,16 @@ impl Held {
         }
         self.last_number += 1;
         self.bytes += bytes;
-        self.responses.insert(self.last_number, HeldResponse { bytes, started_at: now, connection });
+        self.responses.insert(self.last_number, LargeResponse { bytes, started_at: now, connection });
         Some(self.last_number)
     }
 }
 
-fn held() -> MutexGuard<'static, Held> {
-    HELD.lock().unwrap_or_else(PoisonError::into_inner)
+fn large_responses() -> MutexGuard<'static, LargeResponses> {
+    LARGE_RESPONSES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A response that counts until it is dropped.
+/// A response body that counts toward the memory limit until it is dropped.
 struct CountedBytes {
     bytes: Bytes,
     number: u64,
@@ -88,7 +88,7 @@ impl AsRef<[u8]> for CountedBytes {
 
 impl Drop for CountedBytes {
     fn drop(&mut self) {
-        held().remove(self.number);
+        large_responses().remove(self.number);
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn limit(request: Request, next: Next) -> Response {
     let (Some(connection), Some(size)) = (connection, size.filter(|size| *size > SMALL_BYTES_MAX)) else {
         return response;
     };
-    let Some(number) = held().add(size, connection, Instant::now()) else {
+    let Some(number) = large_responses().add(size, connection, Instant::now()) else {
         if !is_read {
             // The client must learn what has changed.
             return response;
@@ -125,20 +125,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn disconnects_slow_readers_when_memory_is_exhausted() {
         const HALF: usize = TOTAL_BYTES_MAX / 2;
-        let (table, mut held, now) = (Connections::new(10), Held::new(), Instant::now());
+        let (table, mut responses, now) = (Connections::new(10), LargeResponses::new(), Instant::now());
         let (slow, fast) = (table.add(), table.add());
         // A large response is allowed if there are no others.
-        let large = held.add(3 * HALF, table.add(), now).unwrap();
-        assert_eq!(held.add(1, table.add(), now), None);
-        held.remove(large);
-        held.add(HALF, Arc::clone(&slow), now).unwrap();
-        let finished = held.add(HALF, Arc::clone(&fast), now).unwrap();
-        assert_eq!(held.add(HALF, table.add(), now), None);
-        held.remove(finished);
-        held.add(HALF, Arc::clone(&fast), now + READ_TIME_MIN / 2).unwrap();
-        assert!(held.add(HALF, table.add(), now + READ_TIME_MIN).is_some());
+        let large = responses.add(3 * HALF, table.add(), now).unwrap();
+        assert_eq!(responses.add(1, table.add(), now), None);
+        responses.remove(large);
+        responses.add(HALF, Arc::clone(&slow), now).unwrap();
+        let finished = responses.add(HALF, Arc::clone(&fast), now).unwrap();
+        assert_eq!(responses.add(HALF, table.add(), now), None);
+        responses.remove(finished);
+        responses.add(HALF, Arc::clone(&fast), now + READ_TIME_MIN / 2).unwrap();
+        assert!(responses.add(HALF, table.add(), now + READ_TIME_MIN).is_some());
         assert!(slow.should_close().now_or_never().is_some());
         assert!(fast.should_close().now_or_never().is_none());
-        assert_eq!(held.bytes, 2 * HALF);
+        assert_eq!(responses.bytes, 2 * HALF);
     }
 }

@@ -99,14 +99,20 @@ async fn serve_one(
     // Responses are small and written at once, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let stream = ClientStream::new(stream, Arc::clone(&connection));
-    let service = service_fn(|request| respond(request, peer, router.clone(), Arc::clone(&connection)));
+    let stopping = shutdown.clone();
+    let service = service_fn(|mut request: Request<Incoming>| {
+        // Lets event streams and held requests end at shutdown.
+        request.extensions_mut().insert(stopping.clone());
+        respond(request, peer, router.clone(), Arc::clone(&connection))
+    });
     let exchange = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         // The header would contain the real time, which makes simulations irreproducible.
         .auto_date_header(!cfg!(feature = "sim"))
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     let mut exchange = Box::pin(exchange);
     let mut is_ending = false;
     loop {

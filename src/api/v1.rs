@@ -1,11 +1,20 @@
 //! Handlers of `/v1`, platformd's own API. It rejects unknown fields and query parameters.
 
+mod agent_client;
+pub(super) mod app_logs;
+pub(super) mod deployments;
 pub(super) mod drain;
 pub(super) mod endpoints;
+pub(super) mod events;
+pub(super) mod exec;
+pub(super) mod files;
+pub(super) mod flags;
+pub(super) mod instances;
 pub(super) mod logs;
 pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod status;
+pub(super) mod usage;
 pub(super) mod what_if;
 
 use axum::Json;
@@ -17,6 +26,7 @@ use serde_json::{Value, json};
 use super::context::{Context, ReplaceError, Replaced};
 use super::error::ApiError;
 use super::extract::{JsonBytes, Query};
+use super::write_request::change_response;
 use crate::api::wire;
 use crate::api::wire::drain::drain_json;
 use crate::domain::{AgentId, Reserved, Resources, Violation};
@@ -36,6 +46,13 @@ fn allow_only(query: &Query, known: &[&str]) -> Result<(), ApiError> {
         }
         None => Ok(()),
     }
+}
+
+/// `GET /v1/index`: log index of a state that includes every acknowledged write.
+pub(super) async fn index(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    allow_only(&query, &["stale"])?;
+    let index = context.read(query.is_stale()).await?.index;
+    Ok(change_response(StatusCode::OK, &json!({ "index": index }), index))
 }
 
 /// `GET /v1/offers`: free resources of agents that get new tasks, and why other reachable agents get none.
@@ -106,7 +123,7 @@ fn agent_json(
         "portsInUseByOthers": row.held_ports.to_string(),
         "attributes": attributes,
         "hasDocker": row.info.has_docker,
-        "conditions": row.conditions.all().map(Into::into).chain(blocked).collect::<Vec<String>>(),
+        "conditions": row.conditions.messages().map(Into::into).chain(blocked).collect::<Vec<String>>(),
         "version": row.info.version,
         "firstRegisteredAt": row.registered_at.to_string(),
         "startedAt": row.info.incarnation.started.to_string(),
@@ -149,6 +166,7 @@ pub(super) async fn members(State(context): State<Context>, query: Query) -> Res
                 "isVoter": member.votes,
                 "isLeader": member.is_reachable && Some(member.master.node) == leader,
                 "isReachable": member.is_reachable,
+                "entriesBehind": member.entries_behind,
             })
         })
         .collect();

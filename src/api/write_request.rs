@@ -1,8 +1,11 @@
 //! Requests that change something, and the responses to them.
 
+use std::sync::Arc;
+
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,11 +14,11 @@ use serde_json::Value;
 
 use super::context::Context;
 use super::error::ApiError;
+use super::event_stream::client_ip;
 use super::extract::{JSON, Query, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX};
-use crate::domain::AppId;
-use crate::service::{StartedDeployment, WriteOptions};
-use crate::state::RequestKey;
+use crate::service::{StartedDeployment, WriteOptions, current_user};
+use crate::state::{Origin, RequestKey};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -34,6 +37,7 @@ pub struct WriteRequest {
     is_json: bool,
     key: Option<RequestKey>,
     host: String,
+    origin: Arc<Origin>,
 }
 
 impl FromRequest<Context> for WriteRequest {
@@ -42,17 +46,11 @@ impl FromRequest<Context> for WriteRequest {
     async fn from_request(request: Request, context: &Context) -> Result<Self, ApiError> {
         let (parts, body) = request.into_parts();
         let body = read_body(body).await?;
-        let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-        let key = match parts.headers.get(IDEMPOTENCY_KEY) {
-            None => None,
-            Some(value) => {
-                let digest = digest(&[parts.method.as_str().as_bytes(), target.as_bytes(), &body]);
-                Some(RequestKey { key: checked_key(value)?, digest })
-            }
-        };
+        let key = request_key(&parts, &body)?;
         let host = host_of(&parts.headers).unwrap_or(&context.local_master.http).to_owned();
         let query = Query::of(&parts.uri);
-        Ok(Self { query, body, is_json: is_json(&parts.headers), key, host })
+        let origin = Arc::new(origin(&parts));
+        Ok(Self { query, body, is_json: is_json(&parts.headers), key, host, origin })
     }
 }
 
@@ -67,14 +65,56 @@ impl WriteRequest {
         }
     }
 
-    /// `force` is the default of the query parameter.
-    pub fn options(&self, force: bool) -> WriteOptions {
-        WriteOptions { force: self.query.flag("force", force), request: self.key.clone() }
+    /// The body, whatever its content type is.
+    pub fn any_bytes(&self) -> &Bytes {
+        &self.body
     }
 
-    /// URL of a new app for the `Location` header.
-    pub fn location_of(&self, app: &AppId) -> Option<HeaderValue> {
-        HeaderValue::try_from(format!("http://{}{app}", self.host)).ok()
+    /// `force` is the default of the query parameter.
+    pub fn options(&self, force: bool) -> WriteOptions {
+        WriteOptions {
+            force: self.query.flag("force", force),
+            request: self.key.clone(),
+            origin: Some(Arc::clone(&self.origin)),
+        }
+    }
+
+    /// Address of the client.
+    pub fn client_ip(&self) -> String {
+        self.origin.client_ip.clone()
+    }
+
+    /// URL of a new app or group for the `Location` header.
+    pub fn location_of(&self, id: &str) -> Option<HeaderValue> {
+        HeaderValue::try_from(format!("http://{}{id}", self.host)).ok()
+    }
+}
+
+/// The idempotency key of a request, if it has one.
+///
+/// # Errors
+/// 400 if the key is not valid.
+pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, ApiError> {
+    let Some(value) = request.headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
+    let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
+    let digest = digest(&[request.method.as_str().as_bytes(), target.as_bytes(), body]);
+    Ok(Some(RequestKey { key: checked_key(value)?, digest }))
+}
+
+/// Who sent a request, and for which app.
+fn origin(request: &Parts) -> Origin {
+    let path = request.uri.path();
+    let is_below = |prefix: &str| path.strip_prefix(prefix).is_some_and(|id| !id.is_empty());
+    let is_of_one_app = match request.method {
+        Method::POST => matches!(path.trim_end_matches('/'), "/v2/apps" | "/v2/pods"),
+        Method::PUT | Method::PATCH => is_below("/v2/apps/") || is_below("/v2/pods/"),
+        Method::DELETE => is_below("/v2/pods/"),
+        _ => false,
+    };
+    Origin {
+        user: current_user(),
+        client_ip: client_ip(request),
+        app_uri: is_of_one_app.then(|| path.to_owned()),
     }
 }
 

@@ -3,7 +3,8 @@
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use super::http::{MasterClient, send, send_request};
+use super::http::{MasterClient, encode_segment, send, send_request};
+use super::ps::SHORT_ID_CHARS;
 use super::table::{number_at, rows, str_at};
 use super::{ExitError, exit_code};
 use crate::domain::AppId;
@@ -26,7 +27,7 @@ pub(super) fn api_path(app: &AppId) -> String {
 /// Returns an app with its tasks.
 ///
 /// # Errors
-/// If it does not exist, with a similar name.
+/// If the app does not exist. The message suggests a similar name.
 pub(super) async fn find(master: &MasterClient, app: &AppId) -> Result<Value, ExitError> {
     let mut response = get(master, app, &api_path(app)).await?;
     Ok(response.get_mut("app").map(Value::take).unwrap_or_default())
@@ -46,12 +47,21 @@ pub(super) async fn get(master: &MasterClient, app: &AppId, path: &str) -> Resul
 
 /// The error for an app that does not exist.
 pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
+    let job = app.as_str().trim_start_matches('/').replace('/', ".");
+    if send_request(master, Method::GET, &format!("/v1/jobs/{}", encode_segment(&job)), None).await.is_ok() {
+        let text = format!(
+            "app {app} not found, but there is a job {job}; 'platformd job logs {job}' prints its output"
+        );
+        return ExitError::new(exit_code::FAILED, text);
+    }
     let apps = send_request(master, Method::GET, "/v2/apps", None).await.unwrap_or_default();
     let names: Vec<&str> = rows(&apps, "apps").map(|app| str_at(app, "id")).collect();
     let advice = match closest(app.as_str(), &names) {
         Some(name) => format!("did you mean {name}?"),
-        None if names.is_empty() => "there are no apps".to_owned(),
-        None => "'platformd ps' lists all apps".to_owned(),
+        None if job.len() == SHORT_ID_CHARS && job.chars().all(|c| c.is_ascii_hexdigit()) => {
+            format!("if this is an instance, 'platformd restart {job}' replaces it")
+        }
+        None => "'platformd ps' lists all".to_owned(),
     };
     ExitError::new(exit_code::FAILED, format!("app {app} not found; {advice}"))
 }
@@ -96,8 +106,15 @@ pub(super) fn changed_at(app: &Value) -> &str {
     app.pointer("/versionInfo/lastConfigChangeAt").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The image or command.
+/// The image or command, or the images of a pod.
 pub(super) fn image_or_command(app: &Value) -> String {
+    let image =
+        |container: &'_ Value| container.pointer("/image/id").and_then(Value::as_str).map(str::to_owned);
+    let image_or_name = |container| image(container).unwrap_or_else(|| str_at(container, "name").to_owned());
+    let containers: Vec<String> = rows(app, "containers").map(image_or_name).collect();
+    if !containers.is_empty() {
+        return format!("pod: {}", containers.join(", "));
+    }
     if let Some(image) = app.pointer("/container/docker/image").and_then(Value::as_str) {
         return image.to_owned();
     }
@@ -129,6 +146,13 @@ mod tests {
         let error = parse_name("We b").unwrap_err();
         assert_eq!(error.code, exit_code::USAGE);
         assert!(error.message.contains("We b"), "{error}");
+    }
+
+    #[test]
+    fn names_images_and_processes_of_pod() {
+        let pod = json!({"containers": [{"name": "web", "image": {"id": "web:1"}}, {"name": "log"}]});
+        assert_eq!(image_or_command(&pod), "pod: web:1, log");
+        assert_eq!(image_or_command(&json!({"cmd": "serve"})), "serve");
     }
 
     #[test]

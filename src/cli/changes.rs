@@ -1,19 +1,27 @@
-//! Commands that change apps: `scale`, `stop`, `restart`, `delete` and `rollback`.
+//! Commands that change apps: `scale`, `stop`, `start`, `restart`, `delete`, `rollback`, `promote`, `pause` and `resume`; and
+//! `wait`.
+
+use std::collections::BTreeSet;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::apps::{self, api_path, not_found, parse_name};
 use super::client::print;
-use super::follow::{Change, ChangeKind, follow};
-use super::http::{MasterClient, Response, send_change};
+use super::deploy::put_pod;
+use super::follow::{Change, ChangeKind, describe_pause, follow};
+use super::http::{MasterClient, Response, send_change, send_request};
+use super::logs::{self, Source};
 use super::screen::confirm;
-use super::table::{number_at, rows, str_at};
+use super::table::{count_of, number_at, rows, str_at};
 use super::{ExitError, FollowFlags, exit_code};
 use crate::domain::AppId;
 
 /// Versions that `rollback` compares with the current one.
 const COMPARED_VERSIONS_MAX: usize = 20;
+
+/// Events that `rollback` reads: enough for the deployments of the versions that it compares.
+const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
 
 pub(super) async fn scale(
     master: &MasterClient,
@@ -22,8 +30,53 @@ pub(super) async fn scale(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
+    let apps = find_each(master, names).await?;
     let body = json!({ "instances": instances });
-    change_each(master, names, ChangeKind::Scale, Some(body), force, follow_flags).await
+    let changes = apps.into_iter().map(|(app, _)| (app, Some(body.clone()))).collect();
+    change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
+}
+
+/// Scales stopped apps to the number of instances that they had before.
+pub(super) async fn start(
+    master: &MasterClient,
+    names: &[String],
+    force: bool,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let mut changes = Vec::new();
+    for (id, app) in find_each(master, names).await? {
+        match number_at(&app, "instances") {
+            0 => {
+                let instances = instances_before_stop(master, &id).await?;
+                changes.push((id, Some(json!({ "instances": instances }))));
+            }
+            instances => {
+                print(&format!("{id} is not stopped; it has {}\n", count_of(instances, "instance")))?;
+            }
+        }
+    }
+    if changes.is_empty() {
+        return Ok(());
+    }
+    change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
+}
+
+/// Instances of the latest version that had any, or 1.
+async fn instances_before_stop(master: &MasterClient, id: &AppId) -> Result<u64, ExitError> {
+    for version in versions(master, id).await?.iter().take(COMPARED_VERSIONS_MAX) {
+        let definition = apps::get(master, id, &format!("{}/versions/{version}", api_path(id))).await?;
+        let instances = number_at(&definition, "instances");
+        if instances > 0 {
+            return Ok(instances);
+        }
+    }
+    Ok(1)
+}
+
+/// Versions of an app, the newest first.
+async fn versions(master: &MasterClient, id: &AppId) -> Result<Vec<String>, ExitError> {
+    let response = apps::get(master, id, &format!("{}/versions", api_path(id))).await?;
+    Ok(rows(&response, "versions").filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
 pub(super) async fn restart(
@@ -32,7 +85,24 @@ pub(super) async fn restart(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    change_each(master, names, ChangeKind::Definition, None, force, follow_flags).await
+    if let [name] = names
+        && let Source::Task(task) = logs::find(master, name).await?
+    {
+        return restart_instance(master, name, &task).await;
+    }
+    let apps = find_each(master, names).await?;
+    let changes = apps.into_iter().map(|(app, _)| (app, None)).collect();
+    change_each(master, changes, ChangeKind::Definition, force, follow_flags).await
+}
+
+/// Kills a task, so that it is replaced. There is no deployment to wait for.
+async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Result<(), ExitError> {
+    let body = Some(json!({ "ids": [task] }));
+    let killed = send_change(master, Method::POST, "/v2/tasks/delete", body).await?.into_result(master)?;
+    let Some(app) = rows(&killed, "tasks").next().map(|task| str_at(task, "appId")) else {
+        return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
+    };
+    print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))
 }
 
 pub(super) async fn delete(
@@ -41,35 +111,46 @@ pub(super) async fn delete(
     is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
+    if names.iter().any(|name| name == "/") {
+        let text = "'/' is the group of all apps; name those to delete: platformd delete APP... ('platformd ps' lists them)";
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
     if names.len() > 1 && !is_confirmed {
         confirm(&format!("Delete {} apps: {}?", names.len(), names.join(", ")))?;
     }
-    change_each(master, names, ChangeKind::Deletion, None, true, follow_flags).await
+    let apps = find_each(master, names).await?;
+    let changes = apps.into_iter().map(|(app, _)| (app, None)).collect();
+    change_each(master, changes, ChangeKind::Deletion, true, follow_flags).await
 }
 
-/// Scales, restarts or deletes each app, then waits for all of them.
+/// The named apps. Call it before anything changes, so that a typing error in the last name has no effect.
+async fn find_each(master: &MasterClient, names: &[String]) -> Result<Vec<(AppId, Value)>, ExitError> {
+    let mut found = Vec::new();
+    for name in names {
+        let id = parse_name(name)?;
+        let app = apps::find(master, &id).await?;
+        found.push((id, app));
+    }
+    Ok(found)
+}
+
+/// Scales, restarts or deletes each app by a request with this body, then waits for all of them.
 async fn change_each(
     master: &MasterClient,
-    names: &[String],
+    requests: Vec<(AppId, Option<Value>)>,
     kind: ChangeKind,
-    body: Option<Value>,
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let apps = names.iter().map(|name| parse_name(name)).collect::<Result<Vec<_>, _>>()?;
-    // Before anything changes, so that a typing error in the last name has no effect.
-    for app in &apps {
-        apps::find(master, app).await?;
-    }
     let (method, sub_path) = match kind {
         ChangeKind::Scale => (Method::PATCH, ""),
         ChangeKind::Definition => (Method::POST, "/restart"),
         ChangeKind::Deletion => (Method::DELETE, ""),
     };
     let mut changes = Vec::new();
-    for app in apps {
+    for (app, body) in requests {
         let path = format!("{}{sub_path}?force={force}", api_path(&app));
-        let response = send_change(master, method.clone(), &path, body.clone()).await?;
+        let response = send_change(master, method.clone(), &path, body).await?;
         changes.push(accepted(master, app, response, kind).await?);
     }
     follow(master, &changes, follow_flags).await
@@ -90,8 +171,12 @@ pub(super) async fn accepted(
     }
     let locks: Vec<&str> = rows(&response.body, "deployments").map(|it| str_at(it, "id")).collect();
     if response.status == StatusCode::CONFLICT && !locks.is_empty() {
+        let next = match paused_app(master, &locks).await {
+            Some(paused) => format!("it is paused; continue it with 'platformd resume {paused}'"),
+            None => format!("wait for it with 'platformd wait {app}'"),
+        };
         let text = format!(
-            "{app} is being changed by deployment {}; wait for it, or pass --force to replace it",
+            "{app} is being changed by deployment {}; {next}, or pass --force to replace it",
             locks.join(", ")
         );
         return Err(ExitError::new(exit_code::FAILED, text));
@@ -105,8 +190,102 @@ pub(super) async fn accepted(
     Ok(Change { app, deployment, version, kind })
 }
 
-/// Restores the latest definition that differs from the current one, or that of `version`. The number of instances
-/// stays. Replaces a deployment under way, since that is usually the one to undo.
+/// An app whose upgrade by one of the deployments is paused.
+async fn paused_app(master: &MasterClient, deployments: &[&str]) -> Option<String> {
+    for id in deployments {
+        let path = format!("/v1/deployments/{id}");
+        let deployment = send_request(master, Method::GET, &path, None).await.unwrap_or_default();
+        let paused = rows(&deployment, "apps").find(|upgrade| describe_pause(upgrade).is_some());
+        if let Some(upgrade) = paused {
+            return Some(str_at(upgrade, "app").to_owned());
+        }
+    }
+    None
+}
+
+/// Ends the waiting phase of the app's upgrade.
+pub(super) async fn promote(
+    master: &MasterClient,
+    name: &str,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let change = change_upgrade(master, name, "promote").await?;
+    follow(master, &[change], follow_flags).await
+}
+
+/// Lets a paused upgrade continue.
+pub(super) async fn resume(
+    master: &MasterClient,
+    name: &str,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let change = change_upgrade(master, name, "resume").await?;
+    follow(master, &[change], follow_flags).await
+}
+
+pub(super) async fn pause(master: &MasterClient, name: &str) -> Result<(), ExitError> {
+    let change = change_upgrade(master, name, "pause").await?;
+    print(&format!("{}: upgrade paused; 'platformd resume {}' continues\n", change.app, change.app))
+}
+
+/// Sends a request about the current upgrade of an app.
+async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result<Change, ExitError> {
+    let id = parse_name(name)?;
+    let app = apps::find(master, &id).await?;
+    let Some(deployment) = rows(&app, "deployments").next().map(|it| str_at(it, "id").to_owned()) else {
+        return Err(ExitError::new(exit_code::FAILED, format!("{id} has no upgrade to {what}")));
+    };
+    let path = format!("/v1/deployments/{deployment}/{what}");
+    send_change(master, Method::POST, &path, None).await?.into_result(master)?;
+    let version = str_at(&app, "version").to_owned();
+    Ok(Change { app: id, deployment, version, kind: ChangeKind::Definition })
+}
+
+/// Waits for the latest deployment of an app, apart from rollbacks. If it has already ended, reports how.
+pub(super) async fn wait(
+    master: &MasterClient,
+    name: &str,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let id = parse_name(name)?;
+    let app = apps::find(master, &id).await?;
+    let running = send_request(master, Method::GET, "/v1/deployments", None).await?;
+    let ended = send_request(master, Method::GET, "/v1/deployments?ended=true", None).await?;
+    let is_wanted = |it: &&Value| {
+        let is_rollback = it.get("isRollback") == Some(&Value::Bool(true));
+        !is_rollback && rows(it, "changes").any(|change| str_at(change, "app") == id.as_str())
+    };
+    let all = rows(&running, "deployments").chain(rows(&ended, "deployments")).filter(is_wanted);
+    // Times in this format sort as text.
+    let latest = all.max_by(|a, b| str_at(a, "startedAt").cmp(str_at(b, "startedAt")));
+    let deployment = latest.map(|it| str_at(it, "id").to_owned()).unwrap_or_default();
+    follow_deployment(master, id, &app, deployment, follow_flags).await
+}
+
+async fn follow_deployment(
+    master: &MasterClient,
+    id: AppId,
+    app: &Value,
+    deployment: String,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let version = str_at(app, "version").to_owned();
+    let change = Change { app: id, deployment, version, kind: ChangeKind::Definition };
+    follow(master, &[change], follow_flags).await
+}
+
+/// Versions whose deployment failed or was cancelled.
+async fn unsuccessful_versions(master: &MasterClient, id: &AppId) -> Result<BTreeSet<String>, ExitError> {
+    let path = format!("/v1/events?app={id}&kind=deployment&limit={DEPLOYMENT_EVENTS_MAX}");
+    let events = send_request(master, Method::GET, &path, None).await?;
+    let is_end =
+        |event: &&Value| ["deployment_failed", "deployment_cancelled"].contains(&str_at(event, "eventType"));
+    Ok(rows(&events, "events").filter(is_end).map(|event| str_at(event, "version").to_owned()).collect())
+}
+
+/// Restores the latest definition that worked and differs from the current one, or restores `version`. The number of
+/// instances stays. Replaces a deployment under way, since that is usually the one to undo. Without `version`, does nothing
+/// if the latest upgrade has already been undone.
 pub(super) async fn rollback(
     master: &MasterClient,
     name: &str,
@@ -115,48 +294,103 @@ pub(super) async fn rollback(
 ) -> Result<(), ExitError> {
     let id = parse_name(name)?;
     let app = apps::find(master, &id).await?;
-    let response = apps::get(master, &id, &format!("{}/versions", api_path(&id))).await?;
-    // The newest first.
-    let versions: Vec<&str> = rows(&response, "versions").filter_map(Value::as_str).collect();
-    let (version, mut definition) = match version {
+    let versions = versions(master, &id).await?;
+    let versions: Vec<&str> = versions.iter().map(String::as_str).collect();
+    let (version, definition) = match version {
         Some(version) if versions.contains(&version) => (version, definition(master, &id, version).await?),
         Some(version) => {
             let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
             return Err(ExitError::new(exit_code::USAGE, text));
         }
-        None => previous(master, &id, str_at(&app, "version"), &versions).await?,
+        None => match previous(master, &id, str_at(&app, "version"), &versions).await? {
+            Previous::Version(version, definition) => (version, definition),
+            Previous::IsCurrent { undone } => {
+                let current = str_at(&app, "version");
+                print(&format!(
+                    "{id}: already rolled back to version {current} after the failed upgrade at {undone}; --to VERSION \
+                     goes further back\n"
+                ))?;
+                // The automatic rollback may not have finished.
+                let running = rows(&app, "deployments").next().filter(|_| !follow_flags.detach);
+                let Some(running) = running.map(|it| str_at(it, "id").to_owned()) else { return Ok(()) };
+                return follow_deployment(master, id, &app, running, follow_flags).await;
+            }
+        },
     };
-    if let Some(fields) = definition.as_object_mut() {
-        fields.insert("instances".to_owned(), json!(number_at(&app, "instances")));
-    }
-    let path = format!("{}?partialUpdate=false&force=true", api_path(&id));
-    let response = send_change(master, Method::PUT, &path, Some(definition)).await?;
-    let change = accepted(master, id.clone(), response, ChangeKind::Definition).await?;
+    let change = if is_pod(&app) {
+        let path = format!("/v2/pods{id}::versions/{version}");
+        let mut pod = apps::get(master, &id, &path).await?;
+        // Without `scaling`, the pod keeps its number of instances.
+        pod.as_object_mut().and_then(|fields| fields.remove("scaling"));
+        put_pod(master, &id, pod, true).await?
+    } else {
+        replace(master, &id, &app, definition, true).await?
+    };
     print(&format!("{id}: back to version {version}\n"))?;
     follow(master, &[change], follow_flags).await
 }
 
-/// The latest version with another definition than `current`. Restarts and scaling create versions, too.
+fn is_pod(app: &Value) -> bool {
+    app.get("containers").is_some()
+}
+
+/// Gives `app` another definition. The number of instances stays.
+pub(super) async fn replace(
+    master: &MasterClient,
+    id: &AppId,
+    app: &Value,
+    mut definition: Value,
+    force: bool,
+) -> Result<Change, ExitError> {
+    if is_pod(app) {
+        let text = format!("{id} is a pod; change its file, and then use 'platformd deploy FILE'");
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    if let Some(fields) = definition.as_object_mut() {
+        fields.insert("instances".to_owned(), json!(number_at(app, "instances")));
+    }
+    let path = format!("{}?partialUpdate=false&force={force}", api_path(id));
+    let response = send_change(master, Method::PUT, &path, Some(definition)).await?;
+    accepted(master, id.clone(), response, ChangeKind::Definition).await
+}
+
+/// Where `rollback` goes back to.
+enum Previous<'a> {
+    Version(&'a str, Value),
+    /// The current definition is the one before the upgrade `undone`, which did not work.
+    IsCurrent {
+        undone: &'a str,
+    },
+}
+
+/// The latest working version whose definition differs from `current`. Restarts and scaling create versions, too.
 async fn previous<'a>(
     master: &MasterClient,
     id: &AppId,
     current: &str,
     versions: &[&'a str],
-) -> Result<(&'a str, Value), ExitError> {
+) -> Result<Previous<'a>, ExitError> {
     let latest = definition(master, id, current).await?;
-    for version in versions.iter().filter(|version| **version < current).take(COMPARED_VERSIONS_MAX) {
+    let unsuccessful = unsuccessful_versions(master, id).await?;
+    let mut undone = None;
+    let earlier = versions.iter().filter(|version| **version < current);
+    for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
-        if earlier != latest {
-            return Ok((version, earlier));
+        match (earlier == latest, unsuccessful.contains(*version), undone) {
+            (true, false, Some(undone)) => return Ok(Previous::IsCurrent { undone }),
+            (true, ..) => {}
+            (false, true, _) => undone = undone.or(Some(*version)),
+            (false, false, _) => return Ok(Previous::Version(version, earlier)),
         }
     }
-    let text =
-        format!("{id} has no earlier definition to go back to; 'platformd status {id}' lists its versions");
+    let text = format!(
+        "{id} has no earlier definition that worked; 'platformd status {id}' lists its versions for --to VERSION"
+    );
     Err(ExitError::new(exit_code::FAILED, text))
 }
 
-/// The definition of one version, without the number of instances and what masters derive from it.
-async fn definition(master: &MasterClient, id: &AppId, version: &str) -> Result<Value, ExitError> {
+/// The definition of one version, without the number of instances and the fields that masters add.
+pub(super) async fn definition(master: &MasterClient, id: &AppId, version: &str) -> Result<Value, ExitError> {
     let mut definition = apps::get(master, id, &format!("{}/versions/{version}", api_path(id))).await?;
     if let Some(fields) = definition.as_object_mut() {
         let derived = ["version", "versionInfo", "ports", "uris", "instances"];

@@ -3,13 +3,13 @@
 use hyper::Method;
 use serde_json::Value;
 
-use super::explain_output::format_explanation;
+use super::explain_output::{format_explanation, format_job_explanation};
 use super::http::{MasterClient, send_request};
 use super::lists::{OutputFormat, format_agents, format_members, quorum_problem};
 use super::rebalance_output::format_rebalance;
 use super::screen::Screen;
 use super::what_if_output::{format_what_if, placement_problem, request_body};
-use super::{ExitError, RebalanceFlags, WhatIfFlags, apps, exit_code};
+use super::{ExitError, RebalanceFlags, WhatIfFlags, apps, exit_code, jobs};
 use crate::domain::Timestamp;
 use crate::env::{Clock as _, SystemClock};
 
@@ -23,24 +23,36 @@ pub async fn agents_list(master: &MasterClient, format: OutputFormat) -> Result<
 }
 
 /// # Errors
-/// Those of the request, and [`exit_code::FAILED`] if the masters have no majority or no leader.
+/// If the request fails. [`exit_code::FAILED`] if the masters have no majority or no leader.
 pub async fn members_list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
     let response = send_request(master, Method::GET, "/v1/members", None).await?;
     print(&format_members(&response, format, &Screen::stdout()))?;
     quorum_problem(&response).map_or(Ok(()), |problem| Err(ExitError::new(exit_code::FAILED, problem)))
 }
 
-/// Prints why instances of `app` are pending, or why its tasks run where they do.
-pub async fn explain(master: &MasterClient, app: &str) -> Result<(), ExitError> {
-    let app = apps::parse_name(app)?;
+/// Prints why instances of an app are pending, or why its tasks run where they do, and why runs of a job wait. If an app and a
+/// job have the same name, prints both.
+pub async fn explain(master: &MasterClient, name: &str) -> Result<(), ExitError> {
+    let job = if name.contains('/') { None } else { jobs::explanation(master, name).await? };
+    let app = explain_app(master, name).await;
+    let text = match (app, job.as_ref().map(format_job_explanation)) {
+        (Ok(app), Some(job)) => format!("{app}\n{job}"),
+        (Err(_), Some(job)) => job,
+        (app, None) => app?,
+    };
+    print(&text)
+}
+
+async fn explain_app(master: &MasterClient, name: &str) -> Result<String, ExitError> {
+    let app = apps::parse_name(name)?;
     let path = format!("{}/explain", apps::api_path(&app));
-    print(&format_explanation(&apps::get(master, &app, &path).await?))
+    Ok(format_explanation(&apps::get(master, &app, &path).await?))
 }
 
 /// Prints the outcome of simulated changes.
 ///
 /// # Errors
-/// Those of the request, and [`exit_code::PENDING`] if the change would leave more instances pending, outdated or on a
+/// If the request fails. [`exit_code::PENDING`] if the change would leave more instances pending, outdated or on a
 /// drained agent than now.
 pub async fn what_if(master: &MasterClient, scenario: &WhatIfFlags) -> Result<(), ExitError> {
     let path = if scenario.force { "/v1/what-if?force=true" } else { "/v1/what-if" };
@@ -56,7 +68,7 @@ pub async fn what_if(master: &MasterClient, scenario: &WhatIfFlags) -> Result<()
 /// Prints, starts or cancels moves of instances to other agents.
 ///
 /// # Errors
-/// Those of the request.
+/// If the request fails.
 pub async fn rebalance(master: &MasterClient, flags: &RebalanceFlags) -> Result<(), ExitError> {
     if flags.stop {
         let response = send_request(master, Method::DELETE, "/v1/rebalance", None).await?;
@@ -117,8 +129,7 @@ async fn is_replaced(master: &MasterClient, members: &Value, old: &str, new: &st
     let Some(http) = text(found, "http").filter(|_| old == new && text(found, "id") != Some(new)) else {
         return false;
     };
-    let at_address =
-        MasterClient { url: format!("http://{http}"), authorization: master.authorization.clone() };
+    let at_address = MasterClient { url: format!("http://{http}"), https: None, ..master.clone() };
     send_request(&at_address, Method::GET, "/ready", None).await.is_ok()
 }
 
@@ -143,7 +154,7 @@ fn find_member(members: &Value, id_or_address: &str, voter: bool) -> Result<Stri
 }
 
 /// # Errors
-/// If the output cannot be written. A reader that has seen enough, such as `head`, is no failure.
+/// If the output cannot be written. If the reader, such as `head`, closed the pipe, the error has exit code 0.
 pub fn print(text: &str) -> Result<(), ExitError> {
     print_bytes(text.as_bytes())
 }

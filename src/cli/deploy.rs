@@ -1,5 +1,7 @@
 //! `platformd deploy` and `platformd run`: create or update apps, and wait until they run.
 
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +14,7 @@ use super::client::print;
 use super::follow::{Change, ChangeKind, follow, unplaceable};
 use super::http::{MasterClient, Response, error_message, send, send_change, send_request};
 use super::table::{rows, str_at};
+use super::task_flags::{check_not_command, command_field, ports, variables};
 use super::{ExitError, FollowFlags, RunFlags, exit_code};
 use crate::domain::AppId;
 
@@ -30,15 +33,24 @@ pub(super) async fn deploy(
     for file in files {
         definitions.extend(read(file)?);
     }
+    let (pods, mut definitions): (Vec<Value>, Vec<Value>) =
+        definitions.into_iter().partition(|definition| definition.get("containers").is_some());
+    let mut changes = Vec::new();
+    for pod in pods {
+        changes.push(put_pod(master, &parse_name(str_at(&pod, "id"))?, pod, force).await?);
+    }
     let mut apps = Vec::new();
     for definition in &mut definitions {
         let id = parse_name(str_at(definition, "id"))?;
         keep_instances(master, &id, definition).await?;
         apps.push(id);
     }
+    if apps.is_empty() {
+        return follow(master, &changes, follow_flags).await;
+    }
     let mut response = put(master, definitions.clone(), force).await?;
     if response.status == StatusCode::CONFLICT && !force && is_stuck(master, &apps).await {
-        print("Replacing a deployment that does not succeed\n")?;
+        print("Replacing a deployment that fails or rolls back\n")?;
         response = put(master, definitions, true).await?;
     }
     for warning in &response.warnings {
@@ -49,8 +61,36 @@ pub(super) async fn deploy(
     }
     let Some(first) = apps.first().cloned() else { return Ok(()) };
     let change = accepted(master, first, response, ChangeKind::Definition).await?;
-    let changes: Vec<_> = apps.into_iter().map(|app| Change { app, ..change.clone() }).collect();
+    changes.extend(apps.into_iter().map(|app| Change { app, ..change.clone() }));
     follow(master, &changes, follow_flags).await
+}
+
+/// Creates or changes a pod. Without `scaling`, it keeps its number of instances.
+pub(super) async fn put_pod(
+    master: &MasterClient,
+    id: &AppId,
+    mut pod: Value,
+    force: bool,
+) -> Result<Change, ExitError> {
+    if let Some(fields) = pod.as_object_mut().filter(|fields| !fields.contains_key("scaling")) {
+        let current = send(master, Method::GET, &api_path(id), None).await?;
+        let instances = current.body.pointer("/app/instances").cloned();
+        let scaling = instances.map(|instances| json!({ "kind": "fixed", "instances": instances }));
+        fields.extend(scaling.map(|scaling| ("scaling".to_owned(), scaling)));
+    }
+    let path = format!("/v2/pods{id}?force={force}");
+    let mut response = send_change(master, Method::PUT, &path, Some(pod)).await?;
+    for warning in &response.warnings {
+        print(&format!("Warning: {warning}\n"))?;
+    }
+    if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+        return Err(ExitError::new(exit_code::USAGE, format!("{id}: {}", error_message(&response.body))));
+    }
+    if response.status.is_success() {
+        // The response has the pod, but not its deployment.
+        response.body = apps::find(master, id).await?;
+    }
+    accepted(master, id.clone(), response, ChangeKind::Definition).await
 }
 
 async fn put(master: &MasterClient, definitions: Vec<Value>, force: bool) -> Result<Response, ExitError> {
@@ -58,29 +98,32 @@ async fn put(master: &MasterClient, definitions: Vec<Value>, force: bool) -> Res
     send_change(master, Method::PUT, &path, Some(Value::Array(definitions))).await
 }
 
-/// Whether a running deployment of one of the apps fails or waits for an agent that fits.
-async fn is_stuck(master: &MasterClient, ids: &[AppId]) -> bool {
+/// Whether the apps have running deployments, and each of these fails, rolls back, or waits for an agent that fits.
+pub(super) async fn is_stuck(master: &MasterClient, ids: &[AppId]) -> bool {
+    let mut stuck_by_deployment = BTreeMap::<String, bool>::new();
     for id in ids {
         let Ok(app) = apps::find(master, id).await else { continue };
-        if rows(&app, "deployments").next().is_none() {
-            continue;
-        }
-        let explanation = send_request(master, Method::GET, &format!("{}/explain", api_path(id)), None)
-            .await
-            .unwrap_or_default();
-        if apps::status(&app) == "failing" || unplaceable(&explanation).is_some() {
-            return true;
-        }
+        let Some(deployment) = rows(&app, "deployments").next().map(|it| str_at(it, "id")) else { continue };
+        let path = format!("/v1/deployments/{deployment}");
+        let progress = send_request(master, Method::GET, &path, None).await.unwrap_or_default();
+        let path = format!("{}/explain", api_path(id));
+        let explanation = send_request(master, Method::GET, &path, None).await.unwrap_or_default();
+        *stuck_by_deployment.entry(deployment.to_owned()).or_default() |= progress.get("isRollback")
+            == Some(&Value::Bool(true))
+            || apps::status(&app) == "failing"
+            || unplaceable(&explanation).is_some();
     }
-    false
+    !stuck_by_deployment.is_empty() && stuck_by_deployment.values().all(|is_stuck| *is_stuck)
 }
 
 /// Replaces the positions in paths, such as `/(1)/cpus`, by the apps' names.
 fn invalid_definition(apps: &[AppId], body: &Value) -> String {
     let mut text = error_message(body);
     for (position, app) in apps.iter().enumerate() {
-        let path = format!("({position})");
-        text = text.replace(&format!("/{path}"), &format!("{app}: ")).replace(&path, &format!("{app}: "));
+        // Positions elsewhere, as in `/container/volumes(0)/kv`, do not refer to apps.
+        for start in [" /", " "] {
+            text = text.replace(&format!("{start}({position})"), &format!(" {app}: "));
+        }
     }
     text
 }
@@ -110,39 +153,81 @@ fn read(file: &Path) -> Result<Vec<Value>, ExitError> {
         std::fs::File::open(file).and_then(|file| file.take(INPUT_BYTES_MAX).read_to_string(&mut text))
     };
     read.map_err(|error| invalid(error.to_string()))?;
-    let content: Value =
-        serde_json::from_str(&text).map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+    let content: Value = serde_json::from_str(&text).map_err(|error| {
+        invalid(if text.trim_start().starts_with(['{', '[']) {
+            format!("invalid JSON: {error}")
+        } else {
+            "expected JSON; 'platformd deploy --help' has an example".to_owned()
+        })
+    })?;
     let mut definitions = Vec::new();
-    flatten(content, "/", GROUP_DEPTH_MAX, &mut definitions).map_err(invalid)?;
+    flatten(content, &Group::root(), &mut definitions).map_err(invalid)?;
     if definitions.is_empty() {
         return Err(invalid("it defines no app".to_owned()));
     }
     Ok(definitions)
 }
 
-/// Collects apps with absolute ids.
-fn flatten(content: Value, group: &str, depth_left: u32, apps: &mut Vec<Value>) -> Result<(), String> {
-    let id = |fields: &Map<String, Value>| {
-        let id = fields.get("id").and_then(Value::as_str).ok_or("an app has no \"id\"")?;
-        AppId::resolve(id, group).map_err(|error| format!("invalid id {id:?}: {error}"))
-    };
+/// A group that contains the definitions being read.
+struct Group {
+    id: String,
+    /// Absolute ids of apps and groups on which all apps in this group depend.
+    dependencies: BTreeSet<String>,
+    /// Levels of groups that it may contain.
+    depth_left: u32,
+}
+
+impl Group {
+    fn root() -> Self {
+        Self { id: "/".to_owned(), dependencies: BTreeSet::new(), depth_left: GROUP_DEPTH_MAX }
+    }
+
+    fn resolve(&self, id: &str) -> Result<String, String> {
+        let resolved = AppId::resolve(id, &self.id).map_err(|error| format!("invalid id {id:?}: {error}"))?;
+        Ok(resolved.to_string())
+    }
+
+    fn id_of(&self, fields: &Map<String, Value>) -> Result<String, String> {
+        self.resolve(fields.get("id").and_then(Value::as_str).ok_or("an app has no \"id\"")?)
+    }
+
+    /// A group in this one.
+    fn child(&self, fields: &Map<String, Value>) -> Result<Self, String> {
+        let Some(depth_left) = self.depth_left.checked_sub(1) else {
+            return Err(format!("groups must not nest deeper than {GROUP_DEPTH_MAX}"));
+        };
+        let is_root = fields.get("id").is_none_or(|id| id == "/");
+        let id = if is_root { self.id.clone() } else { self.id_of(fields)? };
+        let mut group = Self { id, dependencies: self.dependencies.clone(), depth_left };
+        for dependency in rows(&Value::Object(fields.clone()), "dependencies").filter_map(Value::as_str) {
+            let dependency = group.resolve(dependency)?;
+            group.dependencies.insert(dependency);
+        }
+        Ok(group)
+    }
+}
+
+/// Collects apps with absolute ids, and with the dependencies of their groups.
+fn flatten(content: Value, group: &Group, apps: &mut Vec<Value>) -> Result<(), String> {
     match content {
-        Value::Array(items) => items.into_iter().try_for_each(|item| flatten(item, group, depth_left, apps)),
+        Value::Array(items) => items.into_iter().try_for_each(|item| flatten(item, group, apps)),
         Value::Object(mut fields) if fields.contains_key("apps") || fields.contains_key("groups") => {
-            let Some(depth_left) = depth_left.checked_sub(1) else {
-                return Err(format!("groups must not nest deeper than {GROUP_DEPTH_MAX}"));
-            };
-            let is_root = fields.get("id").is_none_or(|id| id == "/");
-            let group = if is_root { group.to_owned() } else { id(&fields)?.to_string() };
             let members = ["apps", "groups"].map(|name| fields.remove(name).unwrap_or_default());
-            members
-                .into_iter()
-                .filter(|it| !it.is_null())
-                .try_for_each(|it| flatten(it, &group, depth_left, apps))
+            let group = group.child(&fields)?;
+            members.into_iter().filter(|it| !it.is_null()).try_for_each(|it| flatten(it, &group, apps))
         }
         Value::Object(mut fields) => {
-            let id = id(&fields)?;
-            fields.insert("id".to_owned(), json!(id.as_str()));
+            fields.insert("id".to_owned(), json!(group.id_of(&fields)?));
+            if !group.dependencies.is_empty() {
+                let own = fields.entry("dependencies").or_insert_with(|| json!([]));
+                if let Some(own) = own.as_array_mut() {
+                    own.extend(group.dependencies.iter().map(|id| json!(id)));
+                }
+            }
+            // `platformd status APP -o json` prints `version`. In a partial update, that field requests a rollback.
+            if fields.contains_key("versionInfo") {
+                fields.remove("version");
+            }
             apps.push(Value::Object(fields));
             Ok(())
         }
@@ -158,7 +243,7 @@ pub(super) async fn run(
     let (id, definition) = quick_app(flags)?;
     let response = send_change(master, Method::POST, "/v2/apps", Some(definition)).await?;
     if response.status == StatusCode::CONFLICT {
-        let text = format!("app {id} exists; pass another --name, or delete it with 'platformd delete {id}'");
+        let text = format!("app {id} exists; change it with 'platformd update {id}', or pass another --name");
         return Err(ExitError::new(exit_code::FAILED, text));
     }
     let change = accepted(master, id.clone(), response, ChangeKind::Definition).await?;
@@ -171,44 +256,38 @@ pub(super) async fn run(
 
 /// The definition of an app with an image, a command, or both.
 fn quick_app(flags: &RunFlags) -> Result<(AppId, Value), ExitError> {
-    let usage = |text: String| ExitError::new(exit_code::USAGE, text);
+    if let Some(image) = &flags.image {
+        check_not_command(image, "an image", "run")?;
+    }
     // `nginx` of `registry:5000/library/nginx:1.27`, or of `/usr/sbin/nginx`.
     let source = flags.image.as_ref().or(flags.command.first());
-    let source = source.ok_or_else(|| usage("missing image or command; see --help".to_owned()))?;
-    let default_name = source.rsplit('/').next().unwrap_or_default();
-    let default_name = default_name.split([':', '@', ' ']).next().unwrap_or_default().to_lowercase();
+    let missing = || ExitError::new(exit_code::USAGE, "missing image or command; see --help");
+    let source = source.ok_or_else(missing)?;
+    let default_name =
+        source.split_whitespace().next().and_then(|first| first.rsplit('/').next()).unwrap_or_default();
+    let default_name = default_name.split([':', '@']).next().unwrap_or_default().to_lowercase();
     let id = parse_name(flags.name.as_deref().unwrap_or(&default_name))?;
-    let mut env = Map::new();
-    for variable in &flags.env {
-        let Some((name, value)) = variable.split_once('=') else {
-            return Err(usage(format!("--env {variable:?} has no value; expected NAME=VALUE")));
-        };
-        env.insert(name.to_owned(), json!(value));
-    }
+    let env = variables(&flags.env, &flags.env_key)?;
+    let command = command_field(&flags.command, flags.image.is_some(), &env)?;
     let mut app = json!({
         "id": id.as_str(), "instances": flags.instances, "cpus": flags.cpus, "mem": flags.mem, "env": env,
     });
     let Some(fields) = app.as_object_mut() else { return Ok((id, app)) };
     if let Some(image) = &flags.image {
-        let ports: Vec<Value> = flags.port.iter().map(|port| json!({ "containerPort": port })).collect();
+        let ports = ports(&flags.port, &[], true)?;
         fields.insert("networks".to_owned(), json!([{ "mode": "container/bridge" }]));
         let container = json!({ "type": "DOCKER", "docker": { "image": image }, "portMappings": ports });
         fields.insert("container".to_owned(), container);
     } else {
-        let ports: Vec<Value> = flags.port.iter().map(|port| json!({ "port": port })).collect();
-        fields.insert("portDefinitions".to_owned(), Value::Array(ports));
+        fields.insert("portDefinitions".to_owned(), Value::Array(ports(&flags.port, &[], false)?));
     }
-    match flags.command.as_slice() {
-        [] => {}
-        // As in a shell.
-        [line] if flags.image.is_none() => drop(fields.insert("cmd".to_owned(), json!(line))),
-        arguments => drop(fields.insert("args".to_owned(), json!(arguments))),
-    }
+    fields.extend(command);
     Ok((id, app))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::PortFlag;
     use super::*;
 
     #[test]
@@ -219,7 +298,7 @@ mod tests {
             {"id": "/", "apps": [{"id": "root"}]},
         ]);
         let mut apps = Vec::new();
-        flatten(content, "/", GROUP_DEPTH_MAX, &mut apps).unwrap();
+        flatten(content, &Group::root(), &mut apps).unwrap();
         let ids: Vec<&str> = apps.iter().map(|app| str_at(app, "id")).collect();
         assert_eq!(ids, ["/web", "/shop/db", "/shop/api", "/shop/a/b", "/root"]);
         for (bad, part) in [
@@ -227,9 +306,30 @@ mod tests {
             (json!("x"), "expected an app"),
             (json!({"id": "A"}), "\"A\""),
         ] {
-            let error = flatten(bad, "/", GROUP_DEPTH_MAX, &mut Vec::new()).unwrap_err();
+            let error = flatten(bad, &Group::root(), &mut Vec::new()).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
+    }
+
+    #[test]
+    fn gives_apps_the_dependencies_of_their_groups() {
+        let web = json!({"id": "web", "dependencies": ["cache"]});
+        let inner = json!({"id": "front", "dependencies": ["../api"], "apps": [web, {"id": "ads"}]});
+        let content =
+            json!({"id": "/shop", "dependencies": ["/db"], "apps": [{"id": "api"}], "groups": [inner]});
+        let mut apps = Vec::new();
+        flatten(content, &Group::root(), &mut apps).unwrap();
+        let dependencies: Vec<String> = apps.iter().map(|app| app["dependencies"].to_string()).collect();
+        let expected = [r#"["/db"]"#, r#"["cache","/db","/shop/api"]"#, r#"["/db","/shop/api"]"#];
+        assert_eq!(dependencies, expected);
+    }
+
+    #[test]
+    fn accepts_definition_from_output_of_status() {
+        let printed = json!({"id": "/web", "cmd": "x", "version": "v1", "versionInfo": {}});
+        let mut apps = Vec::new();
+        flatten(printed, &Group::root(), &mut apps).unwrap();
+        assert_eq!(apps, [json!({"id": "/web", "cmd": "x", "versionInfo": {}})]);
     }
 
     #[test]
@@ -237,6 +337,8 @@ mod tests {
         let apps = ["/a", "/b"].map(|id| AppId::parse(id).unwrap());
         let body = json!({"message": "Object is not valid", "details": [{"path": "/(1)/cpus", "errors": ["must be positive"]}]});
         assert_eq!(invalid_definition(&apps, &body), "Object is not valid\n  /b: /cpus: must be positive");
+        let body = json!({"message": "Object is not valid", "details": [{"path": "/container/volumes(0)/kv", "errors": ["x"]}]});
+        assert_eq!(invalid_definition(&apps, &body), "Object is not valid\n  /container/volumes(0)/kv: x");
     }
 
     #[test]
@@ -244,7 +346,9 @@ mod tests {
         let flags = |image: Option<&str>, command: &[&str]| RunFlags {
             image: image.map(str::to_owned),
             command: command.iter().map(|part| (*part).to_owned()).collect(),
-            port: vec![80],
+            port: vec![PortFlag { service: None, port: 80 }],
+            env: vec!["A=kv:x".to_owned()],
+            env_key: vec!["B=shop/b".to_owned()],
             ..RunFlags::default()
         };
         let (id, app) = quick_app(&flags(Some("registry:5000/library/nginx:1.27"), &[])).unwrap();
@@ -254,6 +358,23 @@ mod tests {
         assert_eq!((id.as_str(), &app["args"]), ("/sleep", &json!(["/usr/bin/sleep", "100"])));
         let (_, app) = quick_app(&flags(None, &["sleep 100"])).unwrap();
         assert_eq!(app["cmd"], "sleep 100");
+        assert_eq!(app["env"], json!({"A": "kv:x", "B": {"kv": "shop/b"}}));
         assert_eq!(quick_app(&flags(None, &[])).unwrap_err().code, exit_code::USAGE);
+        let error = quick_app(&flags(Some("exec sleep 9"), &[])).unwrap_err().message;
+        assert!(error.ends_with("platformd run -- 'exec sleep 9'"), "{error}");
+    }
+
+    #[test]
+    fn maps_service_port_to_container_but_not_to_process() {
+        let mut flags = RunFlags {
+            image: Some("nginx".to_owned()),
+            port: vec![PortFlag { service: Some(8080), port: 80 }],
+            ..RunFlags::default()
+        };
+        let (_, app) = quick_app(&flags).unwrap();
+        let expected = json!([{"containerPort": 80, "servicePort": 8080}]);
+        assert_eq!(app["container"]["portMappings"], expected);
+        (flags.image, flags.command) = (None, vec!["serve".to_owned()]);
+        assert!(quick_app(&flags).unwrap_err().message.contains("$PORT0"));
     }
 }

@@ -61,10 +61,10 @@ pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), Exit
         print(&format!("draining {}, {deadline}\n{}", name(&started), progress.update(&started)))?;
         drains.push(progress);
     }
-    if !flags.wait {
-        return Ok(());
-    }
     let agents = flags.agents.join(" ");
+    if !flags.wait {
+        return print(&format!("'platformd agents activate {agents}' ends the drain\n"));
+    }
     let goes_on = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
     let mut masters = Masters::find(master).await;
     tokio::select! {
@@ -84,6 +84,22 @@ pub async fn activate(master: &MasterClient, agents: &[String]) -> Result<(), Ex
     Ok(())
 }
 
+/// Removes agents that do not return.
+pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Result<(), ExitError> {
+    for agent in agents {
+        let path = format!("/v1/agents/{}?force={force}", encode_segment(agent));
+        let response = send_request(master, Method::DELETE, &path, None).await.map_err(|error| {
+            ExitError { message: error.message.replace("With force", "With --force"), ..error }
+        })?;
+        let lost = match response.get("tasks").and_then(Value::as_u64) {
+            None | Some(0) => String::new(),
+            Some(tasks) => format!("; {tasks} tasks are replaced on other agents"),
+        };
+        print(&format!("{} was removed{lost}\n", name(&response)))?;
+    }
+    Ok(())
+}
+
 /// All masters. If one fails, the next request goes to another.
 struct Masters {
     clients: Vec<MasterClient>,
@@ -93,8 +109,11 @@ struct Masters {
 impl Masters {
     /// `first` and the members that it reports.
     async fn find(first: &MasterClient) -> Self {
-        let client =
-            |url: &str| MasterClient { url: url.to_owned(), authorization: first.authorization.clone() };
+        if first.https.is_some() {
+            // A load balancer, which chooses a master itself. The members may only be reachable through it.
+            return Self { clients: vec![first.clone()], current: 0 };
+        }
+        let client = |url: &str| MasterClient { url: url.to_owned(), ..first.clone() };
         let members = send_request(first, Method::GET, "/v1/members", None).await.unwrap_or_default();
         let members = members.get("members").and_then(Value::as_array).into_iter().flatten();
         let http = members.filter_map(|member| member.get("http").and_then(Value::as_str));
@@ -205,7 +224,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// `response` is that of the request that started the drain. With `has_prefix` each line starts with the agent's host
+    /// `response` answers the request that started the drain. With `has_prefix` each line starts with the agent's host
     /// name.
     fn new(response: &Value, has_prefix: bool) -> Self {
         let apps = response.pointer("/drain/apps").and_then(Value::as_object);

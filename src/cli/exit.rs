@@ -46,7 +46,7 @@ fn one_line(text: &str) -> String {
 pub struct ExitError {
     /// One of [`exit_code`].
     pub code: u8,
-    /// What is wrong, then how to fix it.
+    /// What is wrong, then how to fix it. Nothing is printed if it is empty.
     pub message: String,
 }
 
@@ -67,7 +67,11 @@ impl ExitError {
             return Self::new(exit_code::USAGE, format!("{text}\n\n{ERROR_PREFIX}{missing}"));
         };
         let (error, hints) = error.split_once("\n\n").unwrap_or((error, ""));
-        let hints = hints.split("\n\n").filter(|hint| !hint.starts_with("For more information"));
+        // An unknown flag is hardly ever meant as a value.
+        let lines: Vec<&str> = hints.lines().filter(|line| !line.contains("as a value, use '--")).collect();
+        let hints = lines.join("\n");
+        let hints = hints.split("\n\n").map(|hint| hint.trim_matches('\n'));
+        let hints = hints.filter(|hint| !hint.is_empty() && !hint.starts_with("For more information"));
         let hints: String = hints.map(|hint| format!("{hint}\n\n")).collect();
         Self::new(exit_code::USAGE, format!("{hints}{ERROR_PREFIX}{}; see --help", one_line(error)))
     }
@@ -85,6 +89,9 @@ impl ExitError {
     /// Prints the message, to standard output for code 0 and to standard error otherwise.
     pub fn report(&self) -> ExitCode {
         use std::io::Write as _;
+        if self.message.is_empty() {
+            return ExitCode::from(self.code);
+        }
         // A closed output is no reason to lose the exit code.
         let _ = if self.code == exit_code::OK {
             writeln!(std::io::stdout(), "{}", self.text_to_print())

@@ -2,19 +2,48 @@
 
 use serde_json::Value;
 
+use super::failure_output::failure_details;
+
 /// Formats the response of `GET /v2/apps/{id}/explain`.
 pub(super) fn format_explanation(response: &Value) -> String {
     let mut lines = vec![
         format!("App:           {}", text(response, "app")),
         format!("Instances:     {}", instances(response)),
     ];
+    lines.extend(details(response));
+    lines.push(String::new());
+    lines.join("\n")
+}
+
+/// Formats the response of `GET /v1/jobs/{id}/explain`.
+pub(super) fn format_job_explanation(response: &Value) -> String {
+    let (active, waiting) = (number(response, "activeRuns"), number(response, "waitingRuns"));
+    let mut lines = vec![
+        format!("Job:           {}", text(response, "job")),
+        format!("Runs:          {} running, {waiting} waiting", active.saturating_sub(waiting)),
+        format!("Next start:    {}", text(response, "nextStart")),
+    ];
+    if let Some(explanation) = response.get("explanation").filter(|it| it.is_object()) {
+        let since = text(explanation, "pendingSince");
+        lines.push(format!("Longest wait:  {} since {since}", text(response, "run")));
+        lines.extend(details(explanation));
+    }
+    lines.push(String::new());
+    lines.join("\n")
+}
+
+fn details(response: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
     if let Some(until) = response.get("backoffUntil").and_then(Value::as_str) {
         lines.push(format!("Backoff:       no start before {until}, because of failures"));
     }
-    if let Some(failure) = response.get("lastTaskFailure").filter(|failure| failure.is_object()) {
+    // `lastFailure` also covers tasks that ended with exit code 0, and has more details.
+    let failures = ["lastFailure", "lastTaskFailure"].into_iter().filter_map(|key| response.get(key));
+    if let Some(failure) = failures.into_iter().find(|failure| failure.is_object()) {
         let [state, host, at, message] =
             ["state", "host", "timestamp", "message"].map(|key| text(failure, key));
         lines.push(format!("Last failure:  {state} on {host} at {at}: {message}"));
+        lines.extend(failure_details(failure).into_iter().map(|line| format!("  {line}")));
     }
     lines.push(format!(
         "Agents:        {} of {} eligible for one more instance",
@@ -43,8 +72,7 @@ pub(super) fn format_explanation(response: &Value) -> String {
     if let Some(next) = response.get("nextAgent").filter(|next| next.is_object()) {
         lines.push(format!("Next agent:    {}", score(next)));
     }
-    lines.push(String::new());
-    lines.join("\n")
+    lines
 }
 
 /// `3 desired, 2 running, 1 pending since 2026-12-01T12:47:15.213Z`
@@ -100,7 +128,9 @@ mod tests {
         let response = json!({
             "app": "/web", "desired": 3, "running": 1, "outdated": 1, "pending": 2, "pendingReplacements": 1, "pendingSince": "2020-01-01T00:00:00.000Z",
             "backoffUntil": "2020-01-01T00:01:00.000Z",
-            "lastTaskFailure": {"state": "TASK_FAILED", "host": "h1", "timestamp": "2020-01-01T00:00:00.000Z", "message": "exit 1"},
+            "lastFailure": {"state": "TASK_FAILED", "host": "h1", "timestamp": "2020-01-01T00:00:00.000Z", "message": "exit 1",
+                "exitCode": 1, "output": ["no database"]},
+            "lastTaskFailure": {"state": "TASK_LOST"},
             "agents": 2, "eligible": 0, "reasons": [{"message": "2 agents have too few free CPUs"}], "closestAgent": closest,
             "suggestions": ["Add an agent with 9 CPUs."], "notes": ["1 instance keeps its resources."],
             "placed": [{"task": "web.1", "hostname": "h1", "instancesOnAgent": 0, "load": 0.5}], "placedLeftOut": 4,
@@ -111,6 +141,9 @@ App:           /web
 Instances:     3 desired, 1 running, 1 outdated, 2 pending, 1 replacement pending since 2020-01-01T00:00:00.000Z
 Backoff:       no start before 2020-01-01T00:01:00.000Z, because of failures
 Last failure:  TASK_FAILED on h1 at 2020-01-01T00:00:00.000Z: exit 1
+  exit code 1
+  last output:
+    no database
 Agents:        0 of 2 eligible for one more instance
   2 agents have too few free CPUs
   Closest: h1 has too few free CPUs, has too little free memory

@@ -9,12 +9,13 @@ use tokio::time::{Instant, sleep};
 
 use super::apps::{self, api_path};
 use super::client::{now, print};
+use super::failure_output::failure_details;
 use super::http::{MasterClient, send, send_request};
 use super::ps::describe_failure;
 use super::screen::{Progress, Screen};
 use super::table::{number_at, rows, str_at};
 use super::{ExitError, FollowFlags, exit_code};
-use crate::domain::AppId;
+use crate::domain::{AppId, MIN_READY, Timestamp};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -24,14 +25,17 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A deployment counts as failed after this number of failed tasks without a single instance that is ready.
 const FAILURES_MAX: u32 = 3;
 
-/// How long no agent fits before the reasons are printed. A shorter wait is normal while instances are replaced.
+/// Delay before printing why no agent fits. A shorter wait is normal while instances are replaced.
 const PENDING_NOTICE: Duration = Duration::from_secs(2);
 
 /// Longest wait until the service port of a running app answers. Without health checks, instances are ready after 5 s.
 const PORT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long instances fail their health checks before this is printed.
-const UNHEALTHY_NOTICE: Duration = Duration::from_secs(15);
+/// How long all instances must run after a failure.
+const STABLE_TIME: Duration = Duration::from_secs(5);
+
+/// Delay before printing why new instances are not ready.
+const UNREADY_NOTICE: Duration = Duration::from_secs(15);
 
 /// A change that the leader has accepted.
 #[derive(Clone, Debug)]
@@ -41,6 +45,20 @@ pub(super) struct Change {
     /// Version of the app after the change, unless there was nothing to change.
     pub(super) version: String,
     pub(super) kind: ChangeKind,
+}
+
+impl Change {
+    /// If the app already had this definition and a deployment is still running, follows that deployment instead.
+    fn or_running(self, app: &Value) -> Self {
+        let version = str_at(app, "version");
+        let is_repeated = version < self.version.as_str();
+        match rows(app, "deployments").next().filter(|_| is_repeated) {
+            Some(running) => {
+                Self { deployment: str_at(running, "id").to_owned(), version: version.to_owned(), ..self }
+            }
+            None => self,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +79,7 @@ struct Rollout {
     /// Further instances by state, such as `2 starting`.
     others: Vec<String>,
     is_settled: bool,
-    /// Nothing but a deployment would change the state.
+    /// All instances are ready or outdated, and only a deployment would replace the outdated instances.
     has_only_old_left: bool,
 }
 
@@ -103,9 +121,20 @@ struct Problems {
     /// Time of the latest failure.
     failed_at: String,
     latest: String,
+    /// Time of a failure whose output has not arrived yet.
+    awaited: String,
+    /// The failure details that were printed last.
+    details: Vec<String>,
+    /// Since when the change has taken effect.
+    settled_since: Option<Instant>,
     unplaceable_since: Option<Instant>,
-    unhealthy_since: Option<Instant>,
-    is_health_reported: bool,
+    is_unplaceable_reported: bool,
+    /// Why new instances are not ready, and since when.
+    unready: Option<(String, Instant)>,
+    /// The last such reason that was printed.
+    reported_unready: String,
+    /// Whether `platformd logs --previous` has something to show.
+    has_output: bool,
 }
 
 /// Waits until the changes have taken effect.
@@ -118,6 +147,15 @@ pub(super) async fn follow(
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let mut progress = Progress::new(Screen::stdout());
+    let mut current = Vec::new();
+    for change in changes {
+        let app = match change.kind {
+            ChangeKind::Definition => apps::find(master, &change.app).await.unwrap_or_default(),
+            ChangeKind::Scale | ChangeKind::Deletion => Value::Null,
+        };
+        current.push(change.clone().or_running(&app));
+    }
+    let changes = current.as_slice();
     if flags.detach {
         let lines = changes.iter().map(|it| format!("{}: deployment {} started", it.app, it.deployment));
         return progress.update(lines.collect());
@@ -179,7 +217,7 @@ async fn follow_all(
     }
 }
 
-/// Waits until the apps answer at their service ports, and describes these.
+/// Waits until the apps answer at their service ports, and returns a line about each port.
 async fn service_ports(master: &MasterClient, changes: &[Change]) -> Vec<String> {
     let deadline = Instant::now() + PORT_TIMEOUT;
     loop {
@@ -212,7 +250,7 @@ async fn service_ports(master: &MasterClient, changes: &[Change]) -> Vec<String>
                     let (host, reason) = (str_at(closed, "hostname"), str_at(closed, "reason"));
                     lines.push(format!("{id}: service port {port} is closed on {host}: {reason}"));
                 } else {
-                    lines.push(format!("{id} answers at port {port} of every agent"));
+                    lines.push(format!("{id} answers at localhost:{port} on every machine with an agent"));
                 }
             }
         }
@@ -237,6 +275,13 @@ async fn step(
         return Ok((if is_running { "stopping" } else { "deleted" }.to_owned(), !is_running));
     }
     let (id, path) = (&change.app, api_path(&change.app));
+    let deployment = deployment(master, &change.deployment).await?;
+    if str_at(&deployment, "status") == "failed" {
+        let details = rows(&deployment, "failures").last().map(failure_details).unwrap_or_default();
+        report_details(details, problems, progress)?;
+        let text = format!("{id} was rolled back, because {}", str_at(&deployment, "reason"));
+        return Err(ExitError::new(exit_code::NOT_RUNNING, text));
+    }
     let response = send(master, Method::GET, &format!("{path}/explain"), None).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Err(ExitError::new(exit_code::NOT_RUNNING, format!("{id} was deleted")));
@@ -249,30 +294,138 @@ async fn step(
     }
     let rollout = Rollout::of(&explanation, change.kind);
     let is_deploying = rows(&app, "deployments").any(|it| str_at(it, "id") == change.deployment);
-    let failure = apps::failure_of_current_version(&app);
+    // Marathon's `lastTaskFailure` leaves out tasks that end without an error.
+    let ended = explanation.get("lastFailure").filter(|it| has_finished(it));
+    let failure = apps::failure_of_current_version(&app).or(ended);
     if let Some(failure) = failure.filter(|it| is_new(it, change, problems)) {
+        // The output arrives shortly after the failure.
+        let details = explanation.get("lastFailure").filter(|it| {
+            str_at(it, "taskId") == str_at(failure, "taskId") && it.get("output").is_some_and(Value::is_array)
+        });
+        if details.is_none() && problems.awaited != str_at(failure, "timestamp") {
+            str_at(failure, "timestamp").clone_into(&mut problems.awaited);
+            return Ok((rollout.describe(), false));
+        }
         str_at(failure, "timestamp").clone_into(&mut problems.failed_at);
         problems.failures += 1;
-        problems.latest = format!("task failed {}", describe_failure(failure, now()));
+        problems.settled_since = None;
+        let description = describe_failure(failure, now());
+        problems.latest = if has_finished(failure) {
+            format!("task ended {description}; an app must run until it is stopped")
+        } else {
+            format!("task failed {description}")
+        };
         progress.note(&format!("{id}: {}", problems.latest))?;
+        problems.has_output |= details.is_some_and(|details| rows(details, "output").next().is_some());
+        report_details(details.map(failure_details).unwrap_or_default(), problems, progress)?;
     }
-    if rollout.ready == 0 && rollout.wanted > 0 && problems.failures >= FAILURES_MAX {
-        let text = format!(
-            "{id} does not start: {}; 'platformd logs --previous {id}' shows its output",
-            problems.latest
-        );
+    let can_roll_back = deployment.get("rollsBackTo").is_some_and(Value::is_string);
+    if rollout.ready == 0 && rollout.wanted > 0 && problems.failures >= FAILURES_MAX && !can_roll_back {
+        let mut text = format!("{id} does not start: {}", problems.latest);
+        if problems.has_output {
+            text.push_str(&format!("; 'platformd logs --previous {id}' shows its output"));
+        }
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
-    report_unhealthy(&explanation, problems, progress)?;
+    let upgrade = rows(&deployment, "apps").find(|it| str_at(it, "app") == id.as_str());
+    report_unready(&explanation, upgrade, problems, progress)?;
     report_unplaceable(&explanation, problems, progress)?;
-    if !is_deploying && rollout.has_only_old_left {
+    // The deployment may have ended after the explanation was read.
+    let had_ended = str_at(&deployment, "status") != "running";
+    if had_ended && !is_deploying && rollout.has_only_old_left {
         let text = format!(
             "the deployment was cancelled, and instances of {id} still run an earlier definition; 'platformd restart {id}' \
              replaces them"
         );
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
-    Ok((rollout.describe(), rollout.is_settled && !is_deploying))
+    let mut line = rollout.describe();
+    line.extend(
+        upgrade.filter(|_| is_deploying).and_then(|upgrade| describe_upgrade(upgrade, progress.is_live())),
+    );
+    if !rollout.is_settled || is_deploying {
+        problems.settled_since = None;
+        return Ok((line, false));
+    }
+    let since = *problems.settled_since.get_or_insert_with(Instant::now);
+    let must_run = match change.kind {
+        ChangeKind::Definition => min_ready(&app),
+        _ => Duration::ZERO,
+    };
+    let must_run = if problems.failures > 0 { must_run.max(STABLE_TIME) } else { must_run };
+    Ok((line, since.elapsed().max(shortest_run(&app, now())) >= must_run))
+}
+
+/// How long instances must run, since nothing else checks that they work. Many apps crash only after a second.
+fn min_ready(app: &Value) -> Duration {
+    if ["healthChecks", "readinessChecks"].iter().any(|checks| rows(app, checks).next().is_some()) {
+        return Duration::ZERO;
+    }
+    let seconds = app.pointer("/upgradeStrategy/minReadySeconds").and_then(Value::as_u64);
+    seconds.map_or(MIN_READY, Duration::from_secs)
+}
+
+/// How long the youngest task has been running, by the clock of this machine.
+fn shortest_run(app: &Value, now: Timestamp) -> Duration {
+    let run = |task| Timestamp::parse(str_at(task, "startedAt")).map_or(Duration::ZERO, |at| now.since(at));
+    rows(app, "tasks").map(run).min().unwrap_or(Duration::MAX)
+}
+
+/// Prints the details of a failed task, unless the previous failure had the same details.
+fn report_details(
+    details: Vec<String>,
+    problems: &mut Problems,
+    progress: &mut Progress,
+) -> Result<(), ExitError> {
+    if problems.details != details {
+        details.iter().try_for_each(|line| progress.note(&format!("  {line}")))?;
+        problems.details = details;
+    }
+    Ok(())
+}
+
+/// A running deployment, or one that has ended lately. Empty if the master no longer knows it.
+async fn deployment(master: &MasterClient, id: &str) -> Result<Value, ExitError> {
+    let response = send(master, Method::GET, &format!("/v1/deployments/{id}"), None).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        return Ok(Value::Null);
+    }
+    response.into_result(master)
+}
+
+/// Who has paused the upgrade of an app, and when.
+pub(super) fn describe_pause(upgrade: &Value) -> Option<String> {
+    let since = upgrade.get("pausedSince").and_then(Value::as_str)?;
+    let by = upgrade.get("pausedBy").and_then(Value::as_str).map(|user| format!(" by {user}"));
+    Some(format!("paused{} since {since}", by.unwrap_or_default()))
+}
+
+/// The share of the requests that the new version gets, and with `has_times` how long the phase takes.
+fn describe_upgrade(upgrade: &Value, has_times: bool) -> Option<String> {
+    upgrade.get("phase").and_then(Value::as_str)?;
+    let share = upgrade.pointer("/new/share").and_then(Value::as_f64).unwrap_or_default() * 100.0;
+    let mut text = format!("; {share:.0}% of requests to the new version");
+    if let Some(paused) = describe_pause(upgrade) {
+        return Some(format!("{text}; {paused}; 'platformd resume {}' continues", str_at(upgrade, "app")));
+    }
+    if is_waiting_for_promotion(upgrade) {
+        text.push_str(&format!("; 'platformd promote {}' continues", str_at(upgrade, "app")));
+    }
+    let times = [("phaseEndsInSeconds", "continues"), ("failsInSeconds", "fails")];
+    for (name, what) in times.iter().filter(|_| has_times) {
+        if let Some(seconds) = upgrade.get(name).and_then(Value::as_u64) {
+            text.push_str(&format!("; {what} in {seconds} s"));
+        }
+    }
+    Some(text)
+}
+
+pub(super) fn is_waiting_for_promotion(upgrade: &Value) -> bool {
+    str_at(upgrade, "phase") == "canary" && upgrade.get("phaseEndsInSeconds").is_some_and(Value::is_null)
+}
+
+fn has_finished(failure: &Value) -> bool {
+    str_at(failure, "state") == "TASK_FINISHED"
 }
 
 fn is_new(failure: &Value, change: &Change, problems: &Problems) -> bool {
@@ -280,27 +433,36 @@ fn is_new(failure: &Value, change: &Change, problems: &Problems) -> bool {
     at > change.version.as_str() && at != problems.failed_at
 }
 
-/// Prints once which health check fails.
-fn report_unhealthy(
+/// Prints once why new instances are not ready: which health check fails, or the problem of the `upgrade`.
+fn report_unready(
     explanation: &Value,
+    upgrade: Option<&Value>,
     problems: &mut Problems,
     progress: &mut Progress,
 ) -> Result<(), ExitError> {
     let notes = rows(explanation, "notes").filter_map(Value::as_str);
-    let note = notes.into_iter().find(|note| note.contains("health checks"));
-    let Some(note) = note.filter(|_| number_at(explanation, "unhealthy") > 0) else {
-        problems.unhealthy_since = None;
+    let check = notes.into_iter().find(|note| note.contains("health checks"));
+    let check = check.filter(|_| number_at(explanation, "unhealthy") > 0);
+    let problem = upgrade.and_then(|upgrade| upgrade.get("problem")?.as_str());
+    let Some(reason) = check.or(problem) else {
+        problems.unready = None;
         return Ok(());
     };
-    let since = *problems.unhealthy_since.get_or_insert_with(Instant::now);
-    if since.elapsed() < UNHEALTHY_NOTICE {
+    // The note about health checks changes with each failure, so a fixed text identifies this reason.
+    let kind = if check.is_some() { "health checks" } else { reason };
+    let (_, since) = match problems.unready.take().filter(|(known, _)| known == kind) {
+        Some(known) => problems.unready.insert(known),
+        None => problems.unready.insert((kind.to_owned(), Instant::now())),
+    };
+    if since.elapsed() < UNREADY_NOTICE {
         return Ok(());
     }
-    note.clone_into(&mut problems.latest);
-    if std::mem::replace(&mut problems.is_health_reported, true) {
+    reason.clone_into(&mut problems.latest);
+    if problems.reported_unready == kind {
         return Ok(());
     }
-    progress.note(&format!("{}: {note}", str_at(explanation, "app")))
+    kind.clone_into(&mut problems.reported_unready);
+    progress.note(&format!("{}: {reason}", str_at(explanation, "app")))
 }
 
 /// Prints once why no agent fits, and what would help.
@@ -311,14 +473,18 @@ fn report_unplaceable(
 ) -> Result<(), ExitError> {
     let Some(lines) = unplaceable(explanation) else {
         problems.unplaceable_since = None;
+        problems.is_unplaceable_reported = false;
         return Ok(());
     };
     let since = *problems.unplaceable_since.get_or_insert_with(Instant::now);
-    let latest = lines.first().cloned().unwrap_or_default();
-    if since.elapsed() < PENDING_NOTICE || problems.latest == latest {
+    if since.elapsed() < PENDING_NOTICE {
         return Ok(());
     }
-    problems.latest = latest;
+    problems.latest = lines.first().cloned().unwrap_or_default();
+    // A flag prevents repeats, because the amounts in the text change all the time.
+    if std::mem::replace(&mut problems.is_unplaceable_reported, true) {
+        return Ok(());
+    }
     lines.iter().try_for_each(|line| progress.note(line))
 }
 
@@ -344,6 +510,32 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn instances_without_checks_must_run_for_some_seconds() {
+        let seconds = |app: Value| min_ready(&app).as_secs();
+        assert_eq!(seconds(json!({"healthChecks": [{}]})), 0);
+        assert_eq!(seconds(json!({"healthChecks": []})), 5);
+        assert_eq!(seconds(json!({"upgradeStrategy": {"minReadySeconds": 20}})), 20);
+        let started = |second: u32| json!({"startedAt": format!("2026-01-01T00:00:0{second}.000Z")});
+        let now = Timestamp::parse("2026-01-01T00:00:09.000Z").unwrap();
+        assert_eq!(shortest_run(&json!({"tasks": [started(1), started(6)]}), now), Duration::from_secs(3));
+        assert_eq!(shortest_run(&json!({"tasks": [started(1), {}]}), now), Duration::ZERO);
+    }
+
+    #[test]
+    fn follows_running_deployment_if_definition_was_current() {
+        let followed = |version: &str, app: &Value| {
+            let (app_id, deployment) = (AppId::parse("/web").unwrap(), "new".to_owned());
+            let kind = ChangeKind::Definition;
+            let change = Change { app: app_id, deployment, version: version.to_owned(), kind };
+            change.or_running(app).deployment
+        };
+        let running = json!({"version": "v2", "deployments": [{"id": "running"}]});
+        assert_eq!(followed("v3", &running), "running");
+        assert_eq!(followed("v2", &running), "new");
+        assert_eq!(followed("v3", &json!({"version": "v2", "deployments": []})), "new");
+    }
 
     #[test]
     fn counts_ready_instances_of_new_definition() {

@@ -1,10 +1,14 @@
 //! Sends requests to the API of a master.
 
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use hyper::http::request;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -15,24 +19,48 @@ use super::{ExitError, exit_code};
 use crate::env::net::TcpStream;
 use crate::env::random_uuid;
 use crate::settings::Address;
+use crate::transport::{HttpsConnector, Io};
 
 /// Longest wait for the response to a GET.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the response to other requests. `members replace` copies the whole state to the new
 /// master; masters have shorter time limits of their own.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a change is repeated that no leader could handle.
+/// How long to retry a change while no leader is available.
 const CHANGE_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Largest response that is read: enough for ten thousand agents.
 const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+const HTTPS: &str = "https://";
+
 #[derive(Clone)]
 pub struct MasterClient {
-    /// `http://HOST:PORT` of the API, or `HOST:PORT`.
+    /// `http://HOST:PORT` of the API, `HOST:PORT`, or `https://HOST`.
     pub url: String,
     /// Value of the `Authorization` header.
     pub authorization: Option<String>,
+    /// `None` unless the URL starts with `https://`.
+    pub(super) https: Option<HttpsConnector>,
+}
+
+impl MasterClient {
+    /// `ca_file` replaces the certificates of the system.
+    pub fn new(
+        url: String,
+        authorization: Option<String>,
+        ca_file: Option<&Path>,
+    ) -> Result<Self, ExitError> {
+        let https = url.starts_with(HTTPS).then(|| HttpsConnector::new(ca_file)).transpose();
+        let https = https.map_err(|error| {
+            let text = match ca_file {
+                Some(file) => format!("cannot use --ca-file {}: {error}; expected PEM", file.display()),
+                None => format!("cannot check the certificate of {url}: {error}; install ca-certificates, or pass --ca-file"),
+            };
+            ExitError::new(exit_code::USAGE, text)
+        })?;
+        Ok(Self { url, authorization, https })
+    }
 }
 
 pub(super) struct Response {
@@ -114,38 +142,100 @@ async fn send_with_key(
 ) -> Result<Response, ExitError> {
     let limit = if method == Method::GET { READ_TIMEOUT } else { WRITE_TIMEOUT };
     let address = address(master)?;
-    let exchange = async {
-        let stream = open(&address, master, method, path, body, key).await?;
-        let (status, warnings) = (stream.status, warnings(&stream.headers));
-        Ok::<_, anyhow::Error>(Response { status, body: stream.read_json().await?, warnings })
-    };
-    match timeout(limit, exchange).await {
-        Ok(result) => result.map_err(|error| no_response(master, &format!("{error:#}"))),
-        Err(_) => Err(no_response(master, &format!("no response within {} s", limit.as_secs()))),
+    let mut request = Request::builder().method(method).header(header::ACCEPT, "application/json");
+    if let Some(key) = key {
+        request = request.header("Idempotency-Key", key);
     }
+    let exchange = async { open(&address, master, request, path, encode(body)).await?.into_response().await };
+    within(limit, master, exchange).await
+}
+
+/// A response whose body may be anything.
+pub(super) struct RawResponse {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+/// Sends a request whose body need not be JSON. `limit` is the longest wait for the response.
+pub(super) async fn send_bytes(
+    master: &MasterClient,
+    method: Method,
+    path: &str,
+    body: Bytes,
+    limit: Duration,
+) -> Result<RawResponse, ExitError> {
+    let address = address(master)?;
+    let exchange = async {
+        let request = Request::builder().method(method);
+        let mut stream = open(&address, master, request, path, body).await?;
+        let body = read_body(&mut stream.body).await?;
+        Ok(RawResponse { status: stream.status, headers: std::mem::take(&mut stream.headers), body })
+    };
+    within(limit, master, exchange).await
+}
+
+async fn within<T>(
+    limit: Duration,
+    master: &MasterClient,
+    exchange: impl Future<Output = anyhow::Result<T>>,
+) -> Result<T, ExitError> {
+    let late = |_| Err(anyhow::anyhow!("no response within {} s", limit.as_secs()));
+    let result = timeout(limit, exchange).await.unwrap_or_else(late);
+    result.map_err(|error| no_response(master, &format!("{error:#}")))
 }
 
 /// Sends a GET request whose response may continue for a long time.
 pub(super) async fn get_stream(master: &MasterClient, path: &str) -> Result<ResponseStream, ExitError> {
+    get_as(master, path, "application/json").await
+}
+
+/// Requests server-sent events.
+pub(super) async fn get_events(master: &MasterClient, path: &str) -> Result<ResponseStream, ExitError> {
+    get_as(master, path, "text/event-stream").await
+}
+
+async fn get_as(master: &MasterClient, path: &str, accept: &str) -> Result<ResponseStream, ExitError> {
     let address = address(master)?;
-    match timeout(READ_TIMEOUT, open(&address, master, Method::GET, path, None, None)).await {
-        Ok(result) => result.map_err(|error| no_response(master, &format!("{error:#}"))),
-        Err(_) => Err(no_response(master, &format!("no response within {} s", READ_TIMEOUT.as_secs()))),
+    let request = Request::builder().method(Method::GET).header(header::ACCEPT, accept);
+    within(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await
+}
+
+/// Sends a POST request that changes the protocol of the connection.
+pub(super) async fn upgrade(
+    master: &MasterClient,
+    path: &str,
+    protocol: &str,
+) -> Result<Upgraded, ExitError> {
+    let address = address(master)?;
+    let request = Request::builder().method(Method::POST);
+    let request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+    let mut response =
+        within(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await?;
+    let status = response.status;
+    if status == StatusCode::SWITCHING_PROTOCOLS {
+        let upgraded = async { Ok((&mut response.upgrade).await?) };
+        return within(READ_TIMEOUT, master, upgraded).await;
     }
+    response.into_result(master).await?;
+    Err(no_response(master, &format!("{status}, expected a change to {protocol}")))
 }
 
 fn address(master: &MasterClient) -> Result<Address, ExitError> {
     let url = master.url.as_str();
-    let address = url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/');
-    Address::parse(address).ok_or_else(|| {
-        let text = format!("invalid --url {url:?}; expected http://HOST:PORT or HOST:PORT");
+    let host = url.strip_prefix(HTTPS).map(|host| host.trim_end_matches('/'));
+    let address = host.unwrap_or_else(|| url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/'));
+    let with_default_port = || Address::parse(&format!("{}:443", host?));
+    Address::parse(address).or_else(with_default_port).ok_or_else(|| {
+        let text = format!("invalid --url {url:?}; expected http://HOST:PORT, HOST:PORT or https://HOST");
         ExitError::new(exit_code::USAGE, text)
     })
 }
 
 fn no_response(master: &MasterClient, reason: &str) -> ExitError {
     let text = format!(
-        "no usable response from master {}: {reason}; check that it is running, or pass another --url",
+        "no usable response from master {}: {reason}; check that it is running, or name another with --url or \
+         PLATFORMD_URL",
         master.url
     );
     ExitError::new(exit_code::FAILED, text)
@@ -156,6 +246,8 @@ pub(super) struct ResponseStream {
     pub(super) status: StatusCode,
     headers: HeaderMap,
     body: Incoming,
+    /// The connection after a change of its protocol.
+    upgrade: OnUpgrade,
     connection: JoinHandle<hyper::Result<()>>,
 }
 
@@ -166,6 +258,26 @@ impl Drop for ResponseStream {
 }
 
 impl ResponseStream {
+    async fn into_response(self) -> anyhow::Result<Response> {
+        let (status, warnings) = (self.status, self.warnings());
+        Ok(Response { status, body: self.read_json().await?, warnings })
+    }
+
+    /// The JSON of a successful response.
+    pub(super) async fn into_result(self, master: &MasterClient) -> Result<Value, ExitError> {
+        within(READ_TIMEOUT, master, self.into_response()).await?.into_result(master)
+    }
+
+    pub(super) fn is_json(&self) -> bool {
+        self.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
+    }
+
+    /// Texts of `Warning` headers: `299 platformd "unknown field '/x'"`.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let values = self.headers.get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
+        values.filter_map(|value| Some(value.split_once('"')?.1.trim_end_matches('"').to_owned())).collect()
+    }
+
     /// The next part of the body; `None` at its end.
     pub(super) async fn next_chunk(&mut self) -> anyhow::Result<Option<Bytes>> {
         while let Some(frame) = self.body.frame().await {
@@ -177,47 +289,54 @@ impl ResponseStream {
     }
 
     pub(super) async fn read_json(mut self) -> anyhow::Result<Value> {
-        let bytes = Limited::new(&mut self.body, RESPONSE_BYTES_MAX).collect().await;
-        let bytes = bytes.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
+        let bytes = read_body(&mut self.body).await?;
         let as_text = |_| Value::String(String::from_utf8_lossy(&bytes).into_owned());
         Ok(serde_json::from_slice(&bytes).unwrap_or_else(as_text))
     }
 }
 
+fn encode(body: Option<Value>) -> Bytes {
+    body.map(|body| Bytes::from(body.to_string())).unwrap_or_default()
+}
+
+async fn read_body(body: &mut Incoming) -> anyhow::Result<Bytes> {
+    let bytes = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+    Ok(bytes.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes())
+}
+
 async fn open(
     address: &Address,
     master: &MasterClient,
-    method: Method,
+    mut request: request::Builder,
     path: &str,
-    body: Option<Value>,
-    idempotency_key: Option<&str>,
+    body: Bytes,
 ) -> anyhow::Result<ResponseStream> {
-    let stream = TcpStream::connect((address.host(), address.port())).await?;
+    let stream = connect(master, address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let body = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
-    let mut request = Request::builder();
     if let Some(authorization) = &master.authorization {
         request = request.header(header::AUTHORIZATION, authorization);
     }
-    if let Some(key) = idempotency_key {
-        request = request.header("Idempotency-Key", key);
-    }
     let request = request
-        .method(method)
         .uri(path)
         .header(header::HOST, address.as_str())
-        .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))?;
-    let connection = crate::env::spawn(connection);
-    let (parts, body) = sender.send_request(request).await?.into_parts();
-    Ok(ResponseStream { status: parts.status, headers: parts.headers, body, connection })
+    let connection = crate::env::spawn(connection.with_upgrades());
+    let mut response = sender.send_request(request).await?;
+    let upgrade = hyper::upgrade::on(&mut response);
+    let (parts, body) = response.into_parts();
+    Ok(ResponseStream { status: parts.status, headers: parts.headers, body, upgrade, connection })
 }
 
-/// Texts of `Warning` headers: `299 platformd "unknown field '/x'"`.
-fn warnings(headers: &HeaderMap) -> Vec<String> {
-    let values = headers.get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
-    values.filter_map(|value| Some(value.split_once('"')?.1.trim_end_matches('"').to_owned())).collect()
+/// Connects to a master, with TLS if its URL starts with `https://`.
+async fn connect(master: &MasterClient, address: &Address) -> io::Result<Box<dyn Io>> {
+    let stream = TcpStream::connect((address.host(), address.port())).await?;
+    // For `exec`, which sends keystrokes one by one.
+    stream.set_nodelay(true)?;
+    match &master.https {
+        Some(https) => Ok(Box::new(https.connect(address.host(), stream).await?)),
+        None => Ok(Box::new(stream)),
+    }
 }
 
 /// `message` of an error response, and those `details` that it does not contain.
@@ -226,11 +345,29 @@ pub(super) fn error_message(body: &Value) -> String {
     let details = body.get("details").and_then(Value::as_array).into_iter().flatten();
     let details = details.filter_map(|detail| {
         let errors = detail.get("errors").and_then(Value::as_array)?.iter().filter_map(Value::as_str);
-        let errors: Vec<&str> = errors.filter(|error| !message.contains(error)).collect();
         let path = detail.get("path").and_then(Value::as_str)?;
+        let errors: Vec<String> =
+            errors.filter(|error| !message.contains(error)).map(|error| explain_code(path, error)).collect();
         (!errors.is_empty()).then(|| format!("\n  {path}: {}", errors.join("; ")))
     });
     format!("{message}{}", details.collect::<String>())
+}
+
+/// Adds what was expected to the codes of Marathon's JSON library.
+fn explain_code(path: &str, code: &str) -> String {
+    let expected = match (code, path.rsplit('/').next().unwrap_or_default()) {
+        ("error.expected.jsnumber", "mem" | "disk") => "a number of MiB, such as 64",
+        ("error.expected.jsnumber", "cpus") => "a number, such as 0.5",
+        ("error.expected.jsnumber", _) => "a number",
+        ("error.expected.int", _) => "a whole number",
+        ("error.expected.jsstring", _) => "a string",
+        ("error.expected.jsboolean", _) => "true or false",
+        ("error.expected.jsarray", _) => "a list",
+        ("error.expected.jsobject", _) => "an object",
+        ("error.path.missing", _) => "a value, but the field is missing",
+        _ => return code.to_owned(),
+    };
+    format!("{code} (expected {expected})")
 }
 
 /// Encodes a name as one segment of a path.
@@ -248,7 +385,7 @@ mod tests {
     #[tokio::test]
     async fn names_unreachable_master_in_error() {
         let get = async |url: &str| {
-            let master = MasterClient { url: url.to_owned(), authorization: None };
+            let master = MasterClient::new(url.to_owned(), None, None).unwrap();
             send_request(&master, Method::GET, "/v1/members", None).await.unwrap_err()
         };
         for url in ["http://127.0.0.1:1", "127.0.0.1:1"] {
@@ -257,6 +394,15 @@ mod tests {
             assert!(error.message.contains(url), "{error}");
         }
         assert_eq!(get("ftp://x").await.code, exit_code::USAGE);
+    }
+
+    #[test]
+    fn explains_codes_of_invalid_fields() {
+        let body = serde_json::json!({"message": "Invalid JSON", "details": [
+            {"path": "/(0)/mem", "errors": ["error.expected.jsnumber"]}, {"path": "/id", "errors": ["is too long"]}]});
+        let expected = "Invalid JSON\n  /(0)/mem: error.expected.jsnumber (expected a number of MiB, such as 64)\n  \
+                        /id: is too long";
+        assert_eq!(error_message(&body), expected);
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub enum OutputFormat {
 }
 
 /// Characters of an agent's id in the default table. Commands accept an id that is shortened to this length.
-const AGENT_ID_CHARS: usize = 8;
+pub(super) const AGENT_ID_CHARS: usize = 8;
 
 /// Port ranges that are listed before "and N more".
 const PORT_RANGES_MAX: usize = 3;
@@ -103,14 +103,14 @@ fn format_list(
 }
 
 /// `used/total` of one resource.
-fn usage(agent: &Value, resource: &str, format: fn(f64) -> String) -> String {
+pub(super) fn usage(agent: &Value, resource: &str, format: fn(f64) -> String) -> String {
     let amount = |of: &str| agent.get(of)?.get(resource)?.as_f64().map(format);
     let amount = |of: &str| amount(of).unwrap_or_else(|| "-".to_owned());
     format!("{}/{}", amount("used"), amount("totals"))
 }
 
 /// `512Mi` or `15.6Gi`, as kubectl writes memory.
-fn mebibytes(amount: f64) -> String {
+pub(super) fn mebibytes(amount: f64) -> String {
     const MIB_PER_GIB: f64 = 1024.0;
     if amount == 0.0 {
         "0".to_owned()
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn shortens_columns_to_fit_terminal() {
-        let screen = Screen { width: Some(100), has_colors: false };
+        let screen = Screen { width: Some(100), ..Screen::default() };
         let text =
             format_agents(&agents("a-rather-long-name-of-a-rack"), now(), OutputFormat::Table, &screen);
         let row = text.lines().nth(1).unwrap();

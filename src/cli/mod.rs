@@ -1,34 +1,50 @@
 //! Command line: [`parse`] turns arguments, environment and settings file into a [`Command`], which
 //! `daemon` runs. Commands that only send requests to a master are in [`commands`] and [`client`].
-
 mod apps;
 mod changes;
 pub mod client;
 pub mod commands;
 mod deploy;
 pub mod drain;
+mod events;
+mod exec;
 mod exit;
 mod explain_output;
+mod failure_output;
+mod files;
 mod follow;
 mod http;
+mod import;
+mod job_logs;
+mod job_run;
+pub mod jobs;
+mod kv;
 mod lists;
+mod lock;
 mod logs;
+mod other_tools;
 mod ps;
 mod rebalance_output;
 mod screen;
 mod status;
 mod table;
+mod task_flags;
+mod top;
+mod update;
 mod what_if_output;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use commands::{AppCommand, FollowFlags, LogFlags, RunFlags};
+pub use commands::{
+    AppCommand, EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,
+};
 pub use exit::{ExitError, disk_advice, exit_code};
 pub use http::MasterClient;
+pub use jobs::JobCommand;
 pub use lists::OutputFormat;
 
 use crate::settings::{
@@ -41,6 +57,7 @@ pub enum Command {
     Agent(AgentSettings),
     Dev(DevSettings),
     App(AppCommand),
+    Job(JobCommand),
     AgentsList {
         master: MasterAddress,
         output: OutputFormat,
@@ -53,6 +70,12 @@ pub enum Command {
         master: MasterAddress,
         /// Ids or host names.
         agents: Vec<String>,
+    },
+    AgentsRemove {
+        master: MasterAddress,
+        /// Ids or host names.
+        agents: Vec<String>,
+        force: bool,
     },
     MembersList {
         master: MasterAddress,
@@ -71,6 +94,8 @@ pub enum Command {
         flags: RebalanceFlags,
     },
     Completions(clap_complete::Shell),
+    /// Write man pages to this directory.
+    Man(PathBuf),
     SecretCreate,
     SecretAgent {
         cluster_secret_file: PathBuf,
@@ -98,7 +123,8 @@ pub enum Command {
     name = "platformd",
     version,
     about = "Run containers and processes on a cluster of your own machines",
-    after_help = "Start with 'platformd dev': a whole cluster on this machine.",
+    after_help = "Start with 'platformd dev': a whole cluster on this machine.\n\
+                  Every master serves the documentation, for example at http://localhost:8080/ui/docs/.",
     max_term_width = 100,
     arg_required_else_help = true
 )]
@@ -114,11 +140,15 @@ struct Arguments {
 enum CliCommand {
     #[command(flatten)]
     App(AppCommand),
-    /// Explain why an app is pending, or why its tasks run where they do
+    /// Run jobs: once, or at certain times
+    #[command(subcommand)]
+    Job(JobCommand),
+    /// Explain why an app or a run of a job is pending, or why tasks run where they do
     Explain {
         #[command(flatten)]
         master: MasterAddress,
-        /// Path of an app, such as /web
+        /// Path of an app, such as /web, or name of a job
+        #[arg(value_name = "APP|JOB")]
         app: String,
     },
     /// Simulate changes and show the outcome; exit with 5 if more instances would be pending than now
@@ -152,6 +182,11 @@ enum CliCommand {
     Secret(Secret),
     /// Print completions for a shell, such as: source <(platformd completions bash)
     Completions { shell: clap_complete::Shell },
+    /// Write a man page for each command, such as: platformd man /usr/local/share/man/man1
+    Man {
+        /// Directory, which must exist
+        dir: PathBuf,
+    },
     /// Forward traffic from service ports to instances; started by agents
     #[command(hide = true)]
     Proxy(ProxyFlags),
@@ -181,7 +216,19 @@ enum Agents {
         #[arg(required = true, value_name = "AGENT")]
         agents: Vec<String>,
     },
+    /// Remove agents that are gone for good
+    Remove {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Ids or host names of the agents
+        #[arg(required = true, value_name = "AGENT")]
+        agents: Vec<String>,
+        /// Also if they had tasks or persistent volumes: other agents replace the tasks, and volumes start empty
+        #[arg(long)]
+        force: bool,
+    },
     /// List agents with status and resources
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         master: MasterAddress,
@@ -206,6 +253,7 @@ enum Secret {
 #[derive(Debug, Subcommand)]
 enum Members {
     /// List masters with role and addresses
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         master: MasterAddress,
@@ -232,6 +280,9 @@ pub struct MasterAddress {
     /// File with NAME:PASSWORD of an API user in its first line
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
+    /// File with certificates (PEM) to trust for https:// [default: those of the system]
+    #[arg(long, env = "PLATFORMD_CA_FILE", value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -313,16 +364,18 @@ pub fn parse() -> Result<Command, ExitError> {
 
 /// [`parse`] for other arguments; the first is the program's name.
 pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, ExitError> {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     // One shim runs per task: keep it small and skip clap, environment and settings file.
     if let [_, command, dir] = arguments.as_slice()
         && command == "shim"
     {
         return Ok(Command::Shim { dir: PathBuf::from(dir) });
     }
-    let matches = command().try_get_matches_from(arguments);
+    other_tools::add_list(&mut arguments);
+    let matches = command().try_get_matches_from(&arguments);
     let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
-    let parsed = parsed.map_err(|error| ExitError::from_clap(&error))?;
+    let parsed =
+        parsed.map_err(|error| other_tools::usage_error(arguments.get(1..).unwrap_or_default(), &error))?;
     let file = match parsed.command {
         // Must start even if the file has become invalid.
         CliCommand::Proxy(_) => SettingsFile::default(),
@@ -333,8 +386,12 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Agent(flags) => Command::Agent(AgentSettings::from_flags(flags.or(file.agent))?),
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
         CliCommand::App(command) => Command::App(command),
+        CliCommand::Job(command) => Command::Job(command),
         CliCommand::Agents(Agents::Drain { master, flags }) => Command::AgentsDrain { master, flags },
         CliCommand::Agents(Agents::Activate { master, agents }) => Command::AgentsActivate { master, agents },
+        CliCommand::Agents(Agents::Remove { master, agents, force }) => {
+            Command::AgentsRemove { master, agents, force }
+        }
         CliCommand::Agents(Agents::List { master, output }) => Command::AgentsList { master, output },
         CliCommand::Members(Members::List { master, output }) => Command::MembersList { master, output },
         CliCommand::Members(Members::Replace { master, old, new }) => {
@@ -344,6 +401,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::WhatIf { master, scenario } => Command::WhatIf { master, scenario },
         CliCommand::Rebalance { master, flags } => Command::Rebalance { master, flags },
         CliCommand::Completions { shell } => Command::Completions(shell),
+        CliCommand::Man { dir } => Command::Man(dir),
         CliCommand::Secret(Secret::Create) => Command::SecretCreate,
         CliCommand::Secret(Secret::Agent { cluster_secret_file }) => {
             Command::SecretAgent { cluster_secret_file }
@@ -360,10 +418,19 @@ pub fn print_completions(shell: clap_complete::Shell) -> Result<(), ExitError> {
     client::print_bytes(&script)
 }
 
+/// Writes a man page for each command to `dir`.
+pub fn write_man_pages(dir: &Path) -> Result<(), ExitError> {
+    let written = clap_mangen::generate_to(command(), dir);
+    written.map_err(|error| {
+        let text = format!("cannot write man pages to {}: {error}; {}", dir.display(), disk_advice(&error));
+        ExitError::new(exit_code::FAILED, text)
+    })
+}
+
 /// Commands that users run until a signal stops them.
 const SERVERS: [&str; 3] = ["master", "agent", "dev"];
 
-/// Replaces the environment variable of each flag in the help of servers by one sentence.
+/// The command tree. The help of servers explains environment variables once instead of listing them for each flag.
 fn command() -> clap::Command {
     Arguments::command().mut_subcommands(|command| {
         if !SERVERS.contains(&command.get_name()) {
@@ -409,7 +476,7 @@ mod tests {
             for argument in subcommand.get_arguments().filter(|argument| !argument.is_positional()) {
                 let Some(long) = argument.get_long() else { continue };
                 let is_setting = SERVERS.contains(&subcommand.get_name()) && long != "config"
-                    || ["url", "http-credentials"].contains(&long);
+                    || ["url", "http-credentials", "ca-file"].contains(&long);
                 if !is_setting || ["help", "version"].contains(&long) {
                     continue;
                 }
@@ -446,7 +513,7 @@ mod tests {
         assert_eq!(
             parse_line("members replace 7 127.0.0.1:5052 --url http://m:1").unwrap(),
             Command::MembersReplace {
-                master: MasterAddress { url: "http://m:1".into(), http_credentials: None },
+                master: MasterAddress { url: "http://m:1".into(), http_credentials: None, ca_file: None },
                 old: "7".into(),
                 new: "127.0.0.1:5052".into()
             }
@@ -461,7 +528,12 @@ mod tests {
         };
         assert_eq!(output("agents list"), OutputFormat::Table);
         assert_eq!(output("agents list -o wide"), OutputFormat::Wide);
-        assert_eq!(output("members list --output json"), OutputFormat::Json);
+        assert_eq!(output("members ls --output json"), OutputFormat::Json);
+        assert_eq!(output("agents"), OutputFormat::Table);
+        assert_eq!(output("members -o wide"), OutputFormat::Wide);
+        assert!(matches!(parse_line("job").unwrap(), Command::Job(JobCommand::Ls { .. })));
+        assert!(matches!(parse_line("kv").unwrap(), Command::App(AppCommand::Kv(_))));
+        assert_eq!(parse_line("agents --help").unwrap_err().code, exit_code::OK);
     }
 
     #[test]
@@ -488,13 +560,28 @@ mod tests {
             ("agents drain a --deadline -1s", "expected a number with ms, s, m, h or d"),
             ("frobnicate", "'frobnicate'"),
             ("", "missing command"),
-            ("agents", "missing command"),
+            ("secret", "missing command"),
         ] {
             let error = parse_line(line).unwrap_err();
             let last = error.message.lines().last().unwrap_or_default();
             assert!(last.starts_with("error: ") && last.contains(expected), "{line:?}: {:?}", error.message);
             assert_eq!(error.code, exit_code::USAGE);
         }
+    }
+
+    #[test]
+    fn understands_flags_of_docker_and_kubectl() {
+        let Command::App(AppCommand::Run { flags, .. }) =
+            parse_line("run nginx --replicas 3 -p 8080:80 -p 443").unwrap()
+        else {
+            panic!("not run");
+        };
+        let ports = [PortFlag { service: Some(8080), port: 80 }, PortFlag { service: None, port: 443 }];
+        assert_eq!((flags.instances, flags.port.as_slice()), (3, ports.as_slice()));
+        assert!(parse_line("run nginx -p 80/tcp").unwrap_err().message.contains("such as 80 or 8080:80"));
+        // Without a hint to pass the flag as a value.
+        let unknown = parse_line("scale web --replicas 3").unwrap_err();
+        assert!(unknown.message.starts_with("Usage: platformd scale <APP> <INSTANCES>"), "{unknown}");
     }
 
     #[test]

@@ -11,10 +11,14 @@ use super::table::{Column, Width, age, column, count_of, format_table, number_at
 use super::{ExitError, OutputFormat};
 use crate::domain::Timestamp;
 
+pub(super) const SHORT_ID_CHARS: usize = 8;
+
 const APP_COLUMNS: &[Column] = &[
     column("APP", Width::Shrinks, |app, _| text(app, "/id")),
     column("RUNNING", Width::Full, |app, _| {
-        format!("{}/{}", number_at(app, "tasksRunning"), number_at(app, "instances"))
+        let count = format!("{}/{}", number_at(app, "tasksRunning"), number_at(app, "instances"));
+        let is_on_every_agent = app.pointer("/placement/everyAgent") == Some(&json!(true));
+        if is_on_every_agent { format!("{count} every agent") } else { count }
     }),
     column("HEALTHY", Width::Full, healthy),
     column("STATUS", Width::Status, |app, _| apps::status(app).to_owned()),
@@ -45,7 +49,9 @@ pub(super) async fn ps(
 ) -> Result<(), ExitError> {
     let screen = Screen::stdout();
     let Some(app) = app else {
-        let response = send_request(master, Method::GET, "/v2/apps?embed=apps.lastTaskFailure", None).await?;
+        let response =
+            send_request(master, Method::GET, "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods", None)
+                .await?;
         return print(&format_apps(&response, now(), format, &screen));
     };
     let app = apps::find(master, &parse_name(app)?).await?;
@@ -72,7 +78,7 @@ pub(super) fn format_instances(app: &Value, now: Timestamp, format: OutputFormat
     if rows(app, "tasks").next().is_some() {
         output = format_tasks(rows(app, "tasks"), now, format, screen);
     } else if number_at(app, "instances") == 0 {
-        output.push_str(&format!("{id} is stopped; start it with 'platformd scale {id} 1'\n"));
+        output.push_str(&format!("{id} is stopped; 'platformd start {id}' starts it\n"));
     }
     let live = rows(app, "tasks").filter(|task| is_live(task)).count();
     let pending = number_at(app, "instances").saturating_sub(u64::try_from(live).unwrap_or(u64::MAX));
@@ -121,10 +127,10 @@ fn service_ports(app: &Value) -> String {
 /// The last eight digits of the instance's UUID. Its first digits are the time of creation.
 pub(super) fn short_id(task: &str) -> &str {
     let instance = task.rsplit_once("._app.").map_or(task, |(instance, _)| instance);
-    instance.get(instance.len().saturating_sub(8)..).unwrap_or(instance)
+    instance.get(instance.len().saturating_sub(SHORT_ID_CHARS)..).unwrap_or(instance)
 }
 
-/// Earlier tasks of the same instance.
+/// Number of earlier tasks of the same instance.
 pub(super) fn restarts(task: &str) -> u64 {
     let attempt = task.rsplit_once('.').and_then(|(_, attempt)| attempt.parse::<u64>().ok());
     attempt.unwrap_or(1).saturating_sub(1)
@@ -215,6 +221,6 @@ mod tests {
         );
         let stopped = json!({"id": "/x", "instances": 0, "tasks": []});
         let text = format_instances(&stopped, now(), OutputFormat::Table, &Screen::default());
-        assert!(text.contains("platformd scale /x 1"), "{text}");
+        assert!(text.contains("platformd start /x"), "{text}");
     }
 }

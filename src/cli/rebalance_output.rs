@@ -4,6 +4,10 @@ use serde_json::{Value, json};
 
 use super::what_if_output::{host, push_section, text};
 
+const BALANCED: &str = "The cluster is balanced. Nothing to move.
+This compares the CPUs and memory that tasks request, not their number: a task moves if its agent is at least 20% fuller
+than the other agent would be.";
+
 pub(super) fn format_rebalance(response: &Value, is_applied: bool) -> String {
     let mut lines = Vec::new();
     let title =
@@ -14,7 +18,7 @@ pub(super) fn format_rebalance(response: &Value, is_applied: bool) -> String {
     if response.get("isComplete") != Some(&json!(true)) {
         lines.push("The time ran out before all instances were checked.".to_owned());
     } else if lines.is_empty() {
-        lines.push("The cluster is balanced. Nothing to move.".to_owned());
+        lines.push(BALANCED.to_owned());
     }
     lines.join("\n") + "\n"
 }
@@ -54,7 +58,7 @@ mod tests {
 
     #[test]
     fn reports_balanced_cluster_only_after_complete_check() {
-        let balanced = "The cluster is balanced. Nothing to move.\n";
+        let balanced = format!("{BALANCED}\n");
         assert_eq!(format_rebalance(&json!({"isComplete": true}), true), balanced);
         assert_ne!(format_rebalance(&json!({"isComplete": false}), true), balanced);
     }

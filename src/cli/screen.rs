@@ -9,6 +9,8 @@ use super::{ExitError, exit_code};
 pub(super) struct Screen {
     /// Columns of the terminal; `None` if the output goes to a file or a pipe, where lines are not shortened.
     pub(super) width: Option<usize>,
+    /// Lines of the terminal.
+    pub(super) height: Option<usize>,
     pub(super) has_colors: bool,
 }
 
@@ -39,10 +41,11 @@ impl Screen {
         let is_dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         let size = terminal_size::terminal_size();
         let width = size.map(|(width, _)| usize::from(width.0)).filter(|width| *width > 0);
-        Self { width, has_colors: !is_set("NO_COLOR") && !is_dumb }
+        let height = size.map(|(_, height)| usize::from(height.0)).filter(|height| *height > 0);
+        Self { width, height, has_colors: !is_set("NO_COLOR") && !is_dumb }
     }
 
-    /// `text`, in the color of the status that it starts with.
+    /// Colors `text` if it is a known status. Trailing spaces are ignored.
     pub(super) fn color_status(&self, text: &str) -> String {
         let status = text.trim_end();
         let color = STATUS_COLORS.iter().find(|(_, statuses)| statuses.contains(&status));
@@ -146,7 +149,7 @@ mod tests {
 
     #[test]
     fn replaces_lines_on_terminal() {
-        let screen = Screen { width: Some(5), has_colors: false };
+        let screen = Screen { width: Some(5), ..Screen::default() };
         let mut progress = Progress::new(screen);
         progress.latest = vec!["old".to_owned()];
         assert_eq!(progress.text(&["longer".to_owned()]), "\x1b[1A\x1b[2Klo...\n\x1b[J");
@@ -155,7 +158,7 @@ mod tests {
 
     #[test]
     fn colors_status_only_if_enabled() {
-        let screen = Screen { width: None, has_colors: true };
+        let screen = Screen { has_colors: true, ..Screen::default() };
         assert_eq!(screen.color_status("failing  "), "\x1b[31mfailing  \x1b[0m");
         assert_eq!(screen.color_status("whatever"), "whatever");
         assert_eq!(Screen::default().color_status("failing"), "failing");

@@ -7,17 +7,19 @@ use serde_json::{Value, json};
 
 use super::apps::{self, api_path, image_or_command, parse_name};
 use super::client::{now, print};
-use super::follow::unplaceable;
-use super::http::{MasterClient, send, send_request};
-use super::lists::quorum_problem;
+use super::follow::{describe_pause, is_waiting_for_promotion, unplaceable};
+use super::http::{MasterClient, encode_segment, send, send_request};
+use super::lists::{AGENT_ID_CHARS, quorum_problem};
 use super::ps::{format_instances, format_tasks};
-use super::screen::Screen;
+use super::screen::{Screen, truncate};
 use super::table::{age, count_of, number_at, rows, str_at, text};
 use super::{ExitError, OutputFormat, exit_code};
 use crate::domain::{AppId, Timestamp};
 
 /// Versions that `status APP` lists.
 const VERSIONS_MAX: usize = 5;
+/// Longest command beside a version.
+const COMMAND_WIDTH: usize = 50;
 
 pub(super) async fn status(
     master: &MasterClient,
@@ -36,22 +38,34 @@ pub(super) async fn status(
     {
         return app(master, &id, format, &screen).await;
     }
-    let deployments = send_request(master, Method::GET, "/v2/deployments", None).await?;
-    let mut running = deployments.as_array().into_iter().flatten();
-    if let Some(found) = running.find(|it| str_at(it, "id") == name) {
-        return print_object(found, format, deployment);
+    let path = format!("/v1/deployments/{}", encode_segment(name));
+    let found = send(master, Method::GET, &path, None).await?;
+    if found.status != StatusCode::NOT_FOUND {
+        return print_object(&found.into_result(master)?, format, deployment);
     }
     let agents = send_request(master, Method::GET, "/v1/agents", None).await?;
-    let is_named = |agent: &&Value| [str_at(agent, "id"), str_at(agent, "hostname")].contains(&name);
-    match rows(&agents, "agents").find(is_named) {
-        Some(found) => agent(master, found, format, &screen).await,
-        None => {
-            let text = format!(
-                "no app, agent or running deployment is called {name:?}; see 'platformd ps' and 'platformd agents list'"
-            );
-            Err(ExitError::new(exit_code::FAILED, text))
-        }
+    let found = find_agents(&agents, name);
+    if found.is_empty() {
+        let text = format!(
+            "no app, agent or recent deployment is called {name:?}; see 'platformd ps' and 'platformd agents list'"
+        );
+        return Err(ExitError::new(exit_code::FAILED, text));
     }
+    for row in found {
+        agent(master, row, format, &screen).await?;
+    }
+    Ok(())
+}
+
+/// Agents with this host name or id. The id may be shortened, as in `agents list`. There are several with the same
+/// host name if one has lost its data directory.
+fn find_agents<'a>(agents: &'a Value, name: &str) -> Vec<&'a Value> {
+    let is_short_id = name.chars().count() >= AGENT_ID_CHARS;
+    let is_named = |agent: &&Value| {
+        let id = str_at(agent, "id");
+        id == name || str_at(agent, "hostname") == name || (is_short_id && id.starts_with(name))
+    };
+    rows(agents, "agents").filter(is_named).collect()
 }
 
 fn print_object(
@@ -135,22 +149,41 @@ async fn app(
     if format == OutputFormat::Json {
         return print(&format!("{app:#}\n"));
     }
+    let mut deployments = Vec::new();
+    for deployment in rows(&app, "deployments").map(|it| str_at(it, "id")) {
+        let path = format!("/v1/deployments/{}", encode_segment(deployment));
+        // Null if it has ended long ago.
+        let progress = send_request(master, Method::GET, &path, None).await.unwrap_or_default();
+        let upgrade = rows(&progress, "apps").find(|it| str_at(it, "app") == id.as_str());
+        let state = upgrade.and_then(|upgrade| match describe_pause(upgrade) {
+            None if is_waiting_for_promotion(upgrade) => Some(format!("waits for 'platformd promote {id}'")),
+            _ => describe_phase(upgrade),
+        });
+        deployments
+            .push(state.map_or_else(|| deployment.to_string(), |state| format!("{deployment}, {state}")));
+    }
     let path = api_path(id);
     let explanation = apps::get(master, id, &format!("{path}/explain")).await?;
-    let versions = apps::get(master, id, &format!("{path}/versions")).await?;
-    print(&format_app(&app, &explanation, &versions, now(), format, screen))
+    let list = apps::get(master, id, &format!("{path}/versions")).await?;
+    let mut versions = Vec::new();
+    for version in rows(&list, "versions").filter_map(Value::as_str).take(VERSIONS_MAX) {
+        let definition = send_request(master, Method::GET, &format!("{path}/versions/{version}"), None).await;
+        // Null if the version has been deleted meanwhile.
+        versions.push((version, definition.unwrap_or_default()));
+    }
+    print(&format_app(&app, &explanation, &versions, &deployments, now(), format, screen))
 }
 
 fn format_app(
     app: &Value,
     explanation: &Value,
-    versions: &Value,
+    versions: &[(&str, Value)],
+    deployments: &[String],
     now: Timestamp,
     format: OutputFormat,
     screen: &Screen,
 ) -> String {
     let ports: Vec<String> = rows(app, "ports").map(ToString::to_string).collect();
-    let deployments: Vec<&str> = rows(app, "deployments").map(|it| str_at(it, "id")).collect();
     let is_container = app.pointer("/container/docker/image").is_some();
     let mut lines = vec![
         format!("App:          {}", str_at(app, "id")),
@@ -164,8 +197,10 @@ fn format_app(
     ];
     lines.extend((!ports.is_empty()).then(|| format!("Ports:        {}", ports.join(", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
-    let versions = rows(versions, "versions").filter_map(Value::as_str).take(VERSIONS_MAX);
-    let versions = versions.map(|version| format!("{version} ({} ago)", age(version, now)));
+    let versions = versions.iter().map(|(version, definition)| {
+        let command = image_or_command(definition);
+        format!("{version} ({} ago)  {}", age(version, now), truncate(&command, COMMAND_WIDTH))
+    });
     lines.push(format!("Versions:     {}", versions.collect::<Vec<_>>().join("\n              ")));
     let notes = unplaceable(explanation).into_iter().flatten();
     let notes = notes.chain(rows(explanation, "notes").filter_map(Value::as_str).map(str::to_owned));
@@ -195,24 +230,121 @@ async fn agent(
     print(&output)
 }
 
+/// A deployment that runs or has ended lately.
 fn deployment(deployment: &Value) -> String {
-    let names = |list: &str| rows(deployment, list).filter_map(Value::as_str).collect::<Vec<_>>().join(", ");
-    let actions = rows(deployment, "currentActions");
-    let actions = actions.map(|it| format!("{} {}", str_at(it, "action"), str_at(it, "app")));
-    format!(
-        "Deployment:   {}\nApps:         {}\nVersion:      {}\nStep:         {} of {}: {}\n",
-        str_at(deployment, "id"),
-        names("affectedApps"),
-        str_at(deployment, "version"),
-        number_at(deployment, "currentStep"),
-        number_at(deployment, "totalSteps"),
-        actions.collect::<Vec<_>>().join(", ")
-    )
+    let apps = rows(deployment, "changes").map(|it| str_at(it, "app")).collect::<Vec<_>>().join(", ");
+    let reason = match str_at(deployment, "reason") {
+        "" => String::new(),
+        reason => format!(", because {reason}"),
+    };
+    let mut lines = vec![
+        format!("Deployment:   {}", str_at(deployment, "id")),
+        format!("Apps:         {apps}"),
+        format!("Version:      {}", str_at(deployment, "version")),
+        format!("Status:       {}{reason}", str_at(deployment, "status")),
+    ];
+    let (step, steps) = (number_at(deployment, "currentStep"), number_at(deployment, "totalSteps"));
+    lines.extend((steps > 1).then(|| format!("Step:         {step} of {steps}")));
+    for upgrade in rows(deployment, "apps") {
+        lines.push(String::new());
+        lines.extend(describe_app(upgrade));
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The phase of an upgrade, and what it waits for. `None` for other deployments.
+fn describe_phase(progress: &Value) -> Option<String> {
+    let phase = progress.get("phase").and_then(Value::as_str)?;
+    let state =
+        describe_pause(progress).unwrap_or_else(|| format!("waits for {}", str_at(progress, "waitsFor")));
+    Some(format!("phase {phase}, {state}"))
+}
+
+/// How far a deployment is with one app.
+fn describe_app(progress: &Value) -> Vec<String> {
+    let app = str_at(progress, "app");
+    let Some(phase) = describe_phase(progress) else {
+        return vec![format!("{app}: {}", str_at(progress, "action"))];
+    };
+    let mut lines = vec![format!("{app}: {phase}")];
+    lines.extend(progress.get("problem").and_then(Value::as_str).map(|problem| format!("  Note: {problem}")));
+    for name in ["new", "old"] {
+        let side = progress.get(name).unwrap_or(&Value::Null);
+        let share = side.get("share").and_then(Value::as_f64).unwrap_or_default() * 100.0;
+        let (running, ready) = (number_at(side, "running"), number_at(side, "ready"));
+        let image = match str_at(side, "image") {
+            "" => str_at(side, "version"),
+            image => image,
+        };
+        lines.push(format!("  {name}: {running} running, {ready} ready, {share:.0}% of requests  {image}"));
+    }
+    lines
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shows_progress_of_deployment() {
+        let side = |ready: u32, share: f64, image: &str| json!({"running": 2, "ready": ready, "share": share, "image": image});
+        let running = json!({
+            "id": "d1", "version": "v2", "status": "running", "currentStep": 1, "totalSteps": 1, "changes": [{"app": "/web"}],
+            "apps": [{"app": "/web", "phase": "canary", "waitsFor": "promotion", "problem": null,
+                      "old": side(2, 0.9, "web:1"), "new": side(1, 0.1, "web:2")}],
+        });
+        let expected = "\
+Deployment:   d1
+Apps:         /web
+Version:      v2
+Status:       running
+
+/web: phase canary, waits for promotion
+  new: 2 running, 1 ready, 10% of requests  web:2
+  old: 2 running, 2 ready, 90% of requests  web:1
+";
+        assert_eq!(deployment(&running), expected);
+        let paused = json!({"app": "/web", "phase": "bake", "waitsFor": "a user to resume it", "pausedBy": "ann",
+                            "pausedSince": "2026-01-31T12:00:00.000Z"});
+        let first = "/web: phase bake, paused by ann since 2026-01-31T12:00:00.000Z";
+        assert_eq!(describe_app(&paused)[0], first);
+        let ended = json!({"id": "d1", "status": "failed", "reason": "it crashed"});
+        assert!(deployment(&ended).ends_with("Status:       failed, because it crashed\n"));
+    }
+
+    #[test]
+    fn shows_image_of_each_version() {
+        let version = |image: &str| json!({"container": {"docker": {"image": image}}});
+        let versions =
+            [("2026-01-01T00:59:00.000Z", version("web:2")), ("2026-01-01T00:30:00.000Z", version("web:1"))];
+        let now = Timestamp::parse("2026-01-01T01:00:00Z").unwrap();
+        let app = json!({"id": "/web", "instances": 0, "tasks": []});
+        let text =
+            format_app(&app, &Value::Null, &versions, &[], now, OutputFormat::Table, &Screen::default());
+        let expected = "\
+Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2
+              2026-01-01T00:30:00.000Z (30m ago)  web:1
+";
+        assert!(text.contains(expected), "{text}");
+    }
+
+    #[test]
+    fn finds_agents_by_short_id_and_all_with_the_same_host_name() {
+        let agent = |id: &str, hostname: &str| json!({"id": id, "hostname": hostname});
+        let agents =
+            json!({"agents": [agent("2870b0b1-a", "h1"), agent("60fe0c17-b", "h1"), agent("a3", "h2")]});
+        let cases: [(&str, &[&str]); 5] = [
+            ("h1", &["2870b0b1-a", "60fe0c17-b"]),
+            ("60fe0c17", &["60fe0c17-b"]),
+            ("2870b0b1-a", &["2870b0b1-a"]),
+            ("a3", &["a3"]),
+            ("2870", &[]),
+        ];
+        for (name, expected) in cases {
+            let found: Vec<&str> = find_agents(&agents, name).iter().map(|row| str_at(row, "id")).collect();
+            assert_eq!(found, expected, "{name}");
+        }
+    }
 
     #[test]
     fn shows_cluster_with_everything_that_needs_attention() {

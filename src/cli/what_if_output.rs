@@ -82,7 +82,7 @@ pub(super) fn format_what_if(response: &Value, lost: &[String]) -> String {
     }
     for app in list(response, "apps") {
         let desired = count(app, "desired");
-        // Without replacements of instances that still run.
+        // Pending replacements of instances that still run do not count.
         let pending = count(app, "pendingAfter").min(desired.saturating_sub(count(app, "runningAfter")));
         let mut problems = Vec::new();
         if pending > 0 {

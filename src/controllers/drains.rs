@@ -1,7 +1,8 @@
 //! Stops draining instances once no proxy sends them requests any more.
 //!
-//! Every proxy must have applied a routing table without the instance. Then its open requests may take [`DRAIN_TIMEOUT`],
-//! counted from the start of the drain. Proxies of unreachable agents are ignored.
+//! Every proxy must have applied a routing table without the instance. Then its open requests may take `drainSeconds`,
+//! counted from the start of the drain. Proxies of unreachable agents are ignored. Clients that remember an address from DNS
+//! still reach the instance for the time to live of the address.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,9 +15,10 @@ use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
 use crate::dispatcher::Proxies;
 use crate::domain::InstanceId;
+use crate::env::injected_bugs;
 use crate::state::{Command, InstanceRow, Table, TaskDrain, TaskRow};
 
-/// Maximum time for open requests to end before an instance stops.
+/// Maximum time for open requests to end before an instance stops: the default of `drainSeconds`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Drains {
@@ -25,6 +27,7 @@ pub(super) struct Drains {
     /// The instances from which `draining` was determined.
     instances: Table<InstanceId, InstanceRow>,
     draining: BTreeSet<InstanceId>,
+    dns_ttl: Duration,
 }
 
 fn drain_of(row: &InstanceRow) -> Option<(&TaskRow, &TaskDrain)> {
@@ -33,8 +36,8 @@ fn drain_of(row: &InstanceRow) -> Option<(&TaskRow, &TaskDrain)> {
 }
 
 impl Drains {
-    pub(super) fn new(store: LeaderStore, proxies: Arc<Proxies>) -> Self {
-        Self { store, proxies, instances: Table::default(), draining: BTreeSet::new() }
+    pub(super) fn new(store: LeaderStore, proxies: Arc<Proxies>, dns_ttl: Duration) -> Self {
+        Self { store, proxies, instances: Table::default(), draining: BTreeSet::new(), dns_ttl }
     }
 
     async fn stop_drained(&mut self) -> Result<Option<Instant>, ControllerError> {
@@ -52,15 +55,20 @@ impl Drains {
         }
         let applied = self.proxies.applied_index(&view);
         let (mut drained, mut next_timeout) = (Vec::new(), None);
-        for (task, drain) in self.draining.iter().filter_map(|id| drain_of(view.instances.get(id)?)) {
-            if drain.index > applied {
+        for row in self.draining.iter().filter_map(|id| view.instances.get(id)) {
+            let Some((task, drain)) = drain_of(row) else { continue };
+            if drain.index > applied && !injected_bugs::skips_route_check() {
                 continue; // The next report of a proxy wakes this controller.
             }
-            let timeout = drain.since.plus(DRAIN_TIMEOUT);
-            if timeout <= now || !self.proxies.is_busy(&task.id) {
+            let options = view.app_version_of(row).map(|content| content.spec.upgrade.options);
+            let timeout = drain.since.plus(options.and_then(|it| it.drain).unwrap_or(DRAIN_TIMEOUT));
+            let dns_expires_at = drain.since.plus(self.dns_ttl);
+            let stops_at =
+                if self.proxies.is_busy(&task.id) { timeout.max(dns_expires_at) } else { dns_expires_at };
+            if stops_at <= now {
                 drained.push((task.id.clone(), drain.index));
             } else {
-                next_timeout = Some(next_timeout.map_or(timeout, |other| timeout.min(other)));
+                next_timeout = Some(next_timeout.map_or(stops_at, |other| stops_at.min(other)));
             }
         }
         if !drained.is_empty() {

@@ -14,11 +14,14 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Retention of idempotency keys. Clients retry within minutes.
 const RESPONSE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
+/// Maximum number of idempotency keys. If there are more, the older half is deleted.
+const REQUESTS_MAX: usize = 100_000;
+
 /// Minimum number of new versions after which garbage is collected before [`COLLECT_INTERVAL`] has passed.
 /// Otherwise, a client that updates apps in a loop could fill the state.
 const VERSIONS_GROWTH_MIN: usize = 1_000;
 
-/// The same, as a part of the versions that remained: a collection reads all of them.
+/// An early collection also waits for growth by 1/N of the remaining versions, because it reads all versions.
 const VERSIONS_GROWTH_DIVISOR: usize = 2;
 
 pub(super) struct GarbageCollector {
@@ -38,13 +41,13 @@ impl GarbageCollector {
         let (view, now) = self.store.snapshot();
         let grown = view.versions.len().saturating_sub(self.versions_left);
         let growth_max = VERSIONS_GROWTH_MIN.max(self.versions_left / VERSIONS_GROWTH_DIVISOR);
-        if Instant::now() < self.due && grown < growth_max {
+        if Instant::now() < self.due && grown < growth_max && view.requests.len() <= REQUESTS_MAX {
             return Ok(Some(self.due));
         }
         self.due = Instant::now() + COLLECT_INTERVAL;
         self.versions_left = view.versions.len();
-        let requests_before = retention_start(now);
-        if grown > 0 || has_requests_before(&view, requests_before) {
+        let requests_before = retention_start(now).max(oldest_kept(&view));
+        if grown > 0 || has_requests_before(&view, requests_before) || view.kv.has_garbage(now) {
             self.store.propose(vec![Command::CollectGarbage { requests_before }]).await?;
             self.versions_left = self.store.snapshot().0.versions.len();
         }
@@ -55,6 +58,16 @@ impl GarbageCollector {
 fn retention_start(now: Timestamp) -> Timestamp {
     let retention = i64::try_from(RESPONSE_RETENTION.as_millis()).unwrap_or(i64::MAX);
     Timestamp::from_millis(now.as_millis().saturating_sub(retention))
+}
+
+/// The time of the oldest request that is kept because of [`REQUESTS_MAX`].
+fn oldest_kept(state: &ClusterState) -> Timestamp {
+    if state.requests.len() <= REQUESTS_MAX {
+        return Timestamp::default();
+    }
+    let mut times: Vec<Timestamp> = state.requests.values().map(|row| row.at).collect();
+    times.sort_unstable();
+    times.get(times.len() - REQUESTS_MAX / 2).copied().unwrap_or_default()
 }
 
 fn has_requests_before(state: &ClusterState, time: Timestamp) -> bool {

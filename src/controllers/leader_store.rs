@@ -136,12 +136,14 @@ fn entries(commands: Vec<Command>) -> Vec<Vec<Command>> {
 fn weight(command: &Command) -> usize {
     match command {
         Command::CreateInstances { ids, .. } => ids.len(),
+        Command::StartRun(start) => start.pinned.len().max(1),
         Command::SetGoal { instances, .. }
         | Command::Decommission { instances, .. }
         | Command::ReturnToService { instances }
         | Command::MarkInactive { instances }
         | Command::Expunge { instances }
         | Command::RestoreInstances { instances } => instances.len(),
+        Command::ReplaceLost { instances } => instances.len(),
         Command::StopTasks { tasks, .. } => tasks.len(),
         Command::StopDrained { tasks } => tasks.len(),
         Command::LaunchTasks { placements, .. } => placements.len(),

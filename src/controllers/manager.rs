@@ -10,18 +10,21 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::agent_liveness::{AgentConnections, AgentLiveness, LivenessLimits};
+use super::config_keys::ConfigKeys;
 use super::deployments::Deployments;
 use super::drains::Drains;
 use super::garbage_collector::GarbageCollector;
 use super::instances::Instances;
+use super::jobs::Jobs;
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
+use super::sessions::Sessions;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::dispatcher::Proxies;
 use crate::domain::{ClusterId, Strategy};
 use crate::env::{Clock, inherit_rng, random_uuid};
 use crate::state::Command;
-use crate::store::{Leadership, StateStore};
+use crate::store::{Leadership, SessionRenewals, StateStore};
 use crate::telemetry::SchedulingMetrics;
 
 /// Pause before controllers are started again. A controller may detect the end of the term before
@@ -41,6 +44,9 @@ pub struct ControllerManager {
     pub metrics: SchedulingMetrics,
     /// For apps without a placement strategy.
     pub strategy: Strategy,
+    pub renewals: Arc<SessionRenewals>,
+    /// How long clients may remember the address of an instance.
+    pub dns_ttl: Duration,
 }
 
 impl ControllerManager {
@@ -84,8 +90,9 @@ impl ControllerManager {
     fn controllers(&self, term: u64) -> Vec<ControllerSlot> {
         let store = || LeaderStore::new(Arc::clone(&self.store), Arc::clone(&self.clock), term);
         let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
+        let master = self.store.leadership().borrow().leader.as_ref().map(|leader| leader.http.clone());
         vec![
-            ControllerSlot::new(store(), ClusterInitializer::new),
+            ControllerSlot::new(store(), |store| ClusterInitializer::new(store, master, term)),
             ControllerSlot::new(store(), |store| {
                 AgentLiveness::new(store, connections(), self.limits, stats())
             }),
@@ -93,13 +100,18 @@ impl ControllerManager {
             ControllerSlot::new(store(), Instances::new),
             ControllerSlot {
                 wake: Some(self.proxies.changes()),
-                ..ControllerSlot::new(store(), |store| Drains::new(store, Arc::clone(&self.proxies)))
+                ..ControllerSlot::new(store(), |store| {
+                    Drains::new(store, Arc::clone(&self.proxies), self.dns_ttl)
+                })
             },
             ControllerSlot::new(store(), |store| {
-                let availability = AgentEligibility::new(connections(), self.limits);
-                Scheduling::new(store, availability, stats(), self.metrics.clone(), self.strategy)
+                let eligibility = AgentEligibility::new(connections(), self.limits);
+                Scheduling::new(store, eligibility, stats(), self.metrics.clone(), self.strategy)
             }),
             ControllerSlot::new(store(), GarbageCollector::new),
+            ControllerSlot::new(store(), ConfigKeys::new),
+            ControllerSlot::new(store(), |store| Sessions::new(store, Arc::clone(&self.renewals))),
+            ControllerSlot::new(store(), Jobs::new),
         ]
     }
 }
@@ -109,7 +121,7 @@ impl ControllerManager {
 struct ControllerSlot {
     controller: Box<dyn Controller>,
     store: LeaderStore,
-    /// Starts a pass when it changes. `None` stands for opened and closed connections of agents.
+    /// Starts a pass when it changes. `None`: when an agent connects or disconnects.
     wake: Option<watch::Receiver<u64>>,
 }
 
@@ -140,20 +152,29 @@ fn propagate_panic(finished: Option<Result<(), JoinError>>) {
     }
 }
 
+/// Records the start of a term, and gives a new cluster its identity.
 struct ClusterInitializer {
     store: LeaderStore,
+    /// `None` once it is recorded.
+    record_leader: Option<Command>,
 }
 
 impl ClusterInitializer {
-    fn new(store: LeaderStore) -> Self {
-        Self { store }
+    fn new(store: LeaderStore, master: Option<String>, term: u64) -> Self {
+        Self { store, record_leader: master.map(|master| Command::RecordLeader { master, term }) }
     }
 
-    async fn initialize(&self) -> Result<(), ControllerError> {
+    async fn initialize(&mut self) -> Result<(), ControllerError> {
         let (view, _) = self.store.snapshot();
+        let mut commands = Vec::new();
         if view.cluster.is_none() {
             let cluster = ClusterId::new(random_uuid().hyphenated().to_string());
-            self.store.propose(vec![Command::InitializeCluster { cluster, epoch: FIRST_EPOCH }]).await?;
+            commands.push(Command::InitializeCluster { cluster, epoch: FIRST_EPOCH });
+        }
+        commands.extend(self.record_leader.clone());
+        if !commands.is_empty() {
+            self.store.propose(commands).await?;
+            self.record_leader = None;
         }
         Ok(())
     }

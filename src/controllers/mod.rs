@@ -3,22 +3,25 @@
 //! Each [`Controller`] compares desired with actual state and proposes commands for the difference. Its own
 //! data is only a cache, so that a new leader can take over at any time.
 
-mod agent_availability;
+mod agent_eligibility;
 mod agent_liveness;
+mod config_keys;
 mod deployments;
 mod drains;
 mod garbage_collector;
 mod instances;
+mod jobs;
 mod leader_store;
 mod manager;
 mod run_controller;
 mod scheduling;
+mod sessions;
 mod stats;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-pub use agent_availability::AgentEligibility;
+pub use agent_eligibility::AgentEligibility;
 pub use agent_liveness::{AgentConnections, LivenessLimits};
 pub use leader_store::{ControllerError, LeaderStore};
 pub use manager::ControllerManager;

@@ -13,7 +13,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Ratio of the pause after a pass to its duration, for controllers that scan everything. Limits them to 5 % of
+/// Ratio of the pause after a pass to the duration of the pass, for controllers that scan everything. Limits them to 5 % of
 /// one CPU.
 const THROTTLE_FACTOR: u32 = 19;
 

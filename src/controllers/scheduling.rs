@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::agent_availability::IneligibleAgentsCache;
+use super::agent_eligibility::IneligibleAgentsCache;
 use super::leader_store::instant_of;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::domain::{Strategy, Timestamp};
@@ -28,7 +28,7 @@ const BLOCKING_CYCLE_MIN: usize = 1_024;
 
 pub(super) struct Scheduling {
     store: LeaderStore,
-    availability: AgentEligibility,
+    eligibility: AgentEligibility,
     ineligible: IneligibleAgentsCache,
     stats: Arc<LeaderStats>,
     metrics: SchedulingMetrics,
@@ -38,14 +38,14 @@ pub(super) struct Scheduling {
 impl Scheduling {
     pub(super) fn new(
         store: LeaderStore,
-        availability: AgentEligibility,
+        eligibility: AgentEligibility,
         stats: Arc<LeaderStats>,
         metrics: SchedulingMetrics,
         strategy: Strategy,
     ) -> Self {
         Self {
             store,
-            availability,
+            eligibility,
             ineligible: IneligibleAgentsCache::default(),
             stats,
             metrics,
@@ -64,7 +64,7 @@ impl Scheduling {
         let report = self.decide(&view, now).await;
         self.metrics.cycle(report.placements.len(), started_at.elapsed());
         LeaderStats::set(&self.stats.pending, report.left);
-        let has_ineligible = !self.ineligible.agents(&self.availability, &view).is_empty();
+        let has_ineligible = !self.ineligible.agents(&self.eligibility, &view).is_empty();
         let recheck_at =
             (!report.blocked.is_empty() && has_ineligible).then(|| started_at + INELIGIBLE_CHECK_INTERVAL);
         let next_check_at = report.next_check_at.map(|moment| instant_of(moment, now));
@@ -74,7 +74,7 @@ impl Scheduling {
 
     async fn decide(&mut self, view: &View, now: Timestamp) -> CycleReport {
         let max = placements_per_cycle(view.agents.len());
-        let ineligible = self.ineligible.agents(&self.availability, view);
+        let ineligible = self.ineligible.agents(&self.eligibility, view);
         if self.placement_index.pending() < BLOCKING_CYCLE_MIN {
             return self.placement_index.cycle_up_to(max, view, ineligible, now);
         }
@@ -110,7 +110,7 @@ impl Scheduling {
     /// Drops placements on agents that became ineligible since the cycle began, and of apps in backoff.
     fn drop_outdated(&mut self, placements: &mut Vec<Placement>) {
         let (view, now) = self.store.snapshot();
-        let ineligible = self.ineligible.agents(&self.availability, &view);
+        let ineligible = self.ineligible.agents(&self.eligibility, &view);
         placements.retain(|placement| {
             !ineligible.contains(&placement.agent) && !is_backing_off(&view, placement, now)
         });
@@ -118,8 +118,9 @@ impl Scheduling {
 }
 
 fn is_backing_off(state: &ClusterState, placement: &Placement, now: Timestamp) -> bool {
-    let app = state.instances.get(&placement.instance).and_then(|row| state.apps.get(&row.app));
-    app.and_then(|app| app.delay.as_ref()).is_some_and(|delay| delay.until() > now)
+    let row = state.instances.get(&placement.instance);
+    let delay = row.and_then(|row| state.launch_delay(&row.app, row.version));
+    delay.is_some_and(|delay| delay.until() > now)
 }
 
 impl Controller for Scheduling {

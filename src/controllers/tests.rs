@@ -84,6 +84,10 @@ struct Cluster {
 impl Cluster {
     /// A leader with connected agents `a1` to `a<agents>`.
     async fn with_agents(agents: usize) -> Self {
+        Self::with_dns_ttl(agents, Duration::ZERO).await
+    }
+
+    async fn with_dns_ttl(agents: usize, dns_ttl: Duration) -> Self {
         let clock = Arc::new(ManualClock::at(1_000_000));
         let store = Arc::new(InMemoryStore::new(Arc::clone(&clock) as Arc<dyn Clock>));
         let connections =
@@ -100,6 +104,8 @@ impl Cluster {
             stats: Arc::clone(&stats),
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
+            renewals: Arc::default(),
+            dns_ttl,
         };
         let leader = Some(spawn(scope.run(shutdown.clone())));
         let mut cluster =
@@ -227,7 +233,7 @@ async fn scales_app_up_and_down_and_removes_it() {
 #[tokio::test(start_paused = true)]
 async fn replaces_all_instances_on_spec_change() {
     let mut cluster = Cluster::with_agents(2).await;
-    let app = an_app("/web").instances(4).upgrade(0.5, 0.0).check();
+    let app = an_app("/web").instances(4).upgrade(0.5, 0.0).health_check();
     cluster.deploy(&app);
     cluster.advance(SECOND).await;
     let before = cluster.tasks("/web");
@@ -274,8 +280,8 @@ async fn marks_silent_agent_ineligible_then_unreachable() {
 
 fn ineligible_reason(cluster: &Cluster, agent: &str) -> Option<IneligibleReason> {
     let connections = Arc::clone(&cluster.connections) as Arc<dyn AgentConnections>;
-    let availability = AgentEligibility::new(connections, LivenessLimits::default());
-    availability.ineligible_agents(&cluster.state()).get(&AgentId::new(agent)).copied()
+    let eligibility = AgentEligibility::new(connections, LivenessLimits::default());
+    eligibility.ineligible_agents(&cluster.state()).get(&AgentId::new(agent)).copied()
 }
 
 #[tokio::test(start_paused = true)]

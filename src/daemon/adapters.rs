@@ -5,12 +5,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
+use crate::agent::HostDns;
 use crate::api::{self, ReplaceError, Replaced};
 use crate::controllers::AgentEligibility;
-use crate::dispatcher::Proxies;
+use crate::dispatcher::{MasterAddresses, Proxies};
 use crate::domain::AgentId;
-use crate::endpoints::ClosedPort;
+use crate::endpoints::{ClosedPort, SharedCatalog};
 use crate::env;
+use crate::protocol::{CatalogChanges, MasterAddress};
 use crate::raft::{self, MasterNode, Membership, MembershipError, MembershipStatus, RaftHandle};
 use crate::scheduler::IneligibleAgents;
 use crate::state::ClusterState;
@@ -21,17 +23,23 @@ pub(super) struct Members(pub(super) Membership);
 impl api::Members for Members {
     fn list(&self) -> BoxFuture<'_, Vec<api::Member>> {
         Box::pin(async move {
-            let members = self.0.members().into_iter().map(|member| (member.node, member.at, member.votes));
-            let non_members = self.0.non_members().into_iter().map(|(node, at)| (node, at, false));
+            let members = self
+                .0
+                .members()
+                .into_iter()
+                .map(|member| (member.node, member.at, member.votes, member.entries_behind));
+            let non_members = self.0.non_members().into_iter().map(|(node, at)| (node, at, false, None));
             let all: Vec<_> = members.chain(non_members).collect();
             let addresses: Vec<_> =
-                all.iter().map(|(node, at, _)| (*node, at.cluster_address.clone())).collect();
+                all.iter().map(|(node, at, ..)| (*node, at.cluster_address.clone())).collect();
             let reachable = self.0.reachable(&addresses).await;
-            let member = |(node, at, votes): (u64, MasterNode, bool)| api::Member {
-                master: Master { node, http: at.http, cluster: at.cluster_address },
-                votes,
-                is_reachable: reachable.contains(&node),
-            };
+            let member =
+                |(node, at, votes, entries_behind): (u64, MasterNode, bool, Option<u64>)| api::Member {
+                    master: Master { node, http: at.http, cluster: at.cluster_address },
+                    votes,
+                    is_reachable: reachable.contains(&node),
+                    entries_behind,
+                };
             all.into_iter().map(member).collect()
         })
     }
@@ -86,6 +94,32 @@ impl api::Members for Members {
              reach it; stale=true reads the state on this master's disk."
                 .to_owned()
         })
+    }
+}
+
+/// The masters for the service catalog.
+pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
+    let membership = raft.membership();
+    Arc::new(move || {
+        let mut members = membership.members();
+        members.sort_by_key(|member| (!member.is_leader, member.node));
+        let address = |member: raft::Member| {
+            let (host, port) = member.at.cluster_address.rsplit_once(':')?;
+            let (_, http_port) = member.at.http.rsplit_once(':')?;
+            Some(MasterAddress {
+                node: member.node,
+                host: host.trim_matches(['[', ']']).to_owned(),
+                port: port.parse().ok()?,
+                http_port: http_port.parse().ok()?,
+            })
+        };
+        members.into_iter().filter_map(address).collect()
+    })
+}
+
+impl HostDns for SharedCatalog {
+    fn update_catalog(&self, changes: CatalogChanges) {
+        self.merge(changes);
     }
 }
 

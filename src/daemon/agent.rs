@@ -7,7 +7,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::driver::TaskDriver;
 use crate::agent::{
-    Agent, AgentDataDir, AgentDependencies, AgentError, AgentSettings, AgentView, HostProxy, PortProbe,
+    Agent, AgentDataDir, AgentDependencies, AgentError, AgentSettings, AgentView, HostDns, HostProxy,
+    PortProbe,
 };
 use crate::env::{self, Clock};
 use crate::telemetry::Registry;
@@ -18,6 +19,8 @@ pub struct AgentRuntimeParts {
     pub ports: Option<Arc<dyn PortProbe>>,
     /// The traffic proxy of this host, if it has one.
     pub proxy: Option<Arc<dyn HostProxy>>,
+    /// The DNS server of this host, if this agent feeds it.
+    pub dns: Option<Arc<dyn HostDns>>,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -25,6 +28,7 @@ pub struct RunningAgent {
     pub view: Arc<AgentView>,
     pub registry: Arc<Registry>,
     pub driver: Arc<dyn TaskDriver>,
+    pub proxy: Option<Arc<dyn HostProxy>>,
     shutdown: CancellationToken,
     running: JoinHandle<()>,
 }
@@ -35,18 +39,28 @@ pub fn start(
     runtime_parts: AgentRuntimeParts,
 ) -> Result<RunningAgent, AgentError> {
     let registry = Arc::new(Registry::agent());
-    let AgentRuntimeParts { driver, ports, proxy, clock } = runtime_parts;
+    let AgentRuntimeParts { driver, ports, proxy, dns, clock } = runtime_parts;
+    if let Some(proxy) = proxy.clone() {
+        registry.add_source(Box::new(move |samples| proxy.sample(samples)));
+    }
     let agent = Agent::open(
         agent_dir,
         settings,
-        AgentDependencies { driver: Arc::clone(&driver), ports, proxy, clock, metrics: registry.runtime() },
+        AgentDependencies {
+            driver: Arc::clone(&driver),
+            ports,
+            proxy: proxy.clone(),
+            dns,
+            clock,
+            metrics: registry.runtime(),
+        },
     )?;
     let view = agent.view();
     let sampled = Arc::clone(&view);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let shutdown = CancellationToken::new();
     let running = env::spawn(agent.run(shutdown.clone()));
-    Ok(RunningAgent { view, registry, driver, shutdown, running })
+    Ok(RunningAgent { view, registry, driver, proxy, shutdown, running })
 }
 
 impl RunningAgent {

@@ -1,21 +1,22 @@
 //! Cluster port of a master: authenticates each connection and passes it to Raft or to the dispatcher.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::dispatcher::Dispatcher;
-use crate::env::net::{TcpListener, TcpStream};
+use crate::env::net::{TcpListener, TcpStream, peek_byte};
 use crate::env::{self, open_files};
 use crate::raft::RaftHandle;
-use crate::transport::{Connection, Purpose, Security};
+use crate::transport::{Connection, DIAL_TIMEOUT, Purpose, Security};
 
 /// Shortest time between two log lines about rejected connections, since clients retry continuously.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -23,8 +24,15 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Connections that have not completed the handshake. Others wait in the kernel's queue.
+/// Handshakes at the same time. Other connections wait in the kernel's queue.
 const HANDSHAKES_MAX: usize = 128;
+
+/// Connections that have not sent anything yet. If there are more, the oldest are closed, so that idle connections
+/// cannot shut out agents and masters.
+const SILENT_MAX: usize = 1_024;
+
+/// With a low limit of open files, silent connections may use 1/N of the file descriptors for agents.
+const SILENT_SHARE: usize = 4;
 
 #[derive(Clone)]
 pub(super) struct ClusterServer {
@@ -37,19 +45,22 @@ pub(super) struct ClusterServer {
     pub(super) limits: ConnectionLimits,
 }
 
-/// Keeps file descriptors for other masters and for the log.
+/// Limits connections, so that file descriptors remain for other masters and for the Raft log.
 #[derive(Clone)]
 pub(super) struct ConnectionLimits {
     handshakes: Arc<Semaphore>,
     agents: Arc<Semaphore>,
+    silent: usize,
 }
 
 impl ConnectionLimits {
     pub(super) fn new() -> Self {
-        let agents = open_files::agent_connections_max().min(Semaphore::MAX_PERMITS);
+        let all = open_files::agent_connections_max().min(Semaphore::MAX_PERMITS);
+        let silent = (all / SILENT_SHARE).clamp(1, SILENT_MAX);
         Self {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            agents: Arc::new(Semaphore::new(agents)),
+            agents: Arc::new(Semaphore::new(all.saturating_sub(silent))),
+            silent,
         }
     }
 }
@@ -60,10 +71,12 @@ impl ClusterServer {
     pub(super) async fn accept(self, listener: TcpListener) {
         let mut logged_at = None;
         let (rejections, mut rejected) = mpsc::channel(1);
+        // The latest connections. Dropping a sender closes its connection if that is still silent.
+        let mut latest = VecDeque::new();
         loop {
             let accepting = async {
-                let permit = Arc::clone(&self.limits.handshakes).acquire_owned().await;
-                listener.accept().await.map(|(stream, peer)| (stream, peer, permit))
+                drop(self.limits.handshakes.acquire().await);
+                listener.accept().await
             };
             let accepted = tokio::select! {
                 accepted = accepting => accepted,
@@ -74,10 +87,13 @@ impl ClusterServer {
                 () = self.shutdown.cancelled() => return,
             };
             match accepted {
-                Ok((stream, peer, permit)) => {
-                    let server = self.clone();
-                    let rejections = rejections.clone();
-                    env::spawn(server.serve(stream, peer, permit.ok(), rejections));
+                Ok((stream, peer)) => {
+                    let (keep, evicted) = oneshot::channel();
+                    latest.push_back(keep);
+                    if latest.len() > self.limits.silent {
+                        latest.pop_front();
+                    }
+                    env::spawn(self.clone().serve(stream, peer, evicted, rejections.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection on the cluster port");
@@ -89,12 +105,16 @@ impl ClusterServer {
 
     async fn serve(
         self,
-        stream: TcpStream,
+        mut stream: TcpStream,
         peer: SocketAddr,
-        handshake: Option<OwnedSemaphorePermit>,
+        evicted: oneshot::Receiver<()>,
         rejections: mpsc::Sender<Rejection>,
     ) {
         let serving = async {
+            if !sends_data(&mut stream, evicted).await {
+                return;
+            }
+            let handshake = self.limits.handshakes.acquire().await;
             let accepted = self.security.accept(stream).await;
             drop(handshake);
             match accepted {
@@ -107,6 +127,9 @@ impl ClusterServer {
                     };
                     let dispatcher = Arc::clone(&self.dispatcher);
                     dispatcher.serve(connection, self.shutdown.clone()).await;
+                }
+                Ok((_, Purpose::Exec)) => {
+                    tracing::debug!(%peer, "dropped a connection for a command on the cluster port");
                 }
                 // The channel has capacity 1 and drops the others: one log line is enough.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -134,6 +157,15 @@ impl ClusterServer {
             Some(runtime) => drop(AbortOnDropHandle::new(runtime.spawn(serving)).await),
             None => serving.await,
         }
+    }
+}
+
+/// Waits for the first byte. Returns false if there is none in time, or if `evicted` completes before.
+async fn sends_data(stream: &mut TcpStream, evicted: oneshot::Receiver<()>) -> bool {
+    tokio::select! {
+        biased;
+        first = timeout(DIAL_TIMEOUT, peek_byte(stream)) => matches!(first, Ok(Ok(Some(_)))),
+        _ = evicted => false,
     }
 }
 

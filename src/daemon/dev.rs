@@ -1,14 +1,16 @@
 //! `platformd dev`: masters and agents of a whole cluster in one process, on loopback.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 
 use super::dev_agents::{DevAgent, runtime_options, start_agents};
 use super::dev_app;
 use super::dev_dir::{self, DevDir};
-use super::dev_output::{DevCluster, print_line, report_apps};
+use super::dev_output::{DevCluster, print_line, report_apps, report_failures};
+use super::dns::{self, BoundDns};
 use super::listen::{Bound, bind};
 use super::master::{self, MasterConfig, RunningMaster};
 use super::process::failed;
@@ -18,8 +20,10 @@ use crate::agent::{AgentDataDir, AgentView, RunningProxy, stop_proxy};
 use crate::api;
 use crate::cli::ExitError;
 use crate::controllers::LivenessLimits;
-use crate::env::SystemClock;
+use crate::domain::Timestamp;
+use crate::env::{Clock as _, SystemClock};
 use crate::raft::RaftSettings;
+use crate::service::as_user;
 use crate::settings::{Address, DevSettings};
 use crate::store::StateStore;
 
@@ -36,11 +40,13 @@ pub(super) async fn run(
     if settings.fresh {
         stop_proxy(&settings.data_dir).await;
     }
+    let dns = dns::bind(settings.dns.clone()).await?;
     let listen = settings.proxy;
-    let proxy = listen.map(|listen| runtimes::start_proxy(&settings.data_dir, listen)).transpose()?;
+    let proxy = listen.map(|listen| runtimes::proxy_client(&settings.data_dir, listen)).transpose()?;
+    let proxy = proxy.map(RunningProxy::start);
     let started = tokio::select! {
         started = start(&settings, &dir, raft_runtime, &ready, proxy.as_ref()) => started.map(Some),
-        // Masters and agents that have started end with the process.
+        // No cleanup: any masters and agents that already run stop when the process exits.
         () = stop.requested() => Ok(None),
     };
     let (masters, agents) = match started {
@@ -51,11 +57,13 @@ pub(super) async fn run(
         }
     };
     dir.save_resources(settings.resources_text.as_deref());
+    let dns_address = dns.as_ref().and_then(BoundDns::address);
+    let _dns = dns.zip(masters.first()).map(|(dns, master)| dns.start(dns::catalog_of_master(master)));
     ready.set(&masters, &agents);
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
         reason = any_failed(&masters) => Err(reason),
-        error = deploy_and_report(&settings, &masters, &agents, proxy.as_ref(), app) => Err(error),
+        error = deploy_and_report(&settings, &masters, &agents, (proxy.as_ref(), dns_address), app) => Err(error),
     };
     if ended.is_ok() {
         // Agents stop their tasks, each within its kill grace period.
@@ -112,27 +120,38 @@ async fn deploy_and_report(
     settings: &DevSettings,
     masters: &[RunningMaster],
     agents: &[DevAgent],
-    proxy: Option<&RunningProxy>,
-    app: Option<dev_app::Apps>,
+    (proxy, dns): (Option<&RunningProxy>, Option<SocketAddr>),
+    definition: Option<(dev_app::Definition, Vec<String>)>,
 ) -> ExitError {
     let Some(first) = masters.first() else { return std::future::pending().await };
     let http = &first.local_master.http;
-    print_line(&format!("API      http://{http}  (web UI: /ui/, metrics: /metrics)"));
+    print_line(&format!(
+        "API      http://{http}  (web UI: /ui/, documentation: /ui/docs/, metrics: /metrics)"
+    ));
     if settings.cluster.port() == 0 {
         let addresses: Vec<&str> =
             masters.iter().map(|master| master.local_master.cluster.as_str()).collect();
-        print_line(&format!("Cluster  {}  (--masters of more agents)", addresses.join(",")));
+        print_line(&format!("Cluster  {}  (pass as --masters to add agents)", addresses.join(",")));
+    }
+    if let Some(dns) = dns {
+        print_line(&format!("DNS      {dns}  (dig @{} -p {} APP.service.consul)", dns.ip(), dns.port()));
     }
     if let Some(why) = agents.iter().find_map(|agent| agent.why_no_docker.as_ref()) {
         print_line(&format!("Docker   not available ({why}); apps without an image run as processes"));
     }
-    let apps = match app {
-        Some(app) => {
-            let ids = app.iter().map(|(id, _)| id.clone()).collect();
-            if let Err(error) = dev_app::put(masters, app).await {
+    let started = Timestamp::from_millis(SystemClock.now_millis());
+    let apps = match definition {
+        Some((definition, warnings)) => {
+            warnings.iter().for_each(|warning| print_line(&format!("Warning  {warning}")));
+            let put = dev_app::put(masters, &definition);
+            let put = match own_user() {
+                Some(user) => as_user(user, put).await,
+                None => put.await,
+            };
+            if let Err(error) = put {
                 return error;
             }
-            ids
+            definition.app_ids()
         }
         None => {
             let stores: Vec<_> = masters.iter().map(|master| Arc::clone(&master.store)).collect();
@@ -140,11 +159,15 @@ async fn deploy_and_report(
         }
     };
     let cluster = DevCluster { store: &first.store, http, proxy: proxy.map(|proxy| &*proxy.client) };
-    report_apps(&cluster, &apps, &mut |line: &str| print_line(line)).await;
-    print_line(&format!(
-        "State    {} (the next start resumes it, --fresh deletes it). Press Ctrl-C to stop.",
-        settings.data_dir.display()
-    ));
+    let report = async {
+        report_apps(&cluster, &apps, &mut |line: &str| print_line(line)).await;
+        print_line(&format!(
+            "State    {} (the next start resumes it, --fresh deletes it). Press Ctrl-C to stop.",
+            settings.data_dir.display()
+        ));
+    };
+    let mut print = |line: &str| print_line(line);
+    tokio::join!(report, report_failures(&cluster, started, &mut print));
     std::future::pending().await
 }
 
@@ -184,6 +207,7 @@ async fn start_masters(
 ) -> Result<Vec<RunningMaster>, ExitError> {
     let cluster_addresses: Vec<String> =
         listeners.iter().map(|(_, cluster)| cluster.address.to_string()).collect();
+    let user = own_user();
     let mut running = Vec::new();
     for (n, (http, cluster)) in listeners.into_iter().enumerate() {
         let data_dir = dev_dir::master_dir(&settings.data_dir, n + 1);
@@ -198,9 +222,11 @@ async fn start_masters(
             http: http.listener,
             cluster: cluster.listener,
             strategy: Default::default(),
+            dns_ttl: Duration::ZERO,
             liveness: LivenessLimits::default(),
             raft_runtime: Some(raft_runtime.clone()),
             credentials: None,
+            default_user: user.clone(),
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };
         match master::start(config, Arc::new(SystemClock)).await {
@@ -212,6 +238,13 @@ async fn start_masters(
         }
     }
     Ok(running)
+}
+
+/// Name of the user who runs this process.
+fn own_user() -> Option<Arc<str>> {
+    let output = std::process::Command::new("id").arg("-un").output().ok()?;
+    let name = String::from_utf8(output.stdout).ok()?;
+    Some(name.trim()).filter(|name| !name.is_empty()).map(Arc::from)
 }
 
 async fn any_failed(masters: &[RunningMaster]) -> ExitError {

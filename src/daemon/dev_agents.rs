@@ -10,11 +10,12 @@ use super::dev_dir;
 use super::listen::bind;
 use super::process::runtime_parts;
 use super::runtimes::{self, RuntimeOptions, Runtimes};
-use crate::agent::{AgentDataDir, AgentSettings, RunningProxy};
+use crate::agent::{AgentDataDir, AgentSettings, KEPT_OUTPUT_BYTES, RunningProxy};
 use crate::cli::ExitError;
 use crate::domain::{PortRanges, Resources, Scalar};
 use crate::env::SystemClock;
-use crate::settings::{Allow, DevSettings};
+use crate::settings::DevSettings;
+use crate::transport::Security;
 
 /// Host ports for tasks of all agents together, unless `--resources` contains ports.
 const TASK_PORTS: (u16, u16) = (31_000, 31_999);
@@ -61,6 +62,7 @@ async fn start_agent(
     let http = bind("--http", &settings.http.with_port(0)).await?;
     let agent_settings = AgentSettings {
         http: http.address.to_string(),
+        ip_address: Some(publish_on.to_string()),
         attributes: settings.attributes.clone(),
         has_docker,
         stop_tasks_on_shutdown: true,
@@ -69,15 +71,17 @@ async fn start_agent(
         feeds_proxy: n == 0,
         ..runtimes::settings(masters.to_vec(), hostname, resources, runtimes::boot_id()?)
     };
-    let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy))?;
+    let running =
+        agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy.map(|proxy| &proxy.client)))?;
     let shutdown = CancellationToken::new();
-    // Ends with the token.
-    let _server = runtimes::serve(&running, http.listener, &data_dir, None, shutdown.clone());
+    // The server stops when `shutdown` is cancelled.
+    let _server =
+        runtimes::serve(&running, http.listener, &data_dir, None, Some(Security::off()), shutdown.clone());
     Ok(DevAgent { running, why_no_docker, _http: shutdown.drop_guard() })
 }
 
 /// Resources of agent `n` of `count` that are not reserved for a role. Measured amounts are divided evenly;
-/// amounts from `--resources` are those of each agent. Ports are always divided.
+/// amounts from `--resources` apply to each agent. Ports are always divided.
 fn unreserved(
     settings: &DevSettings,
     (n, count): (u16, u16),
@@ -109,20 +113,22 @@ fn nth_share(ports: &PortRanges, n: u16, count: u16) -> PortRanges {
 
 /// Runtime of the agent in `data_dir`.
 pub(super) fn runtime_options<'a>(
-    settings: &DevSettings,
+    settings: &'a DevSettings,
     agent_dir: &'a AgentDataDir,
     data_dir: &'a Path,
     publish_on: Ipv4Addr,
 ) -> RuntimeOptions<'a> {
-    const NOTHING_ALLOWED: &Allow = &Allow { privileged: false, host_volumes: Vec::new(), parameters: false };
     RuntimeOptions {
         agent: agent_dir.agent_id(),
         data_dir,
         runtime: settings.runtime,
         docker_socket: Path::new("/var/run/docker.sock"),
         docker_config: None,
-        allow: NOTHING_ALLOWED,
+        allow: &settings.allow,
+        secrets_dir: None,
         publish_on: IpAddr::V4(publish_on),
+        name_server: None,
+        log_budget: KEPT_OUTPUT_BYTES,
     }
 }
 

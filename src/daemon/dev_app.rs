@@ -4,18 +4,34 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::master::RunningMaster;
-use crate::api::wire::app::decode_app;
+use crate::api::wire::app::{decode_app, warnings_about};
 use crate::api::wire::decode::{AppError, parse_body};
-use crate::api::wire::group::decode_group;
+use crate::api::wire::group::{GroupUpdateKind, decode_group};
+use crate::api::wire::pod::decode_pod;
 use crate::cli::{ExitError, exit_code};
-use crate::domain::{AppId, RunSpec, Violation};
-use crate::service::{Edit, ServiceError, WriteOptions};
+use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Violation};
+use crate::service::{Edit, GroupEdit, ServiceError, WriteOptions};
 use crate::store::StateStore;
 
-pub(super) type Apps = Vec<(AppId, RunSpec)>;
+/// Content of the given file.
+#[derive(Debug)]
+pub(super) enum Definition {
+    App(AppId, Box<RunSpec>),
+    Group(GroupDefinition),
+}
+
+impl Definition {
+    pub(super) fn app_ids(&self) -> Vec<AppId> {
+        match self {
+            Self::App(id, _) => vec![id.clone()],
+            Self::Group(group) => group.all_apps().into_iter().map(|(id, _)| id.clone()).collect(),
+        }
+    }
+}
 
 /// Longest wait until a leader accepts the apps.
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,22 +41,35 @@ const NO_LEADER_NOTICE: Duration = Duration::from_secs(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reads a file with an app or a group.
-pub(super) fn read(path: &Path) -> Result<Apps, ExitError> {
+/// Reads a file with an app or a group. Also returns warnings, for example about unknown fields.
+pub(super) fn read(path: &Path) -> Result<(Definition, Vec<String>), ExitError> {
     let bad = |problem: String| ExitError::new(exit_code::USAGE, format!("{}: {problem}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| bad(format!("cannot read the file: {error}")))?;
     let body = parse_body(&bytes).map_err(|error| bad(error.to_string()))?;
     let is_group = body.get("apps").is_some() || body.get("groups").is_some();
-    let apps = if is_group {
-        decode_group(&body)
-    } else {
-        decode_app(&body, "/").map(|decoded| decoded.id.map(|id| (id, decoded.spec)).into_iter().collect())
+    let read = if is_group { read_group(&body) } else { read_app(&body) };
+    let (definition, warnings) = read.map_err(|error| {
+        let warnings = if is_group { Vec::new() } else { warnings_about(&body) };
+        bad([vec![describe(&error)], warnings].concat().join("; "))
+    })?;
+    let definition = definition.filter(|definition| !definition.app_ids().is_empty());
+    let missing = || bad("no app found; expected an object with \"id\" or \"apps\"".to_owned());
+    Ok((definition.ok_or_else(missing)?, warnings))
+}
+
+fn read_app(body: &Value) -> Result<(Option<Definition>, Vec<String>), AppError> {
+    let is_pod = body.get("containers").is_some();
+    let decoded = if is_pod { decode_pod(body)? } else { decode_app(body, ROOT_GROUP)? };
+    Ok((decoded.id.map(|id| Definition::App(id, Box::new(decoded.spec))), decoded.warnings))
+}
+
+fn read_group(body: &Value) -> Result<(Option<Definition>, Vec<String>), AppError> {
+    let update = decode_group(body, ROOT_GROUP)?;
+    let definition = match update.change {
+        GroupUpdateKind::Define(group) => Some(Definition::Group(group)),
+        GroupUpdateKind::Scale(_) | GroupUpdateKind::Rollback(_) => None,
     };
-    let apps: Apps = apps.map_err(|error| bad(describe(&error)))?;
-    if apps.is_empty() {
-        return Err(bad("no app found; expected an object with \"id\" or \"apps\"".to_owned()));
-    }
-    Ok(apps)
+    Ok((definition, update.warnings))
 }
 
 fn describe(error: &AppError) -> String {
@@ -54,11 +83,11 @@ fn join(violations: &[Violation]) -> String {
 
 /// Creates or updates the apps through the leader. Retries while there is none, and while a deployment of
 /// an earlier run still locks an app.
-pub(super) async fn put(masters: &[RunningMaster], apps: Apps) -> Result<(), ExitError> {
+pub(super) async fn put(masters: &[RunningMaster], definition: &Definition) -> Result<(), ExitError> {
     let put = async {
         loop {
             for master in masters {
-                match put_once(master, &apps).await {
+                match put_once(master, definition).await {
                     Err(ServiceError::NotLeader | ServiceError::Unavailable(_) | ServiceError::Locked(_)) => {
                     }
                     other => return other,
@@ -84,9 +113,15 @@ pub(super) async fn put(masters: &[RunningMaster], apps: Apps) -> Result<(), Exi
     }
 }
 
-async fn put_once(master: &RunningMaster, apps: &Apps) -> Result<(), ServiceError> {
-    let edits = apps.iter().map(|(id, spec)| (id.clone(), Edit::Put(Box::new(spec.clone())))).collect();
-    master.service.edit_apps(edits, WriteOptions::default()).await.map(drop)
+async fn put_once(master: &RunningMaster, definition: &Definition) -> Result<(), ServiceError> {
+    let (service, options) = (&master.service, WriteOptions::default());
+    let started = match definition {
+        Definition::App(id, spec) => {
+            service.edit_apps(vec![(id.clone(), Edit::Put(spec.clone()))], options).await
+        }
+        Definition::Group(group) => service.edit_group(GroupEdit::Put(group.clone()), options).await,
+    };
+    started.map(drop)
 }
 
 /// Waits for a leader and returns the apps in its state.

@@ -239,7 +239,7 @@ pub(super) async fn stop_tasks(driver: &Arc<dyn TaskDriver>) -> Result<(), ExitE
 async fn stop_task(driver: &Arc<dyn TaskDriver>, handle: &TaskHandle) -> Result<(), DriverError> {
     driver.stop(handle, KILL_GRACE).await?;
     match timeout(END_TIMEOUT, driver.wait(handle)).await {
-        Ok(Ok(_) | Err(DriverError::Missing)) => {}
+        Ok(Ok(_) | Err(DriverError::Missing | DriverError::Interrupted(_))) => {}
         Ok(Err(error)) => return Err(error),
         Err(_) => return Err(DriverError::Failed("it did not end in time".to_owned())),
     }

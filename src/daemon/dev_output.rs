@@ -12,13 +12,16 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::agent::ProxyClient;
-use crate::domain::AppId;
+use crate::domain::{AppId, SpecVersion, Timestamp};
 use crate::env::net::TcpStream;
-use crate::state::ClusterState;
-use crate::store::StateStore;
+use crate::state::{ClusterState, TaskFailure};
+use crate::store::{StateStore, View};
 
 /// Maximum number of apps that get a line each.
 const REPORTED_APPS_MAX: usize = 4;
+
+/// Failures of each version of an app that are printed.
+const REPORTED_FAILURES_MAX: u32 = 3;
 
 /// Longest wait for the first tasks of all apps together.
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,6 +65,40 @@ pub(super) async fn report_apps(
     print_line(&format!("Try      platformd ps --url {http} {app}"));
 }
 
+/// Prints tasks that fail after `started`, until the store stops.
+pub(super) async fn report_failures(
+    cluster: &DevCluster<'_>,
+    started: Timestamp,
+    print_line: &mut (dyn FnMut(&str) + Send),
+) {
+    let DevCluster { store, http, .. } = cluster;
+    let (mut applied, mut previous) = (store.applied_index(), View::default());
+    let mut counts: BTreeMap<(AppId, SpecVersion), u32> = BTreeMap::new();
+    loop {
+        let view = store.snapshot();
+        for app in view.apps_changed_since(&previous) {
+            let failure = |state: &ClusterState| state.apps.get(&app)?.last_failure.clone();
+            let is_new =
+                |latest: &TaskFailure| latest.at >= started && failure(&previous).as_ref() != Some(latest);
+            let Some(latest) = failure(&view).filter(is_new) else { continue };
+            let count = counts.entry((app.clone(), latest.version)).or_default();
+            *count += 1;
+            if *count <= REPORTED_FAILURES_MAX {
+                print_line(&format!("Failed   {app}: {}", latest.message));
+            }
+            if *count == REPORTED_FAILURES_MAX {
+                print_line(&format!(
+                    "         to see its output: platformd logs --previous {app} --url {http}"
+                ));
+            }
+        }
+        previous = view;
+        if applied.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 async fn report_until(
     until: Instant,
     cluster: &DevCluster<'_>,
@@ -93,6 +130,8 @@ enum AppStatus {
     Running(Option<FirstPort>),
     ScaledToZero,
     Pending,
+    /// No task runs, and the last one failed.
+    Failing,
 }
 
 #[derive(PartialEq, Eq)]
@@ -104,7 +143,7 @@ struct FirstPort {
 
 impl AppStatus {
     fn of(app: &AppId, state: &ClusterState) -> Self {
-        let serving = state.app_instances(app).find(|row| row.is_serving(0));
+        let serving = state.app_instances(app).find(|row| row.is_serving(/* health checks */ 0));
         if let Some(task) = serving.and_then(|row| row.task.as_ref()) {
             let service_ports = state.current(app).map(|content| content.spec.service_ports());
             return Self::Running(task.ports.first().map(|port| FirstPort {
@@ -112,10 +151,20 @@ impl AppStatus {
                 service_port: service_ports.into_iter().flatten().next().unwrap_or_default(),
             }));
         }
+        let failure = state.apps.get(app).and_then(|row| row.last_failure.as_ref());
+        let has_failed = |since: SpecVersion| failure.is_some_and(|failure| failure.version >= since);
         match state.current(app) {
-            Some(content) if content.spec.instances == 0 => Self::ScaledToZero,
+            // An app on every agent has 0 instances until the first agent registers.
+            Some(content) if content.spec.instances == 0 && !content.spec.is_on_every_agent() => {
+                Self::ScaledToZero
+            }
+            Some(content) if has_failed(content.last_config_change) => Self::Failing,
             _ => Self::Pending,
         }
+    }
+
+    fn is_final(&self) -> bool {
+        !matches!(self, Self::Pending | Self::Failing)
     }
 
     fn describe(&self, app: &AppId, http: &str) -> String {
@@ -126,6 +175,9 @@ impl AppStatus {
             Self::Running(None) => "is running, without a port".to_owned(),
             Self::ScaledToZero => "is scaled to 0".to_owned(),
             Self::Pending => format!("is pending; to see why: {}", explain_command(app, http)),
+            Self::Failing => {
+                format!("is failing; to see its output: platformd logs --previous {app} --url http://{http}")
+            }
         }
     }
 
@@ -134,6 +186,7 @@ impl AppStatus {
             Self::Running(_) => "running",
             Self::ScaledToZero => "scaled to 0",
             Self::Pending => "pending",
+            Self::Failing => "failing",
         }
     }
 }
@@ -157,7 +210,7 @@ async fn app_report(cluster: &DevCluster<'_>, app: &AppId) -> String {
             };
         }
         // `changed` fails when the store has stopped.
-        if status != AppStatus::Pending || applied.changed().await.is_err() {
+        if status.is_final() || applied.changed().await.is_err() {
             return status.describe(app, http);
         }
     }
@@ -196,11 +249,13 @@ async fn count_by_status(
 ) -> BTreeMap<&'static str, usize> {
     loop {
         let view = store.snapshot();
-        let mut counts = BTreeMap::new();
+        let (mut counts, mut are_final) = (BTreeMap::new(), true);
         for app in apps {
-            *counts.entry(AppStatus::of(app, &view).label()).or_default() += 1;
+            let status = AppStatus::of(app, &view);
+            *counts.entry(status.label()).or_default() += 1;
+            are_final &= status.is_final();
         }
-        if !counts.contains_key(AppStatus::Pending.label()) || Instant::now() >= until {
+        if are_final || Instant::now() >= until {
             return counts;
         }
         sleep(POLL_INTERVAL).await;

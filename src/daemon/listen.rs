@@ -1,5 +1,6 @@
 //! Binds listening sockets, with errors that name the flag and a fix.
 
+use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub(super) async fn bind(flag: &str, address: &Address) -> Result<Bound, ExitErr
     Ok(Bound { listener, address })
 }
 
-fn bind_error(flag: &str, address: &Address, error: &io::Error) -> ExitError {
+pub(super) fn bind_error(flag: &str, address: &dyn Display, error: &io::Error) -> ExitError {
     let (code, advice) = match error.kind() {
         io::ErrorKind::AddrInUse => {
             (exit_code::PORT, "stop the process that uses it, or choose another address")

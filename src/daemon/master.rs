@@ -10,12 +10,14 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::app_metrics::AppMetrics;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::{adapters, sources};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
 use crate::dispatcher::Dispatcher;
 use crate::domain::Strategy;
+use crate::endpoints::SharedCatalog;
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
@@ -33,18 +35,23 @@ pub struct MasterConfig {
     pub liveness: LivenessLimits,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
     pub strategy: Strategy,
+    /// How long clients may remember addresses from DNS.
+    pub dns_ttl: Duration,
     /// Runtime for Raft; `None` is the caller's.
     pub raft_runtime: Option<Handle>,
     pub credentials: Option<Arc<api::Credentials>>,
+    /// User of requests without credentials, for the history.
+    pub default_user: Option<Arc<str>>,
     pub ready: Arc<dyn api::Readiness>,
 }
 
 pub struct RunningMaster {
-    /// With advertised addresses.
+    /// This master, with its advertised addresses.
     pub local_master: Master,
     pub data_dir: PathBuf,
     pub store: Arc<dyn StateStore>,
     pub service: Arc<ClusterService>,
+    pub catalog: Arc<SharedCatalog>,
     raft: RaftHandle,
     raft_runtime: Option<Handle>,
     shutdown: CancellationToken,
@@ -63,11 +70,12 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
     let store: Arc<dyn StateStore> = raft.store();
     let shutdown = CancellationToken::new();
 
-    let dispatcher = Dispatcher::new(Arc::clone(&store));
+    let dispatcher = Dispatcher::new(Arc::clone(&store), adapters::master_addresses(&raft));
+    let catalog = dispatcher.catalog();
     let service = Arc::new(ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy));
     let registry = Arc::new(Registry::master());
-    let availability = AgentEligibility::new(dispatcher.sessions(), config.liveness);
-    add_state_metrics(&registry, &store, &availability, &raft);
+    let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
+    add_state_metrics(&registry, &store, &eligibility, &raft);
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| sources::leader_metrics(&stats, samples)));
@@ -80,6 +88,8 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         stats: leader_stats,
         metrics: registry.scheduling(),
         strategy: config.strategy,
+        renewals: service.session_renewals(),
+        dns_ttl: config.dns_ttl,
     };
     let context = api::Context {
         service: Arc::clone(&service),
@@ -90,13 +100,16 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         metrics: registry,
         members: Arc::new(adapters::Members(raft.membership())),
         step_down: Arc::new(adapters::StepDown { raft: raft.clone(), runtime: config.raft_runtime.clone() }),
-        availability: Arc::new(adapters::AvailabilitySource {
-            eligibility: availability,
-            proxies: dispatcher.proxies(),
-        }),
+        availability: Arc::new(adapters::AvailabilitySource { eligibility, proxies: dispatcher.proxies() }),
+        catalog: Arc::clone(&catalog),
         app_lists: Arc::default(),
+        encoded_apps: Arc::default(),
+        events: Arc::default(),
+        held_requests: Arc::new(api::HeldRequests::new(Arc::clone(&catalog))),
+        security: security.clone(),
     };
     let router = api::require_credentials(api::router(context), config.credentials);
+    let router = api::with_default_user(router, config.default_user);
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
         dispatcher.start(shutdown.clone()),
@@ -117,6 +130,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         data_dir,
         store,
         service,
+        catalog,
         raft,
         raft_runtime,
         shutdown,
@@ -143,13 +157,15 @@ async fn start_raft(
 fn add_state_metrics(
     registry: &Registry,
     store: &Arc<dyn StateStore>,
-    availability: &AgentEligibility,
+    eligibility: &AgentEligibility,
     raft: &RaftHandle,
 ) {
-    let (store, availability, raft) = (Arc::clone(store), availability.clone(), raft.clone());
+    let (store, eligibility, raft) = (Arc::clone(store), eligibility.clone(), raft.clone());
+    let app_metrics = AppMetrics::default();
     registry.add_source(Box::new(move |samples| {
         sources::state_metrics(&store, samples);
-        sources::agent_metrics(&store, &availability, samples);
+        app_metrics.sample(&store.snapshot(), samples);
+        sources::agent_metrics(&store, &eligibility, samples);
         sources::log_metrics(&raft.stats(), samples);
     }));
 }

@@ -4,6 +4,7 @@
 
 mod adapters;
 pub mod agent;
+mod app_metrics;
 mod cluster_server;
 #[cfg(not(feature = "sim"))]
 mod dev;
@@ -15,6 +16,8 @@ mod dev_app;
 mod dev_dir;
 #[cfg(not(feature = "sim"))]
 mod dev_output;
+#[cfg(not(feature = "sim"))]
+mod dns;
 #[cfg(not(feature = "sim"))]
 mod listen;
 pub mod master;

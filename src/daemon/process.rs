@@ -1,24 +1,28 @@
 //! Runs a parsed command: starts a master, an agent or `dev`, and maps errors to exit codes.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
+use super::agent::AgentRuntimeParts;
 use super::listen::{Bound, bind};
 use super::master::{MasterConfig, RunningMaster};
 use super::signals::Stop;
-use super::{agent, dev, master, runtimes, secrets};
+use super::{agent, dev, dns, master, runtimes, secrets};
 use crate::agent::driver::TaskDriver;
 use crate::agent::{
-    AgentDataDir, AgentError, AgentSettings, DataDirError, HostProxy, KernelPorts, RunningProxy,
+    AgentDataDir, AgentError, AgentSettings, DataDirError, HostDns, HostProxy, KernelPorts, ProxyClient,
+    RunningProxy,
 };
 use crate::api;
 use crate::cli::{self, Command, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
-use crate::env::{SystemClock, open_files};
+use crate::endpoints::SharedCatalog;
+use crate::env::{self, SystemClock, open_files};
 use crate::proxy::{self, ProxyError};
 use crate::raft::{RaftSettings, StartError};
 use crate::settings::{self, Address, LogSettings, MasterSettings};
@@ -42,11 +46,15 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             run_then_exit(main, dev::run(settings, &raft, stop))
         }
         Command::App(command) => main_runtime()?.block_on(cli::commands::run(command, master_client)),
+        Command::Job(command) => main_runtime()?.block_on(cli::jobs::run(command, master_client)),
         Command::AgentsDrain { master, flags } => {
             main_runtime()?.block_on(cli::drain::drain(&master_client(master)?, &flags))
         }
         Command::AgentsActivate { master, agents } => {
             main_runtime()?.block_on(cli::drain::activate(&master_client(master)?, &agents))
+        }
+        Command::AgentsRemove { master, agents, force } => {
+            main_runtime()?.block_on(cli::drain::remove(&master_client(master)?, &agents, force))
         }
         Command::AgentsList { master, output } => {
             main_runtime()?.block_on(cli::client::agents_list(&master_client(master)?, output))
@@ -67,6 +75,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             main_runtime()?.block_on(cli::client::rebalance(&master_client(master)?, &flags))
         }
         Command::Completions(shell) => cli::print_completions(shell),
+        Command::Man(dir) => cli::write_man_pages(&dir),
         Command::SecretCreate => secrets::create(),
         Command::SecretAgent { cluster_secret_file } => secrets::agent(&cluster_secret_file),
         Command::Shim { dir } => std::process::exit(crate::agent::shim::main(&dir)),
@@ -82,10 +91,8 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
 
 fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitError> {
     let credentials = secrets::credentials(master.http_credentials.as_deref())?;
-    Ok(cli::MasterClient {
-        url: master.url,
-        authorization: credentials.map(|credentials| credentials.authorization().to_owned()),
-    })
+    let authorization = credentials.map(|credentials| credentials.authorization().to_owned());
+    cli::MasterClient::new(master.url, authorization, master.ca_file.as_deref())
 }
 
 fn start_server(log: &LogSettings) -> Result<(), ExitError> {
@@ -194,6 +201,8 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
     let http = bind("--http", &settings.http).await?;
     let cluster = bind("--cluster", &settings.cluster).await?;
+    let dns_ttl = settings.dns.as_ref().map_or(Duration::ZERO, |dns| dns.ttl);
+    let dns = dns::bind(settings.dns).await?;
     let advertise = |address: &Address, bound: &Bound| {
         if address.port() == 0 { address.with_port(bound.address.port()) } else { address.clone() }
             .to_string()
@@ -213,6 +222,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         http: http.listener,
         cluster: cluster.listener,
         strategy: settings.placement_strategy,
+        dns_ttl,
         liveness: LivenessLimits {
             agent_timeout: settings.agent_timeout,
             restart_grace: settings.agent_restart_grace,
@@ -220,6 +230,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         },
         raft_runtime: Some(raft_runtime.clone()),
         credentials,
+        default_user: None,
         ready: Arc::new(AlwaysReady),
     };
     let running = master::start(config, Arc::new(SystemClock)).await?;
@@ -229,6 +240,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         cluster = running.local_master.cluster,
         "master listening"
     );
+    let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
         reason = failed(&running) => Err(reason),
@@ -242,6 +254,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let security = secrets::for_agent(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
     let http = bind("--http", &settings.http).await?;
+    let dns = dns::bind(settings.dns.clone()).await?;
     let agent_dir = AgentDataDir::open(&settings.data_dir, &SystemClock)?;
     let options = runtimes::RuntimeOptions {
         agent: agent_dir.agent_id(),
@@ -250,33 +263,59 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         docker_socket: &settings.docker_socket,
         docker_config: settings.docker_config.as_deref(),
         allow: &settings.allow,
+        secrets_dir: settings.secrets_dir.as_deref(),
         publish_on: publish_on(&settings),
+        name_server: settings.name_server,
+        log_budget: settings.log_budget,
     };
+    let probe_host = Some(options.publish_on).filter(|address| !address.is_unspecified());
     // Connecting to Docker can take long.
     let runtimes = tokio::select! {
         connected = runtimes::connect(&options) => connected?,
         () = stop.requested() => return Ok(()),
     };
     if let Some(reason) = &runtimes.why_no_docker {
-        tracing::warn!(reason, "Docker not available; this agent runs processes only");
+        tracing::warn!(reason, "Docker not available; this agent runs processes only until it is restarted");
     }
     runtimes::warn_about_unusable_attributes(&settings.attributes);
     let masters = settings.masters.iter().map(ToString::to_string).collect();
     let hostname = settings.hostname.clone().unwrap_or_else(runtimes::hostname);
+    let agent_name = hostname.clone();
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
+    let exec = settings.allow.exec.then(|| security.clone());
     let agent_settings = AgentSettings {
         security,
         http: http.address.to_string(),
+        ip_address: own_address(&settings).await.map(|address| address.to_string()),
         attributes: settings.attributes.clone(),
         has_docker: runtimes.has_docker,
+        probe_host: probe_host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string(),
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };
-    let proxy = settings.proxy.map(|listen| runtimes::start_proxy(&settings.data_dir, listen)).transpose()?;
-    let running = agent::start(agent_dir, agent_settings, runtime_parts(runtimes.driver, proxy.as_ref()))?;
+    let proxy =
+        settings.proxy.map(|listen| runtimes::proxy_client(&settings.data_dir, listen)).transpose()?;
+    let catalog = dns.is_some().then(Arc::<SharedCatalog>::default);
+    let _dns = dns.zip(catalog.clone()).map(|(dns, catalog)| dns.start(dns::catalog_of_agent(catalog)));
+    let parts = AgentRuntimeParts {
+        dns: catalog.map(|catalog| catalog as Arc<dyn HostDns>),
+        ..runtime_parts(runtimes.driver, proxy.as_ref())
+    };
+    let running = agent::start(agent_dir, agent_settings, parts)?;
+    // The proxy outlives this process, so nothing may fail after its start.
+    let proxy = proxy.map(RunningProxy::start);
     let http_shutdown = CancellationToken::new();
-    let server =
-        runtimes::serve(&running, http.listener, &settings.data_dir, credentials, http_shutdown.clone());
+    if let Some(target) = settings.log_sink {
+        runtimes::start_log_sink(&running, target, agent_name, http_shutdown.clone());
+    }
+    let server = runtimes::serve(
+        &running,
+        http.listener,
+        &settings.data_dir,
+        credentials,
+        exec,
+        http_shutdown.clone(),
+    );
     stop.requested().await;
     tracing::info!("agent stopping; its tasks keep running");
     running.stop().await;
@@ -287,21 +326,43 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     Ok(())
 }
 
-/// Address on which Docker publishes ports: loopback if the whole cluster is on loopback, else all.
+/// The address of this machine from which it reaches the masters, unless `--hostname` is an address.
+async fn own_address(settings: &settings::AgentSettings) -> Option<IpAddr> {
+    if let Some(address) = settings.hostname.as_ref().and_then(|name| name.parse().ok()) {
+        return Some(address);
+    }
+    let masters: Vec<String> = settings.masters.iter().map(ToString::to_string).collect();
+    let find = move || {
+        masters.iter().find_map(|master| {
+            // Connecting a UDP socket sends nothing.
+            let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+            socket.connect(master).ok()?;
+            Some(socket.local_addr().ok()?.ip())
+        })
+    };
+    env::blocking(find).await
+}
+
+/// Address on which Docker publishes ports: all, unless the whole cluster is on loopback. There, agents can have addresses
+/// of their own, such as `--hostname 127.0.0.2`.
 fn publish_on(settings: &settings::AgentSettings) -> IpAddr {
-    let is_local = settings.masters.iter().all(Address::is_loopback);
-    IpAddr::V4(if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED })
+    if !settings.masters.iter().all(Address::is_loopback) {
+        return IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    }
+    let own = settings.hostname.as_ref().and_then(|hostname| hostname.parse().ok());
+    own.filter(IpAddr::is_loopback).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 pub(super) fn runtime_parts(
     driver: Arc<dyn TaskDriver>,
-    proxy: Option<&RunningProxy>,
-) -> agent::AgentRuntimeParts {
-    let proxy = proxy.map(|proxy| Arc::clone(&proxy.client) as Arc<dyn HostProxy>);
-    agent::AgentRuntimeParts {
+    proxy: Option<&Arc<ProxyClient>>,
+) -> AgentRuntimeParts {
+    let proxy = proxy.map(|proxy| Arc::clone(proxy) as Arc<dyn HostProxy>);
+    AgentRuntimeParts {
         driver,
         ports: Some(Arc::new(KernelPorts)),
         proxy,
+        dns: None,
         clock: Arc::new(SystemClock),
     }
 }

@@ -9,20 +9,28 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent::RunningAgent;
 use crate::agent::driver::TaskDriver;
+use crate::agent::driver::artifacts::Fetcher;
 use crate::agent::driver::combined::CombinedDriver;
 use crate::agent::driver::docker::{self, DockerDriver, DockerSettings};
+use crate::agent::driver::pod::PodDriver;
 use crate::agent::driver::process::{ProcessDriver, ProcessSettings};
-use crate::agent::{self as agents, AgentSettings, MetricsPage, ProxySettings, RunningProxy, resources};
+use crate::agent::driver::task_inputs::TaskInputs;
+use crate::agent::driver::volumes::VolumeDirs;
+use crate::agent::{AgentSettings, LogSink, LogTarget, MetricsPage, ProxyClient, ProxySettings, resources};
 use crate::api;
 use crate::cli::{ExitError, disk_advice, exit_code};
-use crate::domain::{AgentId, Attributes, Reserved, Resources, role};
+use crate::domain::{AgentId, Attributes, Reserved, Resources, Timestamp, role};
 use crate::env::net::TcpListener;
+use crate::env::{Clock as _, SystemClock};
 use crate::settings::{Allow, ResourceSettings, Runtime, shadowed_attributes};
 use crate::transport::Security;
 
 /// File that marks an agent which has used Docker. Such an agent starts even if Docker does not answer,
 /// and waits for it, since its containers may still run.
 const DOCKER_MARKER: &str = "runtime-docker";
+
+/// Source: `MAXNS` in resolv.conf(5).
+const NAME_SERVERS_MAX: usize = 3;
 
 fn tasks_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("tasks")
@@ -35,7 +43,12 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) docker_socket: &'a Path,
     pub(super) docker_config: Option<&'a Path>,
     pub(super) allow: &'a Allow,
+    pub(super) secrets_dir: Option<&'a Path>,
     pub(super) publish_on: IpAddr,
+    /// Name server for containers, before those of this machine.
+    pub(super) name_server: Option<IpAddr>,
+    /// Bytes for the output of tasks that have ended.
+    pub(super) log_budget: u64,
 }
 
 pub(super) struct Runtimes {
@@ -67,8 +80,17 @@ pub(super) async fn connect(options: &RuntimeOptions<'_>) -> Result<Runtimes, Ex
         Containers::Excluded => (None, None),
     };
     let has_docker = containers.is_some();
-    let driver = CombinedDriver::new(containers, Some(Arc::new(processes)));
-    let driver = Arc::new(driver.keep_output_in(options.data_dir.join("output")));
+    let (tasks, cache) = (tasks_dir(options.data_dir), options.data_dir.join("artifacts"));
+    let inputs = TaskInputs {
+        fetcher: Fetcher::new(tasks, cache, options.allow.host_volumes.clone()),
+        volumes: VolumeDirs {
+            persistent: options.data_dir.join("volumes"),
+            secrets: options.secrets_dir.map(Path::to_path_buf),
+        },
+    };
+    let driver = CombinedDriver::new(containers, Some(Arc::new(processes))).with_inputs(inputs);
+    let driver = driver.keep_output_in(options.data_dir.join("output"), options.log_budget);
+    let driver = Arc::new(PodDriver::new(Arc::new(driver), tasks_dir(options.data_dir)));
     Ok(Runtimes { driver, has_docker, why_no_docker })
 }
 
@@ -116,8 +138,26 @@ fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
             host_volumes: options.allow.host_volumes.clone(),
         },
         docker_config: options.docker_config.map(Path::to_path_buf),
+        name_servers: name_servers(options.name_server),
         ..defaults
     }
+}
+
+/// `first`, then the name servers of this machine, which containers need for other names.
+fn name_servers(first: Option<IpAddr>) -> Vec<IpAddr> {
+    let Some(first) = first else { return Vec::new() };
+    // With systemd-resolved, /etc/resolv.conf lists only a local stub; the other file lists the upstream servers.
+    let read = |path: &&str| std::fs::read_to_string(path).map(|text| parse_name_servers(&text)).ok();
+    let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+    let others = files.iter().filter_map(read).find(|servers| !servers.is_empty()).unwrap_or_default();
+    std::iter::once(first).chain(others).take(NAME_SERVERS_MAX).collect()
+}
+
+/// Without loopback addresses, which containers cannot reach.
+fn parse_name_servers(text: &str) -> Vec<IpAddr> {
+    let addresses =
+        text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse().ok());
+    addresses.filter(|address: &IpAddr| !address.is_loopback()).collect()
 }
 
 fn write_marker(marker: &Path) {
@@ -138,7 +178,7 @@ pub(super) fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Resources that are not reserved for a role: configured amounts, and measured ones for the rest.
+/// Resources that are not reserved for a role: the configured amounts, or measured ones where none is set.
 pub(super) fn unreserved(settings: &ResourceSettings, data_dir: &Path) -> Result<Resources, ExitError> {
     let measured = resources::measure(data_dir)
         .map_err(|error| ExitError::new(exit_code::FAILED, format!("cannot {error}")))?;
@@ -170,6 +210,7 @@ pub(super) fn settings(
         security: Security::off(),
         hostname,
         http: String::new(),
+        ip_address: None,
         probe_host: "127.0.0.1".to_owned(),
         totals: unreserved.plus(&role::sum(&reserved)),
         reserved,
@@ -182,26 +223,57 @@ pub(super) fn settings(
     }
 }
 
-/// Starts the traffic proxy of this host, or finds that of an earlier run. `dir` is for its socket and log.
-pub(super) fn start_proxy(dir: &Path, listen: IpAddr) -> Result<RunningProxy, ExitError> {
+/// Creates a client of this host's traffic proxy, which keeps its socket and log in `dir`.
+pub(super) fn proxy_client(dir: &Path, listen: IpAddr) -> Result<Arc<ProxyClient>, ExitError> {
     let paths = std::env::current_exe().and_then(|program| Ok((program, dir.canonicalize()?)));
     let (program, dir) = paths.map_err(|error| {
         ExitError::new(exit_code::FAILED, format!("cannot start the traffic proxy: {error}; use --proxy off"))
     })?;
-    Ok(RunningProxy::start(ProxySettings { dir, listen, program }))
+    Ok(ProxyClient::new(ProxySettings { dir, listen, program }))
 }
 
-/// Serves task logs and metrics of an agent until `shutdown`.
+/// Sends the output of the agent's tasks to `target` until `shutdown`.
+pub(super) fn start_log_sink(
+    running: &RunningAgent,
+    target: LogTarget,
+    hostname: String,
+    shutdown: CancellationToken,
+) {
+    let sink = LogSink::default();
+    let sampled = sink.clone();
+    running.registry.add_source(Box::new(move |samples| sampled.sample(samples)));
+    let (view, driver) = (Arc::clone(&running.view), Arc::clone(&running.driver));
+    let now = Timestamp::from_millis(SystemClock.now_millis());
+    crate::env::spawn(sink.run(target, hostname, view, driver, now, shutdown));
+}
+
+/// Serves task logs and metrics of an agent until `shutdown`. `exec` authenticates masters that run commands in tasks;
+/// `None` forbids such commands.
 pub(super) fn serve(
     running: &RunningAgent,
     listener: TcpListener,
     data_dir: &Path,
     credentials: Option<Arc<api::Credentials>>,
+    exec: Option<Security>,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
     let registry = Arc::clone(&running.registry);
     let metrics: MetricsPage = Arc::new(move |accept| registry.render(accept));
-    let (view, driver) = (Arc::clone(&running.view), Arc::clone(&running.driver));
-    let router = agents::router(view, metrics, tasks_dir(data_dir), driver);
+    let (view, driver, proxy) =
+        (Arc::clone(&running.view), Arc::clone(&running.driver), running.proxy.clone());
+    let router = crate::agent::router(view, metrics, tasks_dir(data_dir), driver, proxy, exec);
     crate::env::spawn(api::serve(listener, api::require_credentials(router, credentials), shutdown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_name_servers_that_containers_can_reach() {
+        let text =
+            "# local\nnameserver 127.0.0.53\nnameserver 10.0.0.2\nsearch example\nnameserver fe80::1\n";
+        let found: Vec<String> = parse_name_servers(text).iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["10.0.0.2", "fe80::1"]);
+    }
 }

@@ -93,12 +93,12 @@ const AGENT_STATUSES: [&str; 6] = ["ready", "silent", "disconnected", "unreachab
 
 /// Counts agents by status. Only the leader reports it. A drain takes precedence, so that no alert about unreachable
 /// agents fires during maintenance.
-pub fn agent_metrics(store: &Arc<dyn StateStore>, availability: &AgentEligibility, samples: &mut Samples) {
+pub fn agent_metrics(store: &Arc<dyn StateStore>, eligibility: &AgentEligibility, samples: &mut Samples) {
     if !store.leadership().borrow().is_leader {
         return;
     }
     let view = store.snapshot();
-    let ineligible_agents = availability.ineligible_agents(&view);
+    let ineligible_agents = eligibility.ineligible_agents(&view);
     let mut by_status: BTreeMap<&str, u64> = AGENT_STATUSES.map(|status| (status, 0)).into();
     for row in view.agents.values() {
         let status = drain_status(&view, &row.info.id);

@@ -2,13 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::launch::launch_of;
-use crate::domain::{AgentId, Goal, InstanceId, TaskId, TaskState, TaskStatus, Timestamp};
+use super::launch::{launch_of, reload_index};
+use crate::domain::{AgentId, Goal, InstanceId, SpecVersion, TaskId, TaskState, TaskStatus, Timestamp};
 use crate::protocol::{Assignment, OrphanedTask, TaskReport};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
-/// Attempt and desired state that were last sent for each instance on an agent.
-pub(super) type SentAssignments = BTreeMap<InstanceId, (u32, DesiredState)>;
+/// Keeps messages far below the maximum frame size.
+const ASSIGNMENTS_PER_MESSAGE_MAX: usize = 256;
+
+/// Maximum bytes of variables and files in a message, not counting its last assignment.
+const VALUES_PER_MESSAGE_MAX: usize = 4 << 20;
+
+/// What was last sent for each instance on an agent.
+pub(super) type SentAssignments = BTreeMap<InstanceId, SentAssignment>;
+
+/// Attempt, desired state and reload index.
+pub(super) type SentAssignment = (u32, DesiredState, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DesiredState {
@@ -26,10 +35,12 @@ fn desired_state(row: &InstanceRow, task: &TaskRow) -> Option<DesiredState> {
     (!row.expunged).then_some(DesiredState::Run)
 }
 
-/// Agent, attempt and desired state of an instance with a live task. The agent is notified only if these change.
-pub(super) fn desired_assignment(row: &InstanceRow) -> Option<(&AgentId, u32, Option<DesiredState>)> {
+/// Agent, attempt, desired state and version of an instance with a live task. The agent is notified only if these change.
+pub(super) fn desired_assignment(
+    row: &InstanceRow,
+) -> Option<(&AgentId, u32, Option<DesiredState>, SpecVersion)> {
     let task = row.task.as_ref().filter(|task| task.is_live())?;
-    Some((&task.agent, task.attempt, desired_state(row, task)))
+    Some((&task.agent, task.attempt, desired_state(row, task), row.version))
 }
 
 /// Assignments of all instances on the agent that differ from `sent`. Updates `sent`.
@@ -66,12 +77,12 @@ pub(super) fn changed_assignments_of(
 fn changed_assignment(
     state: &ClusterState,
     row: &InstanceRow,
-    previous: Option<(u32, DesiredState)>,
+    previous: Option<SentAssignment>,
     sent: &mut SentAssignments,
 ) -> Option<Assignment> {
     let task = row.task.as_ref()?;
     let desired_state = desired_state(row, task)?;
-    let current = (task.attempt, desired_state);
+    let current = (task.attempt, desired_state, reload_index(state, row));
     if previous == Some(current) {
         sent.insert(row.id.clone(), current);
         return None;
@@ -82,6 +93,28 @@ fn changed_assignment(
     }?;
     sent.insert(row.id.clone(), current);
     Some(assignment)
+}
+
+/// At least one message, which may be empty.
+pub(super) fn split_into_messages(assignments: Vec<Assignment>) -> Vec<Vec<Assignment>> {
+    let mut messages = vec![Vec::new()];
+    let mut bytes = 0;
+    for assignment in assignments {
+        let is_full = |message: &Vec<_>| {
+            message.len() >= ASSIGNMENTS_PER_MESSAGE_MAX || bytes >= VALUES_PER_MESSAGE_MAX
+        };
+        if messages.last().is_some_and(is_full) {
+            messages.push(Vec::new());
+            bytes = 0;
+        }
+        if let Assignment::Run(launch) = &assignment {
+            bytes += launch.values_bytes();
+        }
+        if let Some(message) = messages.last_mut() {
+            message.push(assignment);
+        }
+    }
+    messages
 }
 
 fn stop(task: &TaskRow) -> Assignment {
@@ -132,6 +165,12 @@ impl UnneededTasks<'_> {
     pub(super) fn stop_orphaned(&self, orphans: &[OrphanedTask]) -> Vec<Assignment> {
         let own = orphans.iter().filter(|orphan| self.state.agents.contains(&orphan.agent));
         own.filter_map(|orphan| self.stop(&orphan.task)).collect()
+    }
+
+    /// Instances that do not exist any more, so that their volumes can be deleted.
+    pub(super) fn removed_instances(&self, mut instances: Vec<InstanceId>) -> Vec<InstanceId> {
+        instances.retain(|instance| !self.is_outdated && !self.state.instances.contains(instance));
+        instances
     }
 
     fn stop(&self, task: &TaskId) -> Option<Assignment> {

@@ -1,33 +1,102 @@
 //! Builds the launch of a task from the cluster state.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::task_env;
+use super::{pod, task_env};
 use crate::domain::{
-    Container, HealthCheck, HealthProtocol, LaunchCheck, LaunchContainer, PortBinding, Process, RunSpec,
-    TaskLaunch,
+    Container, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck, LaunchContainer,
+    LaunchReadinessCheck, LaunchVolume, MIN_READY, Network, PortBinding, Process, Resources, RunSpec,
+    TaskLaunch, Volume, VolumeSource,
 };
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Marathon's default.
 const KILL_GRACE_DEFAULT: Duration = Duration::from_secs(3);
 
-/// `None` if the state has lost the app version, which is a bug that `state::invariants` detects.
+/// `None` if the state has lost the app version or one of its files, which is a bug that `state::invariants` detects.
 pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<TaskLaunch> {
-    let content = state.app_version_of(row)?;
-    let spec = &content.spec;
+    let spec = &state.app_version_of(row)?.spec;
+    let launch = launch(state, row, task, spec, &task.ports)?;
+    if spec.pod.is_none() {
+        let (env, resources) = (task_env::environment(state, row, task, spec), task.resources.clone());
+        return Some(TaskLaunch { env, resources, ..launch });
+    }
+    let containers = pod::containers(state, row, task, spec)?;
+    let (secrets, resources) = (BTreeMap::new(), task.resources.clone());
+    Some(TaskLaunch { containers, secrets, resources, ..launch })
+}
+
+/// Leaves out the environment and the resources. `ports` are the host ports.
+pub(super) fn launch(
+    state: &ClusterState,
+    row: &InstanceRow,
+    task: &TaskRow,
+    spec: &RunSpec,
+    ports: &[u16],
+) -> Option<TaskLaunch> {
     Some(TaskLaunch {
         task: task.id.clone(),
         app: row.app.to_string(),
         process: process(spec),
         container: spec.container.as_ref().and_then(|container| launch_container(spec, container)),
-        env: task_env::environment(row, task, spec),
-        user: spec.user.clone(),
-        resources: task.resources.clone(),
-        ports: bindings(spec, &task.ports),
-        health_checks: checks(spec, &task.ports),
+        env: BTreeMap::new(),
+        secrets: secrets(spec),
+        fetch: spec.fetch.clone(),
+        volumes: process_volumes(spec),
+        agent_volumes: agent_volumes(state, spec)?,
+        mounts: Vec::new(),
+        // As in Mesos, a DOCKER container has the user of its image.
+        user: spec.user.clone().filter(|_| spec.docker_image().is_none()),
+        resources: Resources::default(),
+        limits: spec.limits,
+        ports: bindings(spec, ports),
+        health_checks: checks(spec, ports),
+        readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace.unwrap_or(KILL_GRACE_DEFAULT),
+        min_ready: spec.upgrade.options.min_ready.unwrap_or(MIN_READY),
+        reload_index: reload_index(state, row),
+        containers: Vec::new(),
     })
+}
+
+/// The latest change of a key for which an instance gets SIGHUP. 0 if its app restarts instances instead.
+pub(super) fn reload_index(state: &ClusterState, row: &InstanceRow) -> u64 {
+    let content = state.app_version_of(row);
+    let content =
+        content.filter(|content| content.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal));
+    content.map_or(0, |content| content.keys_index)
+}
+
+fn process_volumes(spec: &RunSpec) -> Vec<Volume> {
+    let container = spec.container.as_ref().filter(|container| container.docker.is_none());
+    container.map(host_volumes).unwrap_or_default()
+}
+
+fn host_volumes(container: &Container) -> Vec<Volume> {
+    container.volumes.iter().filter(|volume| volume.is_host()).cloned().collect()
+}
+
+fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
+    let source = |volume: &Volume| match (&volume.secret, &volume.kv) {
+        (Some(secret), _) => Some(VolumeSource::Secret(spec.secrets.get(secret)?.clone())),
+        (None, Some(file)) => Some(VolumeSource::File(state.kv.file(file)?.clone())),
+        (None, None) => Some(VolumeSource::Persistent),
+    };
+    let volumes = spec.container.iter().flat_map(|container| &container.volumes);
+    let provided = volumes.filter(|volume| !volume.is_host());
+    provided
+        .map(|volume| {
+            Some(LaunchVolume { container_path: volume.container_path.clone(), source: source(volume)? })
+        })
+        .collect()
+}
+
+/// Environment variables with the files of their secrets.
+fn secrets(spec: &RunSpec) -> BTreeMap<String, String> {
+    let source =
+        |(variable, name): (&String, &String)| Some((variable.clone(), spec.secrets.get(name)?.clone()));
+    spec.env_secrets.iter().filter_map(source).collect()
 }
 
 fn process(spec: &RunSpec) -> Process {
@@ -46,8 +115,13 @@ fn launch_container(spec: &RunSpec, container: &Container) -> Option<LaunchConta
         privileged: docker.privileged,
         parameters: docker.parameters.clone(),
         host_network: spec.is_host_network(),
-        volumes: container.volumes.clone(),
+        network: spec.networks.iter().find_map(|network| match network {
+            Network::Named { name, .. } => Some(name.clone()),
+            Network::Host | Network::Bridge => None,
+        }),
+        volumes: host_volumes(container),
         tty: spec.tty,
+        pull_secret: docker.pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
     })
 }
 
@@ -80,6 +154,12 @@ fn checks(spec: &RunSpec, ports: &[u16]) -> Vec<LaunchCheck> {
     numbered
         .map(|(index, check)| LaunchCheck { index, check: check.clone(), host_port: port_of(check, ports) })
         .collect()
+}
+
+fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck> {
+    let check = spec.readiness_checks.first()?;
+    let host_port = *ports.get(spec.host_port_index(&check.port_name)?)?;
+    Some(LaunchReadinessCheck { check: check.clone(), host_port })
 }
 
 fn port_of(check: &HealthCheck, ports: &[u16]) -> Option<u16> {

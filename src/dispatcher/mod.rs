@@ -2,12 +2,16 @@
 //!
 //! Each session compares the tasks that the state assigns to its agent with those it has sent, and sends the difference.
 //! Status updates are acknowledged after they are committed. Agents with a traffic proxy also get its routing table.
+//! Agents that answer DNS queries also get the service catalog.
 
 mod assignments;
+mod catalog;
 mod launch;
+mod pod;
 mod proxies;
 mod recorder;
 mod registration;
+mod reports;
 mod routes;
 mod session;
 pub mod sessions;
@@ -22,11 +26,13 @@ use tokio_util::sync::CancellationToken;
 use self::assignments::desired_assignment;
 use self::recorder::{Recorder, RecorderTask};
 use self::routes::PublishedRoutes;
+use crate::endpoints::SharedCatalog;
 use crate::env;
 use crate::protocol::Fence;
 use crate::store::StateStore;
 use crate::transport::Connection;
 
+pub use catalog::MasterAddresses;
 pub use proxies::Proxies;
 pub use sessions::{ConnectionStatus, Sessions};
 
@@ -39,19 +45,27 @@ pub struct Dispatcher {
     sessions: Arc<Sessions>,
     routes: Arc<watch::Sender<PublishedRoutes>>,
     proxies: Arc<Proxies>,
+    masters: MasterAddresses,
+    catalog: Arc<SharedCatalog>,
+    /// Index of the latest change of the catalog.
+    catalog_changed_at: Arc<watch::Sender<u64>>,
     recorder: Recorder,
     /// Taken by the first [`Dispatcher::start`].
     recorder_task: Mutex<Option<RecorderTask>>,
 }
 
 impl Dispatcher {
-    pub fn new(store: Arc<dyn StateStore>) -> Arc<Self> {
+    /// `masters` are listed in the service catalog.
+    pub fn new(store: Arc<dyn StateStore>, masters: MasterAddresses) -> Arc<Self> {
         let (recorder, recorder_task) = recorder::new();
         Arc::new(Self {
             store,
             sessions: Arc::default(),
             routes: Arc::new(watch::channel(PublishedRoutes::default()).0),
             proxies: Arc::default(),
+            masters,
+            catalog: Arc::default(),
+            catalog_changed_at: Arc::default(),
             recorder,
             recorder_task: Mutex::new(Some(recorder_task)),
         })
@@ -67,6 +81,11 @@ impl Dispatcher {
         Arc::clone(&self.proxies)
     }
 
+    /// The service catalog, also while this master does not lead.
+    pub fn catalog(&self) -> Arc<SharedCatalog> {
+        Arc::clone(&self.catalog)
+    }
+
     /// Serves one connection of an agent until it is closed or `shutdown`. Requires [`Dispatcher::start`].
     pub async fn serve(self: Arc<Self>, connection: Connection, shutdown: CancellationToken) {
         session::run(&self, connection, shutdown).await;
@@ -78,9 +97,11 @@ impl Dispatcher {
         let watcher = Arc::clone(self).watch_changes(shutdown.clone());
         let store = || Arc::clone(&self.store);
         let publisher = routes::publish(store(), Arc::clone(&self.routes), shutdown.clone());
+        let (masters, changed_at) = (Arc::clone(&self.masters), Arc::clone(&self.catalog_changed_at));
+        let catalog = catalog::publish(store(), masters, self.catalog(), changed_at, shutdown.clone());
         let recorder_task = recorder_task.map(|task| env::spawn(task.run(store(), shutdown)));
         env::spawn(async move {
-            tokio::join!(watcher, publisher);
+            tokio::join!(watcher, publisher, catalog);
             if let Some(recorder_task) = recorder_task {
                 let _ = recorder_task.await;
             }

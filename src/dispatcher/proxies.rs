@@ -81,7 +81,7 @@ impl Proxies {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// The state index that all proxies have applied whose agents are reachable in `view`. [`u64::MAX`] without any.
+    /// The lowest state index applied by the proxies of reachable agents; [`u64::MAX`] if there is no such proxy.
     pub fn applied_index(&self, view: &ClusterState) -> u64 {
         let mut reports = self.lock();
         reports.update_awaited(&view.agents);

@@ -3,6 +3,7 @@
 //! An entry costs a disk sync on every master. Commands are not delayed to fill a batch: those that arrive while an entry
 //! is being written go into the next one.
 
+use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -11,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::domain::UpdateId;
 use crate::state::Command;
 use crate::store::{ProposeError, StateStore};
 
@@ -31,6 +33,16 @@ struct QueuedCommand {
 
 /// Index of the log entry.
 pub(super) type Outcome = Result<u64, ProposeError>;
+
+/// The report of an agent that is being recorded, with the status updates to acknowledge afterwards.
+pub(super) type InFlight = Option<BoxFuture<'static, (Vec<UpdateId>, Outcome)>>;
+
+pub(super) async fn next_recorded(in_flight: &mut InFlight) -> (Vec<UpdateId>, Outcome) {
+    match in_flight {
+        Some(proposal) => proposal.await,
+        None => pending().await,
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct Recorder {

@@ -26,7 +26,7 @@ pub(super) enum RegistrationDecision {
 pub(super) struct ContactTimes {
     /// Connection of the recorded agent with the same id.
     pub(super) status: ConnectionStatus,
-    /// When this master became the leader. Earlier contacts of the agent are unknown.
+    /// When the first agent registered in this term. Earlier contacts of the agent are unknown.
     pub(super) listening_since: Instant,
 }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::{RouteChanges, RoutingTable};
 use crate::protocol::{Fence, Routes};
-use crate::store::{StateStore, View};
+use crate::store::{Leadership, StateStore, View};
 
 /// Changes of the state within this time are sent together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,7 +22,7 @@ const ENDPOINTS_PER_MESSAGE_MAX: usize = 50_000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PublishedRoutes {
-    /// Term in which this master led when it computed the table; 0 if it did not lead. So the table contains every
+    /// Latest term in which this master computed a table as the leader, or 0. The table contains every
     /// change of earlier leaders.
     term: u64,
     /// State index from which the table was computed.
@@ -55,16 +55,26 @@ pub(super) async fn publish(
             *published = PublishedRoutes { term, index: view.index, table: table.clone() };
             must_notify
         });
-        tokio::select! {
-            () = sleep(PUBLISH_INTERVAL) => {}
-            () = shutdown.cancelled() => return,
-        }
-        tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            changed = leadership.changed() => if changed.is_err() { return },
-            () = shutdown.cancelled() => return,
+        if !wait_for_change(&mut applied, &mut leadership, &shutdown).await {
+            return;
         }
     }
+}
+
+/// Waits for [`PUBLISH_INTERVAL`] and then for a change of the state or leadership. Returns false when the master stops.
+pub(super) async fn wait_for_change(
+    applied: &mut watch::Receiver<u64>,
+    leadership: &mut watch::Receiver<Leadership>,
+    shutdown: &CancellationToken,
+) -> bool {
+    let change = async {
+        sleep(PUBLISH_INTERVAL).await;
+        tokio::select! {
+            changed = applied.changed() => changed.is_ok(),
+            changed = leadership.changed() => changed.is_ok(),
+        }
+    };
+    shutdown.run_until_cancelled(change).await.unwrap_or(false)
 }
 
 /// The table that was sent to one proxy.
@@ -79,7 +89,7 @@ impl SentRoutes {
         Self { published, sent: None }
     }
 
-    /// The next messages for the proxy. `fence` is that of the session; its index is replaced by that of the table.
+    /// The next messages for the proxy. They carry the session's `fence`, with the index of the table.
     pub(super) fn next_messages(&mut self, fence: &Fence) -> Vec<Routes> {
         let published = self.published.borrow().clone();
         if published.term != fence.term {

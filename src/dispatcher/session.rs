@@ -1,27 +1,29 @@
 //! One connection of an agent, from its registration to its end.
 
 use std::collections::VecDeque;
-use std::future::{pending, ready};
+use std::future::ready;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, missing_tasks,
+    split_into_messages,
 };
-use super::recorder::{Outcome, Recorder};
+use super::catalog::SentCatalog;
+use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
 use super::registration::{ContactTimes, RegistrationDecision, admit};
+use super::reports::PendingReport;
 use super::routes::{PublishedRoutes, SentRoutes};
-use super::sessions::{ChangedInstances, OpenConnection};
+use super::sessions::{ChangedInstances, SessionEntry};
 use super::{Dispatcher, HEARTBEAT, Proxies, Sessions, fence};
-use crate::domain::{AgentConditions, AgentId, Incarnation, PortRanges, UpdateId, agent_limits};
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, PROTOCOL_VERSION, Register, StatusUpdate};
+use crate::domain::{AgentId, Incarnation, TaskId, TaskStatus, UpdateId, agent_limits};
+use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, PROTOCOL_VERSION, Register};
 use crate::state::Command;
 use crate::store::{Leadership, ProposeError, StateStore, View};
 use crate::transport::Connection;
@@ -36,15 +38,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of reports that wait to be recorded. At this limit, the session stops reading from the connection.
 const PENDING_MAX: usize = 64;
 
-/// Keeps messages far below the maximum frame size.
-const ASSIGNMENTS_PER_MESSAGE_MAX: usize = 256;
-
 #[expect(clippy::large_enum_variant, reason = "short-lived, and only one exists at a time")]
 enum SessionEvent {
     MessageReceived(FromAgent),
-    ConnectionClosed(End),
+    ConnectionClosed(ClosedBy),
     AssignmentsChanged,
     RoutesChanged,
+    CatalogChanged,
     /// Holds the status updates to acknowledge.
     Recorded(Vec<UpdateId>, Outcome),
     LeadershipChanged(Leadership),
@@ -55,38 +55,37 @@ enum SessionEvent {
     Idle,
 }
 
-enum PendingReport {
-    Statuses(Vec<StatusUpdate>),
-    HeldPorts(PortRanges),
-    Conditions(AgentConditions),
-}
-
 pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shutdown: CancellationToken) {
-    let Dispatcher { store, sessions, routes, proxies, recorder, .. } = dispatcher;
+    let Dispatcher { store, sessions, routes, proxies, catalog_changed_at, recorder, .. } = dispatcher;
     let first = timeout(REGISTER_TIMEOUT, connection.receive::<FromAgent>()).await;
     let Ok(Ok(Some(FromAgent::Register(register)))) = first else {
         tracing::debug!("closed connection without registration");
         return;
     };
     match admit_session(store, sessions, &mut connection, &register).await {
-        Ok(Some(AdmittedSession { open, term })) => {
+        Ok(Some(AdmittedSession { entry, term })) => {
             let agent = register.agent.id.clone();
-            let generation = open.generation;
+            let generation = entry.generation;
             let mut session = Session {
                 agent: agent.clone(),
                 incarnation: register.agent.incarnation.clone(),
                 store: Arc::clone(store),
                 leadership: store.leadership(),
                 recorder: recorder.clone(),
-                open,
+                entry,
                 connection,
                 has_unsent: false,
                 last_contact: Instant::now(),
                 recorded_at: None,
                 term,
-                sent: SentAssignments::new(),
+                sent_assignments: SentAssignments::new(),
                 published_routes: routes.subscribe(),
                 sent_routes: None,
+                sent_catalog: SentCatalog::new(
+                    dispatcher.catalog(),
+                    catalog_changed_at.subscribe(),
+                    register.has_dns,
+                ),
                 proxies: Arc::clone(proxies),
                 pending: VecDeque::new(),
                 is_suspended: false,
@@ -103,7 +102,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
 }
 
 struct AdmittedSession {
-    open: OpenConnection,
+    entry: SessionEntry,
     term: u64,
 }
 
@@ -150,7 +149,7 @@ async fn admit_session(
     tracing::info!(%agent, hostname = register.agent.hostname, "agent registered");
     // The state's copy of the id: both then share memory, and comparing them is cheap.
     let agent = view.agents.key(agent).unwrap_or(agent);
-    Ok(Some(AdmittedSession { open: sessions.open(agent), term: leadership.term }))
+    Ok(Some(AdmittedSession { entry: sessions.open(agent), term: leadership.term }))
 }
 
 async fn refuse(
@@ -170,7 +169,7 @@ struct Session {
     store: Arc<dyn StateStore>,
     leadership: watch::Receiver<Leadership>,
     recorder: Recorder,
-    open: OpenConnection,
+    entry: SessionEntry,
     connection: Connection,
     /// The connection has buffered messages.
     has_unsent: bool,
@@ -178,10 +177,11 @@ struct Session {
     /// Index of the latest state that was found to contain `incarnation`.
     recorded_at: Option<u64>,
     term: u64,
-    sent: SentAssignments,
+    sent_assignments: SentAssignments,
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
     sent_routes: Option<SentRoutes>,
+    sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
     /// Reports of the agent that are not yet recorded.
     pending: VecDeque<PendingReport>,
@@ -194,33 +194,31 @@ struct Session {
     is_outdated: bool,
 }
 
-/// The report that is being recorded.
-type InFlight = Option<BoxFuture<'static, (Vec<UpdateId>, Outcome)>>;
-
 impl Session {
     /// Returns whether the agent's side closed the connection.
     async fn run(&mut self, register: Register, shutdown: CancellationToken) -> bool {
-        let end = match self.reconcile(register).await {
+        let closed_by = match self.reconcile(register).await {
             Ok(messages) => self.run_loop(messages, &shutdown).await,
-            Err(end) => end,
+            Err(closed_by) => closed_by,
         };
         let _ = timeout(SEND_TIMEOUT, self.connection.close()).await;
-        matches!(end, End::ByAgent)
+        matches!(closed_by, ClosedBy::Agent)
     }
 
     /// `messages` were received during the registration.
-    async fn run_loop(&mut self, messages: VecDeque<FromAgent>, shutdown: &CancellationToken) -> End {
+    async fn run_loop(&mut self, messages: VecDeque<FromAgent>, shutdown: &CancellationToken) -> ClosedBy {
         // These futures are reused until they complete: the loop runs for each heartbeat, ten thousand times a second.
-        let (replaced, changes) = (Arc::clone(&self.open.replaced), Arc::clone(&self.open.changes));
+        let (replaced, changes) = (Arc::clone(&self.entry.replaced), Arc::clone(&self.entry.changes));
         let (mut shut_down, mut replaced) = (pin!(shutdown.cancelled()), pin!(replaced.notified()));
         let mut changed = pin!(changes.wait());
         let mut leadership = pin!(next_change(self.store.leadership()));
         let mut routes = pin!(next_change(self.published_routes.clone()));
+        let mut catalog = pin!(next_change(self.sent_catalog.changes()));
         let mut silence = pin!(sleep_until(self.last_contact + SILENCE_MAX));
         let mut in_flight: InFlight = None;
         for message in messages {
-            if let Err(end) = self.on_message(message).await {
-                return end;
+            if let Err(closed_by) = self.on_message(message).await {
+                return closed_by;
             }
         }
         loop {
@@ -251,13 +249,20 @@ impl Session {
                     }
                     None => SessionEvent::Shutdown,
                 },
+                changed = &mut catalog, if self.sent_catalog.is_needed && !self.is_suspended => match changed {
+                    Some(changes) => {
+                        catalog.set(next_change(changes));
+                        SessionEvent::CatalogChanged
+                    }
+                    None => SessionEvent::Shutdown,
+                },
                 () = ready(()), if self.has_unsent => SessionEvent::Idle,
                 () = &mut silence => {
                     let deadline = self.last_contact + SILENCE_MAX;
                     if can_receive && Instant::now() >= deadline {
-                        SessionEvent::ConnectionClosed(End::ByMaster)
+                        SessionEvent::ConnectionClosed(ClosedBy::Master)
                     } else {
-                        // The agent is not silent while this master does not read.
+                        // While this master does not read, the agent does not count as silent.
                         let next = if can_receive { deadline } else { Instant::now() + SILENCE_MAX };
                         silence.as_mut().reset(next);
                         continue;
@@ -269,49 +274,24 @@ impl Session {
                 SessionEvent::MessageReceived(_) => self.record_contact(),
                 _ => {}
             }
-            if let Err(end) = self.on_event(event).await {
-                return end;
+            if let Err(closed_by) = self.on_event(event).await {
+                return closed_by;
             }
         }
     }
 
     fn record_contact(&mut self) {
         self.last_contact = Instant::now();
-        self.open.record_contact();
+        self.entry.record_contact();
     }
 
     /// Records the end of tasks that the agent has lost, then sends all assignments. Returns messages that the agent sent
     /// meanwhile.
-    async fn reconcile(&mut self, register: Register) -> Result<VecDeque<FromAgent>, End> {
+    async fn reconcile(&mut self, register: Register) -> Result<VecDeque<FromAgent>, ClosedBy> {
         let view = self.store.snapshot();
-        let mut messages = VecDeque::new();
         let lost = missing_tasks(&self.agent, &view, &register.tasks, view.now);
-        if !lost.is_empty() {
-            tracing::warn!(agent = %self.agent, tasks = lost.len(), "agent has lost tasks");
-            let command = Command::RecordStatuses { agent: self.agent.clone(), statuses: lost };
-            let store = Arc::clone(&self.store);
-            let mut recorded = store.propose(vec![command], Some(self.term));
-            loop {
-                // Keep receiving heartbeats: a commit may take a while.
-                let event = tokio::select! {
-                    biased;
-                    outcome = &mut recorded => {
-                        outcome.map_err(|_| End::ByMaster)?;
-                        break;
-                    }
-                    message = self.connection.receive::<FromAgent>(), if messages.len() < PENDING_MAX => {
-                        event_of(message)
-                    }
-                };
-                match event {
-                    SessionEvent::MessageReceived(message) => messages.push_back(message),
-                    SessionEvent::ConnectionClosed(end) => return Err(end),
-                    _ => return Err(End::ByMaster),
-                }
-                self.record_contact();
-            }
-        }
-        let _ = self.open.changes.take(); // Covered by the comparison of all instances.
+        let messages = if lost.is_empty() { VecDeque::new() } else { self.record_lost_tasks(lost).await? };
+        let _ = self.entry.changes.take(); // Covered by the comparison of all instances.
         let view = self.store.snapshot();
         let seen = register.seen.as_ref().filter(|seen| seen.epoch == view.epoch);
         self.is_outdated = seen.is_some_and(|seen| seen.index > view.index);
@@ -322,48 +302,72 @@ impl Session {
             );
         }
         let mut assignments = self.unneeded_tasks(&view).stop_registered(&register.tasks);
-        assignments.extend(changed_assignments(&self.agent, &view, &mut self.sent));
+        assignments.extend(changed_assignments(&self.agent, &view, &mut self.sent_assignments));
         self.assign(&view, assignments, true).await?;
         Ok(messages)
+    }
+
+    /// Receives heartbeats meanwhile, since a commit may take a while. Returns all messages that it receives.
+    async fn record_lost_tasks(
+        &mut self,
+        statuses: Vec<(TaskId, TaskStatus)>,
+    ) -> Result<VecDeque<FromAgent>, ClosedBy> {
+        tracing::warn!(agent = %self.agent, tasks = statuses.len(), "agent has lost tasks");
+        let command = Command::RecordStatuses { agent: self.agent.clone(), statuses };
+        let store = Arc::clone(&self.store);
+        let mut recorded = store.propose(vec![command], Some(self.term));
+        let mut messages = VecDeque::new();
+        loop {
+            let event = tokio::select! {
+                biased;
+                outcome = &mut recorded => return outcome.map(|_| messages).map_err(|_| ClosedBy::Master),
+                message = self.connection.receive::<FromAgent>(), if messages.len() < PENDING_MAX => {
+                    event_of(message)
+                }
+            };
+            match event {
+                SessionEvent::MessageReceived(message) => messages.push_back(message),
+                SessionEvent::ConnectionClosed(closed_by) => return Err(closed_by),
+                _ => return Err(ClosedBy::Master),
+            }
+            self.record_contact();
+        }
     }
 
     fn unneeded_tasks<'a>(&'a self, view: &'a View) -> UnneededTasks<'a> {
         UnneededTasks { agent: &self.agent, state: view, is_outdated: self.is_outdated }
     }
 
-    /// Sends assignments that were computed from `view`. With `is_full` they include every task of the agent; a list that
-    /// needs several messages is sent as changes.
+    /// Sends assignments that were computed from `view`. `are_all`: they include every task of the agent. A list that needs
+    /// several messages is sent as changes.
     async fn assign(
         &mut self,
         view: &View,
-        mut assignments: Vec<Assignment>,
-        is_full: bool,
-    ) -> Result<(), End> {
-        if assignments.is_empty() && !is_full {
+        assignments: Vec<Assignment>,
+        are_all: bool,
+    ) -> Result<(), ClosedBy> {
+        if assignments.is_empty() && !are_all {
             return Ok(());
         }
-        let full = is_full && assignments.len() <= ASSIGNMENTS_PER_MESSAGE_MAX;
-        loop {
-            let rest = assignments.split_off(assignments.len().min(ASSIGNMENTS_PER_MESSAGE_MAX));
+        let messages = split_into_messages(assignments);
+        let full = are_all && messages.len() == 1;
+        for tasks in messages {
             let fence = self.fence(view)?;
-            self.send(&FromMaster::Assign { fence, full, tasks: assignments }).await?;
-            if rest.is_empty() {
-                return Ok(());
-            }
-            assignments = rest;
+            self.send(&FromMaster::Assign { fence, full, tasks }).await?;
         }
+        Ok(())
     }
 
     /// Fails unless this master still leads and the state still has this incarnation of the agent.
-    fn fence(&mut self, view: &View) -> Result<Fence, End> {
+    fn fence(&mut self, view: &View) -> Result<Fence, ClosedBy> {
         let is_leader = {
             let leadership = self.leadership.borrow();
             leadership.is_leader && leadership.term == self.term
         };
         if !is_leader || !self.is_recorded(view) {
-            return Err(End::ByMaster);
+            return Err(ClosedBy::Master);
         }
-        fence(view, self.term).ok_or(End::ByMaster)
+        fence(view, self.term).ok_or(ClosedBy::Master)
     }
 
     /// Whether the state has this incarnation of the agent. The result is cached until any agent registers.
@@ -378,17 +382,17 @@ impl Session {
     }
 
     /// Buffers a message, which is sent by the next [`Session::flush`].
-    async fn send(&mut self, message: &FromMaster) -> Result<(), End> {
+    async fn send(&mut self, message: &FromMaster) -> Result<(), ClosedBy> {
         self.has_unsent = true;
         check_sent(timeout(SEND_TIMEOUT, self.connection.feed(message)).await)
     }
 
-    async fn flush(&mut self) -> Result<(), End> {
+    async fn flush(&mut self) -> Result<(), ClosedBy> {
         self.has_unsent = false;
         check_sent(timeout(SEND_TIMEOUT, self.connection.flush()).await)
     }
 
-    async fn on_event(&mut self, event: SessionEvent) -> Result<(), End> {
+    async fn on_event(&mut self, event: SessionEvent) -> Result<(), ClosedBy> {
         self.is_suspended = {
             let leadership = self.leadership.borrow();
             leadership.term == self.term && !leadership.is_leader
@@ -396,30 +400,33 @@ impl Session {
         match event {
             SessionEvent::Idle => self.flush().await,
             SessionEvent::MessageReceived(message) => self.on_message(message).await,
-            SessionEvent::ConnectionClosed(end) => Err(end),
+            SessionEvent::ConnectionClosed(closed_by) => Err(closed_by),
             SessionEvent::AssignmentsChanged => self.send_changes().await,
             SessionEvent::RoutesChanged => self.send_routes().await,
+            SessionEvent::CatalogChanged => self.send_catalog().await,
             SessionEvent::Recorded(updates, outcome) => self.on_recorded(updates, outcome).await,
             SessionEvent::LeadershipChanged(leadership) => self.on_leadership_changed(leadership).await,
-            SessionEvent::Replaced | SessionEvent::Shutdown => Err(End::ByMaster),
+            SessionEvent::Replaced | SessionEvent::Shutdown => Err(ClosedBy::Master),
         }
     }
 
-    async fn send_changes(&mut self) -> Result<(), End> {
+    async fn send_changes(&mut self) -> Result<(), ClosedBy> {
         if self.is_suspended {
             return Ok(());
         }
-        let changed = self.open.changes.take();
+        let changed = self.entry.changes.take();
         let view = self.store.snapshot();
         let assignments = match changed {
-            ChangedInstances::Some(ids) => changed_assignments_of(&self.agent, &ids, &view, &mut self.sent),
-            ChangedInstances::All => changed_assignments(&self.agent, &view, &mut self.sent),
+            ChangedInstances::Some(ids) => {
+                changed_assignments_of(&self.agent, &ids, &view, &mut self.sent_assignments)
+            }
+            ChangedInstances::All => changed_assignments(&self.agent, &view, &mut self.sent_assignments),
         };
         self.assign(&view, assignments, false).await
     }
 
     /// Sends the agent's proxy what changed in the routing table.
-    async fn send_routes(&mut self) -> Result<(), End> {
+    async fn send_routes(&mut self) -> Result<(), ClosedBy> {
         if self.is_suspended || self.sent_routes.is_none() {
             return Ok(());
         }
@@ -432,11 +439,24 @@ impl Session {
         Ok(())
     }
 
-    async fn on_leadership_changed(&mut self, leadership: Leadership) -> Result<(), End> {
+    /// Sends the agent what changed in the service catalog.
+    async fn send_catalog(&mut self) -> Result<(), ClosedBy> {
+        if self.is_suspended || !self.sent_catalog.is_needed {
+            return Ok(());
+        }
+        let view = self.store.snapshot();
+        let fence = self.fence(&view)?;
+        for changes in self.sent_catalog.next_messages(&view, fence) {
+            self.send(&FromMaster::Catalog(changes)).await?;
+        }
+        Ok(())
+    }
+
+    async fn on_leadership_changed(&mut self, leadership: Leadership) -> Result<(), ClosedBy> {
         if leadership.term != self.term {
             let leader = leadership.leader.map(|master| master.cluster);
             self.send(&FromMaster::Redirect { leader }).await?;
-            return Err(End::ByMaster);
+            return Err(ClosedBy::Master);
         }
         self.is_suspended = !leadership.is_leader;
         if !self.is_suspended && !self.unsent_acks.is_empty() {
@@ -445,12 +465,13 @@ impl Session {
             self.send(&FromMaster::Acknowledge { fence, updates }).await?;
         }
         self.send_routes().await?;
+        self.send_catalog().await?;
         self.send_changes().await
     }
 
-    async fn on_message(&mut self, message: FromAgent) -> Result<(), End> {
+    async fn on_message(&mut self, message: FromAgent) -> Result<(), ClosedBy> {
         match message {
-            FromAgent::Register(_) => Err(End::ByMaster), // Allowed only as the first message.
+            FromAgent::Register(_) => Err(ClosedBy::Master), // Allowed only as the first message.
             FromAgent::Heartbeat { quiet, .. } if quiet || self.is_suspended => Ok(()),
             FromAgent::Heartbeat { seq, .. } => {
                 let fence = self.fence(&self.store.snapshot())?;
@@ -465,6 +486,11 @@ impl Session {
                 self.pending.push_back(PendingReport::HeldPorts(ports));
                 Ok(())
             }
+            FromAgent::Evidence { task, evidence } => {
+                let is_valid = evidence.is_within_limits();
+                self.pending.extend(is_valid.then_some(PendingReport::Evidence(task, evidence)));
+                Ok(())
+            }
             FromAgent::Conditions { conditions } => {
                 self.reject_invalid(agent_limits::conditions_error(&conditions))?;
                 self.pending.push_back(PendingReport::Conditions(conditions));
@@ -475,6 +501,13 @@ impl Session {
                 let view = self.store.snapshot();
                 let assignments = self.unneeded_tasks(&view).stop_orphaned(&tasks);
                 self.assign(&view, assignments, false).await
+            }
+            FromAgent::UnusedVolumes { .. } if self.is_suspended => Ok(()),
+            FromAgent::UnusedVolumes { instances } => {
+                let view = self.store.snapshot();
+                let instances = self.unneeded_tasks(&view).removed_instances(instances);
+                let fence = self.fence(&view)?;
+                self.send(&FromMaster::RemoveVolumes { fence, instances }).await
             }
             FromAgent::RoutesApplied(report) => {
                 self.proxies.record(&self.agent, report, &self.store.snapshot());
@@ -487,10 +520,10 @@ impl Session {
         }
     }
 
-    fn reject_invalid(&self, validation_error: Option<String>) -> Result<(), End> {
+    fn reject_invalid(&self, validation_error: Option<String>) -> Result<(), ClosedBy> {
         let Some(error) = validation_error else { return Ok(()) };
         tracing::warn!(agent = %self.agent, error, "disconnected agent that sent an invalid message");
-        Err(End::ByMaster)
+        Err(ClosedBy::Master)
     }
 
     /// Starts to record the next report, unless one is in flight. Reports of an agent are recorded in order.
@@ -498,30 +531,19 @@ impl Session {
         if in_flight.is_some() {
             return;
         }
-        // Agents send their conditions after each registration, usually unchanged.
-        while let Some(PendingReport::Conditions(conditions)) = self.pending.front()
-            && self.store.snapshot().agents.get(&self.agent).is_some_and(|row| row.conditions == *conditions)
-        {
-            self.pending.pop_front();
-        }
-        let Some(next) = self.pending.pop_front() else { return };
-        let agent = self.agent.clone();
-        let mut updates_to_acknowledge = Vec::new();
-        let command = match next {
-            PendingReport::Statuses(updates) => {
-                updates_to_acknowledge = updates.iter().map(|update| update.id.clone()).collect();
-                let statuses = updates.into_iter().map(|update| (update.id.task, update.status)).collect();
-                Command::RecordStatuses { agent, statuses }
+        let next = loop {
+            let Some(next) = self.pending.pop_front() else { return };
+            if next.is_needed(&self.agent, &self.store.snapshot()) {
+                break next;
             }
-            PendingReport::HeldPorts(ports) => Command::SetHeldPorts { agent, ports },
-            PendingReport::Conditions(conditions) => Command::SetAgentConditions { agent, conditions },
         };
+        let (command, updates_to_acknowledge) = next.into_command(self.agent.clone());
         let (recorder, term) = (self.recorder.clone(), self.term);
         *in_flight =
             Some(Box::pin(async move { (updates_to_acknowledge, recorder.record(command, term).await) }));
     }
 
-    async fn on_recorded(&mut self, updates: Vec<UpdateId>, outcome: Outcome) -> Result<(), End> {
+    async fn on_recorded(&mut self, updates: Vec<UpdateId>, outcome: Outcome) -> Result<(), ClosedBy> {
         match outcome {
             Ok(_) if updates.is_empty() => Ok(()),
             Ok(_) if self.is_suspended => {
@@ -535,29 +557,22 @@ impl Session {
             }
             // The agent sends unacknowledged updates again.
             Err(ProposeError::Busy | ProposeError::OutcomeUnknown(_)) => Ok(()),
-            Err(ProposeError::NotLeader | ProposeError::TermEnded) => Err(End::ByMaster),
+            Err(ProposeError::NotLeader | ProposeError::TermEnded) => Err(ClosedBy::Master),
         }
     }
 }
 
 /// Which side closed the connection.
-enum End {
-    ByAgent,
-    ByMaster,
+enum ClosedBy {
+    Agent,
+    Master,
 }
 
-fn check_sent<T>(outcome: Result<io::Result<()>, T>) -> Result<(), End> {
+fn check_sent<T>(outcome: Result<io::Result<()>, T>) -> Result<(), ClosedBy> {
     match outcome {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(End::ByAgent),
-        Err(_) => Err(End::ByMaster),
-    }
-}
-
-async fn next_recorded(in_flight: &mut InFlight) -> (Vec<UpdateId>, Outcome) {
-    match in_flight {
-        Some(proposal) => proposal.await,
-        None => pending().await,
+        Ok(Err(_)) => Err(ClosedBy::Agent),
+        Err(_) => Err(ClosedBy::Master),
     }
 }
 
@@ -571,8 +586,8 @@ fn event_of(message: io::Result<Option<FromAgent>>) -> SessionEvent {
     match message {
         Ok(Some(message)) => SessionEvent::MessageReceived(message),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            SessionEvent::ConnectionClosed(End::ByMaster)
+            SessionEvent::ConnectionClosed(ClosedBy::Master)
         }
-        Ok(None) | Err(_) => SessionEvent::ConnectionClosed(End::ByAgent),
+        Ok(None) | Err(_) => SessionEvent::ConnectionClosed(ClosedBy::Agent),
     }
 }

@@ -25,17 +25,29 @@ pub enum ConnectionStatus {
     Never,
 }
 
-struct Entry {
+/// What [`Sessions`] and the session of an agent share.
+#[derive(Clone)]
+pub(super) struct SessionEntry {
     /// Number of the connection. Distinguishes it from earlier ones.
-    generation: u64,
+    pub(super) generation: u64,
     status: Arc<SharedStatus>,
-    changes: Arc<ChangeSignal>,
-    replaced: Arc<Notify>,
+    pub(super) changes: Arc<ChangeSignal>,
+    /// Notified when the agent opens another connection.
+    pub(super) replaced: Arc<Notify>,
 }
 
-impl Entry {
+impl SessionEntry {
     fn new(generation: u64) -> Self {
-        Self { generation, status: SharedStatus::now(), changes: Arc::default(), replaced: Arc::default() }
+        Self {
+            generation,
+            status: SharedStatus::connected(),
+            changes: Arc::default(),
+            replaced: Arc::default(),
+        }
+    }
+
+    pub(super) fn record_contact(&self) {
+        self.status.set(ConnectionStatus::Connected { last_heard: Instant::now() });
     }
 }
 
@@ -43,7 +55,7 @@ impl Entry {
 struct SharedStatus(Mutex<ConnectionStatus>);
 
 impl SharedStatus {
-    fn now() -> Arc<Self> {
+    fn connected() -> Arc<Self> {
         Arc::new(Self(Mutex::new(ConnectionStatus::Connected { last_heard: Instant::now() })))
     }
 
@@ -103,26 +115,11 @@ impl ChangeSignal {
 }
 
 pub struct Sessions {
-    entries: Mutex<BTreeMap<AgentId, Entry>>,
+    entries: Mutex<BTreeMap<AgentId, SessionEntry>>,
     /// The latest term in which an agent registered here, and the time of the first registration.
     listening: Mutex<Option<(u64, Instant)>>,
     /// Counts opened and closed connections.
     changes: watch::Sender<u64>,
-}
-
-/// An open connection, held by its session.
-pub(super) struct OpenConnection {
-    pub(super) generation: u64,
-    pub(super) changes: Arc<ChangeSignal>,
-    status: Arc<SharedStatus>,
-    /// Notified when the agent opens another connection.
-    pub(super) replaced: Arc<Notify>,
-}
-
-impl OpenConnection {
-    pub(super) fn record_contact(&self) {
-        self.status.set(ConnectionStatus::Connected { last_heard: Instant::now() });
-    }
 }
 
 impl Default for Sessions {
@@ -132,7 +129,7 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AgentId, Entry>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<AgentId, SessionEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -150,7 +147,7 @@ impl Sessions {
         self.changes.subscribe()
     }
 
-    /// Time of the first registration with this master in `term`.
+    /// Time of the first registration with this master in `term`. The first call in a term records it.
     pub(super) fn listening_since(&self, term: u64) -> Instant {
         let mut listening = self.listening.lock().unwrap_or_else(PoisonError::into_inner);
         match *listening {
@@ -164,7 +161,7 @@ impl Sessions {
     pub(super) fn expect_agent(&self, agent: &AgentId) {
         let now = Instant::now();
         let mut entries = self.lock();
-        let entry = entries.entry(agent.clone()).or_insert_with(|| Entry::new(0));
+        let entry = entries.entry(agent.clone()).or_insert_with(|| SessionEntry::new(0));
         let (ConnectionStatus::Connected { last_heard } | ConnectionStatus::Closed { last_heard, .. }) =
             entry.status.get()
         else {
@@ -173,24 +170,18 @@ impl Sessions {
         entry.status.set(ConnectionStatus::Closed { since: now, last_heard });
     }
 
-    pub(super) fn open(&self, agent: &AgentId) -> OpenConnection {
+    pub(super) fn open(&self, agent: &AgentId) -> SessionEntry {
         let mut entries = self.lock();
         let earlier = entries.remove(agent);
         let generation = earlier.as_ref().map_or(1, |entry| entry.generation + 1);
         if let Some(earlier) = earlier {
             earlier.replaced.notify_one();
         }
-        let entry = Entry::new(generation);
-        let open = OpenConnection {
-            generation,
-            changes: Arc::clone(&entry.changes),
-            status: Arc::clone(&entry.status),
-            replaced: Arc::clone(&entry.replaced),
-        };
-        entries.insert(agent.clone(), entry);
+        let entry = SessionEntry::new(generation);
+        entries.insert(agent.clone(), entry.clone());
         drop(entries);
         self.changes.send_modify(|count| *count += 1);
-        open
+        entry
     }
 
     /// `by_peer`: the agent's side closed the connection. Otherwise the agent counts as silent.

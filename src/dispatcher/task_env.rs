@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 
 use crate::domain::{RunSpec, Scalar};
-use crate::state::{InstanceRow, TaskRow};
+use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Longest name (with prefix) and value of a `MARATHON_APP_LABEL_...` variable. Longer labels are left out.
 const LABEL_BYTES_MAX: usize = 512;
 const LABEL_PREFIX: &str = "MARATHON_APP_LABEL_";
 
 /// Variables of the app definition override all others.
-pub(super) fn environment(row: &InstanceRow, task: &TaskRow, spec: &RunSpec) -> BTreeMap<String, String> {
+pub(super) fn environment(
+    state: &ClusterState,
+    row: &InstanceRow,
+    task: &TaskRow,
+    spec: &RunSpec,
+) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |name: &str, value: String| env.insert(name.to_owned(), value);
     set("MESOS_TASK_ID", task.id.to_string());
@@ -23,21 +28,24 @@ pub(super) fn environment(row: &InstanceRow, task: &TaskRow, spec: &RunSpec) -> 
     set("MARATHON_APP_RESOURCE_MEM", decimal(spec.mem));
     set("MARATHON_APP_RESOURCE_DISK", decimal(spec.disk));
     set("MARATHON_APP_RESOURCE_GPUS", (spec.gpus.thousandths() / 1000).to_string());
-    set("MARATHON_APP_ENFORCE_GROUP_ROLE", "FALSE".to_owned());
+    let enforces_role = if state.enforces_role(row.app.as_str()) { "TRUE" } else { "FALSE" };
+    set("MARATHON_APP_ENFORCE_GROUP_ROLE", enforces_role.to_owned());
     set("HOST", task.hostname.clone());
     add_labels(&mut env, spec);
     add_ports(&mut env, &ports(spec, &task.ports));
+    let keys = spec.env_keys.iter();
+    env.extend(keys.filter_map(|(name, source)| Some((name.clone(), source.value.clone()?))));
     env.extend(spec.env.clone());
     env
 }
 
 /// Always has a fraction: `0.1`, `128.0`.
-fn decimal(amount: Scalar) -> String {
+pub(super) fn decimal(amount: Scalar) -> String {
     let text = amount.to_string();
     if text.contains('.') { text } else { format!("{text}.0") }
 }
 
-fn add_labels(env: &mut BTreeMap<String, String>, spec: &RunSpec) {
+pub(super) fn add_labels(env: &mut BTreeMap<String, String>, spec: &RunSpec) {
     let short = |(key, value): &(&String, &String)| {
         key.len() < LABEL_BYTES_MAX - LABEL_PREFIX.len() && value.len() < LABEL_BYTES_MAX
     };

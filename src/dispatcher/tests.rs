@@ -21,7 +21,7 @@ use crate::env::ManualClock;
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, Register, StatusUpdate, TaskReport,
 };
-use crate::state::{AppChange, Applied, Command, Placement, StartDeployment};
+use crate::state::{AppChange, Applied, Command, GroupChanges, Placement, StartDeployment};
 use crate::store::in_memory::InMemoryStore;
 use crate::store::{Leadership, ProposeError, ReadError, StateStore, View};
 use crate::transport::{Connection, Purpose, Security};
@@ -93,7 +93,7 @@ impl StateStore for StatusRecorder {
 async fn rig() -> TestDispatcher {
     let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
     store.record(vec![Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 }]);
-    let dispatcher = Dispatcher::new(Arc::clone(&store) as Arc<dyn StateStore>);
+    let dispatcher = Dispatcher::new(Arc::clone(&store) as Arc<dyn StateStore>, Arc::new(Vec::new));
     rig_with(store, dispatcher).await
 }
 
@@ -128,6 +128,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         id: AgentId::new("a1"),
         hostname: "host-1".into(),
         http: String::new(),
+        ip_address: None,
         totals,
         reserved: Default::default(),
         attributes: Default::default(),
@@ -152,6 +153,7 @@ fn register(info: AgentInfo, tasks: Vec<TaskReport>) -> FromAgent {
         identity_token: IdentityToken::default(),
         was_refused: false,
         held_ports: PortRanges::default(),
+        has_dns: false,
         tasks,
     })
 }
@@ -172,15 +174,30 @@ impl TestDispatcher {
         let version = SpecVersion(Timestamp::from_millis(5));
         if self.store.snapshot().apps.is_empty() {
             let spec = RunSpec { cmd: Some("run".into()), ..RunSpec::default() };
-            let content = AppVersion { app: app(), spec, last_scaling: version, last_config_change: version };
+            let content = AppVersion {
+                app: app(),
+                spec,
+                last_scaling: version,
+                last_config_change: version,
+                keys_index: 0,
+            };
             self.store.record(vec![Command::StartDeployment(Box::new(StartDeployment {
                 id: DeploymentId::new("d"),
                 version,
                 plan: Plan::default(),
-                changes: vec![AppChange { app: app(), expected: None, content: Some(Box::new(content)) }],
+                changes: vec![AppChange {
+                    app: app(),
+                    expected: None,
+                    content: Some(Box::new(content)),
+                    same_as: None,
+                }],
+                groups: GroupChanges::new(),
                 assigned_ports: Vec::new(),
                 force: false,
                 request: None,
+                is_rollback: false,
+                failed: None,
+                origin: None,
             }))]);
         }
         let placement = Placement {
@@ -512,7 +529,7 @@ async fn ignores_earlier_silence_of_reconnected_agent() {
         sessions: OnceLock::new(),
         statuses: Mutex::default(),
     });
-    let dispatcher = Dispatcher::new(Arc::clone(&status_recorder) as Arc<dyn StateStore>);
+    let dispatcher = Dispatcher::new(Arc::clone(&status_recorder) as Arc<dyn StateStore>, Arc::new(Vec::new));
     assert!(status_recorder.sessions.set(dispatcher.sessions()).is_ok());
     let rig = rig_with(store, dispatcher).await;
     let before = tokio::time::Instant::now();

@@ -16,6 +16,9 @@ pub struct AgentInfo {
     /// Address of the agent's HTTP server.
     #[serde(default)]
     pub http: String,
+    /// Address of the machine, if known. Tasks on the host's network use this address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip_address: Option<String>,
     /// Resources for tasks, used or free.
     pub totals: Resources,
     #[serde(default, skip_serializing_if = "Reserved::is_empty")]

@@ -21,7 +21,7 @@ impl AgentConditions {
         self.disk_pressure.is_none() && self.runtime_unavailable.is_none()
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &String> {
+    pub fn messages(&self) -> impl Iterator<Item = &String> {
         self.disk_pressure.iter().chain(&self.runtime_unavailable)
     }
 }

@@ -19,7 +19,7 @@ pub const ROLES_MAX: usize = 64;
 pub const NAME_BYTES_MAX: usize = 256;
 
 impl AgentInfo {
-    /// Why the report is invalid, if it is. The text follows the agent's name.
+    /// Why the report is invalid, if it is, such as `has an empty hostname`. Callers put `agent` in front.
     pub fn validation_error(&self) -> Option<String> {
         if self.hostname.is_empty() {
             return Some("has an empty hostname; give it --hostname".to_owned());
@@ -99,7 +99,7 @@ pub fn conditions_error(conditions: &AgentConditions) -> Option<String> {
     let is_bad = |text: &&String| {
         text.is_empty() || text.chars().count() > CONDITION_CHARS_MAX || text.contains(char::is_control)
     };
-    conditions.all().any(|text| is_bad(&text)).then(|| {
+    conditions.messages().any(|text| is_bad(&text)).then(|| {
         format!(
             "reports a condition whose message is empty, longer than {CONDITION_CHARS_MAX} characters or has \
              control characters"
@@ -147,6 +147,7 @@ mod tests {
             id: AgentId::new("a1"),
             hostname: "a1.local".to_owned(),
             http: String::new(),
+            ip_address: None,
             totals: Resources {
                 cpus: amount(8_000),
                 ports: PortRanges::new([(31_000, 31_999)]),

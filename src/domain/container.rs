@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Scalar;
+
 /// Marathon's containerizers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerKind {
@@ -35,15 +37,43 @@ pub struct DockerImage {
     pub privileged: bool,
     /// Options of `docker run`. Need the agent's `--allow`.
     pub parameters: Vec<(String, String)>,
+    /// Name of the secret with the registry's credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pull_secret: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Volume {
     pub container_path: String,
-    /// Relative paths are relative to the task's sandbox.
+    /// Relative paths are relative to the task's sandbox. Empty unless this is a host volume.
     pub host_path: String,
     pub read_only: bool,
+    /// Size in MiB of a directory that outlives the instance's tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub persistent: Option<Scalar>,
+    /// Name of the secret that the file contains.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// Key whose value the file contains.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kv: Option<FileKey>,
+}
+
+/// A key whose value is the content of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileKey {
+    pub key: String,
+    /// Log index of the value that instances of this version get. `None` until the definition is recorded.
+    #[serde(default)]
+    pub index: Option<u64>,
+}
+
+impl Volume {
+    /// Whether it is a directory of the host.
+    pub fn is_host(&self) -> bool {
+        self.persistent.is_none() && self.secret.is_none() && self.kv.is_none()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ pub struct Plan {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// Run at the same time, each for one app.
+    /// Run at the same time, each for one app. Sorted by app id.
     pub actions: Vec<Action>,
 }
 
@@ -32,7 +32,7 @@ pub enum ActionKind {
     Start,
     /// Removes all instances.
     Stop,
-    /// Changes the number of instances to that of the definition.
+    /// Changes the number of instances to the number in the definition.
     Scale,
     /// Replaces all instances within the limits of the upgrade strategy.
     Restart,
@@ -49,7 +49,20 @@ impl ActionKind {
     }
 }
 
+impl Step {
+    /// Apps whose instances are replaced.
+    pub fn upgraded_apps(&self) -> impl Iterator<Item = &AppId> {
+        let restarts = self.actions.iter().filter(|action| action.kind == ActionKind::Restart);
+        restarts.map(|action| &action.app)
+    }
+}
+
 impl Plan {
+    /// Apps whose instances are replaced.
+    pub fn upgraded_apps(&self) -> impl Iterator<Item = &AppId> {
+        self.steps.iter().flat_map(Step::upgraded_apps)
+    }
+
     /// Sorted and without duplicates.
     pub fn affected_apps(&self) -> Vec<AppId> {
         let mut apps: Vec<AppId> =

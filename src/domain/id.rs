@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Timestamp;
+
 macro_rules! text_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -79,6 +81,14 @@ text_id!(
     /// Absolute path of an app, such as `/team/web`.
     AppId
 );
+text_id!(
+    /// Dot-separated path of a job, such as `shop.db.backup`.
+    JobId
+);
+generated_id!(
+    /// A run of a job: the time of its start and five random characters.
+    RunId
+);
 generated_id!(
     /// An instance of an app, such as `team_web.instance-<uuid>`. Stays the same when its task is replaced.
     InstanceId
@@ -119,6 +129,14 @@ pub enum IdError {
 
 /// Names of containers, cgroups and files contain the app id and must not exceed 255 bytes.
 pub const APP_ID_BYTES_MAX: usize = 160;
+
+/// Leaves room for the id of a run, because [`AppId::of_run`] contains both.
+pub const JOB_ID_BYTES_MAX: usize = APP_ID_BYTES_MAX - RUN_ID_BYTES - "//".len();
+
+/// `yyyyMMddHHmmss` and [`RUN_ID_SUFFIX_CHARS`].
+const RUN_ID_BYTES: usize = 14 + RUN_ID_SUFFIX_CHARS;
+
+const RUN_ID_SUFFIX_CHARS: usize = 5;
 
 /// Segments that an id must not end with.
 const RESERVED_ENDS: [&str; 5] = ["restart", "tasks", "versions", ".", ".."];
@@ -177,12 +195,55 @@ impl AppId {
         self.0.trim_start_matches('/').replace('/', "_")
     }
 
+    /// The owner of the instances of a run. Ids of runs have a capital letter, so no app has the same id.
+    pub fn of_run(job: &JobId, run: &RunId) -> Self {
+        Self(format!("{}{run}", Self::run_prefix(job)).into())
+    }
+
+    /// The prefix of [`AppId::of_run`] for all runs of a job. The prefix of job `a` also matches runs of job `a.b`.
+    pub fn run_prefix(job: &JobId) -> String {
+        format!("/{}/", job.0.replace('.', "/"))
+    }
+
+    /// Whether this is a run of a job instead of an app.
+    pub fn is_run(&self) -> bool {
+        self.0.bytes().any(|byte| byte.is_ascii_uppercase())
+    }
+
     /// The enclosing group: `/team` for `/team/web`, `/` for `/web`.
     pub fn parent(&self) -> &str {
-        match self.0.rfind('/') {
-            Some(0) | None => "/",
-            Some(at) => self.0.get(..at).unwrap_or("/"),
+        super::group::parent_group(&self.0)
+    }
+}
+
+impl JobId {
+    /// # Errors
+    /// [`IdError`].
+    pub fn parse(raw: &str) -> Result<Self, IdError> {
+        match raw {
+            "" => Err(IdError::Empty),
+            _ if raw.len() > JOB_ID_BYTES_MAX => Err(IdError::TooLong),
+            _ if is_segment(raw) => Ok(Self(raw.into())),
+            _ => Err(IdError::Segment(raw.to_owned())),
         }
+    }
+}
+
+impl RunId {
+    /// A new id. `random` should differ between runs that start in the same second.
+    pub fn at(time: Timestamp, mut random: u128) -> Self {
+        let mut id = time.compact();
+        let mut next = |letters: &[u8]| {
+            let count = letters.len().max(1) as u128;
+            let letter = usize::try_from(random % count).ok().and_then(|at| letters.get(at));
+            random /= count;
+            char::from(letter.copied().unwrap_or(b'A'))
+        };
+        let letters: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+        // A capital letter first, see `AppId::of_run`.
+        id.push(next(letters.split_at(26).0));
+        id.extend((1..RUN_ID_SUFFIX_CHARS).map(|_| next(letters)));
+        Self::new(id)
     }
 }
 
@@ -238,6 +299,11 @@ impl TaskId {
         Self([instance.as_str(), ATTEMPT_MARK, &attempt.to_string()].concat().into())
     }
 
+    /// Marathon's id for a container of this pod: `INSTANCE.NAME.ATTEMPT`.
+    pub fn marathon_container_id(&self, name: &str) -> String {
+        self.0.replacen(ATTEMPT_MARK, &format!(".{name}."), 1)
+    }
+
     /// Whether [`Self::of`] returns this id for these arguments.
     pub fn is_attempt(&self, instance: &InstanceId, attempt: u32) -> bool {
         let rest = self.0.strip_prefix(instance.as_str()).and_then(|rest| rest.strip_prefix(ATTEMPT_MARK));
@@ -251,6 +317,30 @@ impl TaskId {
             return None;
         }
         Some((InstanceId::new(instance), attempt.parse().ok()?))
+    }
+
+    /// The id under which an agent runs a container of this pod. No task has such an id.
+    pub fn of_container(&self, name: &str) -> Self {
+        Self::new(format!("{self}.{name}"))
+    }
+
+    /// The id of the pod, if this is the id of one of its containers.
+    pub fn pod(&self) -> Option<Self> {
+        let (instance, rest) = self.0.rsplit_once(ATTEMPT_MARK)?;
+        let (attempt, _name) = rest.split_once('.')?;
+        attempt.parse::<u32>().ok()?;
+        Some(Self::new([instance, ATTEMPT_MARK, attempt].concat()))
+    }
+
+    /// Removes the container name, if the id has one.
+    pub fn without_container(&self) -> Self {
+        self.pod().unwrap_or_else(|| self.clone())
+    }
+
+    /// The task before this one of the same instance.
+    pub fn previous(&self) -> Option<Self> {
+        let (instance, attempt) = self.parts()?;
+        Some(Self::new(format!("{instance}{ATTEMPT_MARK}{}", attempt.checked_sub(1).filter(|it| *it > 0)?)))
     }
 }
 
@@ -289,6 +379,31 @@ mod tests {
     }
 
     #[test]
+    fn owner_of_run_is_never_an_app() {
+        let job = JobId::parse("shop.db.backup").unwrap();
+        let at = Timestamp::parse("2026-01-05T13:12:59.735Z").unwrap();
+        let run = RunId::at(at, 0);
+        assert_eq!(run.as_str(), "20260105131259AAAAA");
+        assert_eq!(run.as_str().len(), RUN_ID_BYTES);
+        assert_ne!(run, RunId::at(at, u128::MAX));
+        let owner = AppId::of_run(&job, &run);
+        assert_eq!(owner.as_str(), "/shop/db/backup/20260105131259AAAAA");
+        assert!(owner.is_run() && AppId::parse(owner.as_str()).is_err());
+        assert!(!AppId::parse("/shop/db").unwrap().is_run());
+    }
+
+    #[test]
+    fn accepts_job_ids_like_metronome() {
+        for id in ["a", "a--b.c", "0", "shop.db-1.backup"] {
+            assert!(JobId::parse(id).is_ok(), "{id}");
+        }
+        for id in ["", "A", "a_b", "a-", "a..b", "/a", "a/b"] {
+            assert!(JobId::parse(id).is_err(), "{id}");
+        }
+        assert_eq!(JobId::parse(&"a".repeat(JOB_ID_BYTES_MAX + 1)), Err(IdError::TooLong));
+    }
+
+    #[test]
     fn builds_task_id_from_instance_and_attempt() {
         let app = AppId::parse("/a/b").unwrap();
         let instance = InstanceId::new_id(&app, uuid::Uuid::nil());
@@ -299,5 +414,8 @@ mod tests {
         assert_eq!(instance.uuid(&app), Some(uuid::Uuid::nil()));
         assert_eq!(instance.uuid(&AppId::parse("/a/c").unwrap()), None);
         assert_eq!(TaskId::new("nonsense").parts(), None);
+        let container = task.of_container("proxy");
+        assert_eq!((container.pod(), container.parts()), (Some(task.clone()), None));
+        assert_eq!(task.pod(), None);
     }
 }

@@ -1,14 +1,18 @@
 //! Everything that an agent needs to run a task.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::TaskId;
+use super::artifact::Artifact;
 use super::container::{PortProtocol, Volume};
+use super::file_content::FileContent;
 use super::health_check::HealthCheck;
-use super::resources::Resources;
+use super::readiness_check::ReadinessCheck;
+use super::resources::{ResourceLimits, Resources};
+use super::{MIN_READY, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskLaunch {
@@ -22,16 +26,130 @@ pub struct TaskLaunch {
     /// The complete environment.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
+    /// Variables whose values are secrets, with the files of the secrets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fetch: Vec<Artifact>,
+    /// Host directories to which a plain process gets links in its sandbox.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Volume>,
+    /// Volumes that are not directories of the host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub agent_volumes: Vec<LaunchVolume>,
+    /// What the agent mounts into a container for `agent_volumes`.
+    #[serde(skip)]
+    pub mounts: Vec<HostMount>,
     /// `None` means the agent's user.
     #[serde(default)]
     pub user: Option<String>,
     pub resources: Resources,
+    #[serde(default, skip_serializing_if = "ResourceLimits::is_default")]
+    pub limits: ResourceLimits,
     #[serde(default)]
     pub ports: Vec<PortBinding>,
     #[serde(default)]
     pub health_checks: Vec<LaunchCheck>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness_check: Option<LaunchReadinessCheck>,
     /// Time between SIGTERM and SIGKILL.
     pub kill_grace: Duration,
+    /// Time that the task must run before it is ready, if it has no health checks.
+    #[serde(default = "default_min_ready")]
+    pub min_ready: Duration,
+    /// The task gets SIGHUP when the leader sends a greater number.
+    #[serde(default)]
+    pub reload_index: u64,
+    /// The containers of a pod. Empty for an app.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<PodContainer>,
+}
+
+/// One container of a pod, with everything that it needs to run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodContainer {
+    pub name: String,
+    /// Its task id is that of the pod, and `containers` is empty.
+    pub launch: TaskLaunch,
+}
+
+impl PodContainer {
+    /// The id under which the agent runs this container.
+    pub fn task(&self) -> TaskId {
+        self.launch.task.of_container(&self.name)
+    }
+}
+
+fn default_min_ready() -> Duration {
+    MIN_READY
+}
+
+impl TaskLaunch {
+    pub fn has_persistent_volumes(&self) -> bool {
+        self.agent_volumes.iter().any(|volume| volume.source == VolumeSource::Persistent)
+            || self.containers.iter().any(|container| container.launch.has_persistent_volumes())
+    }
+
+    /// Whether the task needs a container runtime.
+    pub fn needs_runtime(&self) -> bool {
+        self.container.is_some() || self.containers.iter().any(|container| container.launch.needs_runtime())
+    }
+
+    /// Total size of environment variables and file contents: a lower bound for the encoded size.
+    pub fn values_bytes(&self) -> usize {
+        let files = self.agent_volumes.iter().map(|volume| match &volume.source {
+            VolumeSource::File(content) => content.as_bytes().len(),
+            VolumeSource::Persistent | VolumeSource::Secret(_) | VolumeSource::Pod(_) => 0,
+        });
+        let own: usize = self.env.iter().map(|(name, value)| name.len() + value.len()).chain(files).sum();
+        own + self.containers.iter().map(|container| container.launch.values_bytes()).sum::<usize>()
+    }
+
+    /// Whether the agent has to prepare anything before the task starts.
+    pub fn has_inputs(&self) -> bool {
+        self.container.as_ref().is_some_and(|container| container.pull_secret.is_some())
+            || !(self.fetch.is_empty()
+                && self.secrets.is_empty()
+                && self.volumes.is_empty()
+                && self.agent_volumes.is_empty())
+    }
+
+    /// The container of this pod that defines a health check.
+    pub fn container_of_check(&self, index: u32) -> Option<&PodContainer> {
+        let defines = |container: &&PodContainer| {
+            container.launch.health_checks.iter().any(|check| check.index == index)
+        };
+        self.containers.iter().find(defines)
+    }
+}
+
+/// A volume that the agent provides in its own directories.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchVolume {
+    /// Relative paths are relative to the sandbox.
+    pub container_path: String,
+    pub source: VolumeSource,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeSource {
+    /// A directory of the instance that outlives its tasks.
+    Persistent,
+    /// The file of a secret.
+    Secret(String),
+    /// A directory that the containers of a pod share, deleted with it.
+    Pod(String),
+    /// A file with the value of a key.
+    File(FileContent),
+}
+
+/// A file or directory of the agent that a container gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostMount {
+    pub source: PathBuf,
+    /// Relative paths are relative to the sandbox.
+    pub container_path: String,
+    pub read_only: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,10 +175,16 @@ pub struct LaunchContainer {
     pub parameters: Vec<(String, String)>,
     /// Uses the host's network instead of Docker's bridge.
     pub host_network: bool,
+    /// A Docker network to use instead of the bridge. The agent sets `container:ID` to join another container's network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     #[serde(default)]
     pub volumes: Vec<Volume>,
     #[serde(default)]
     pub tty: bool,
+    /// File of the secret with the registry's credentials. The agent replaces this name with the file's path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull_secret: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,4 +203,11 @@ pub struct LaunchCheck {
     /// Port to check on the host. `None` for COMMAND checks.
     #[serde(default)]
     pub host_port: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchReadinessCheck {
+    pub check: ReadinessCheck,
+    /// Port to check on the host.
+    pub host_port: u16,
 }

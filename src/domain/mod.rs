@@ -5,23 +5,35 @@
 pub mod agent;
 pub mod agent_conditions;
 pub mod agent_limits;
+pub mod artifact;
 pub mod attribute;
 pub mod constraint;
 pub mod container;
 pub mod deployment;
+pub mod every_agent;
+pub mod evidence;
+mod file_content;
 pub mod fingerprint;
+pub mod group;
 pub mod health_check;
 pub mod id;
 pub mod instance;
+pub mod job;
 pub mod launch;
 pub mod offer;
 pub mod pattern;
+pub mod pod;
 pub mod policy;
 pub mod preferences;
+pub mod readiness_check;
+pub mod residency;
 pub mod resources;
 pub mod role;
+pub mod rollout;
 pub mod routed_port;
 pub mod run_spec;
+pub mod schedule;
+pub mod service_name;
 pub mod task;
 pub mod time;
 pub mod validate;
@@ -29,25 +41,43 @@ pub mod violation;
 
 pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
+pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes};
 pub use constraint::{Constraint, HOSTNAME, Operator, attribute_value, is_hostname, shadowed_by};
 pub use container::{
-    Container, ContainerKind, DockerImage, Network, PortDefinition, PortMapping, PortProtocol, Volume,
+    Container, ContainerKind, DockerImage, FileKey, Network, PortDefinition, PortMapping, PortProtocol,
+    Volume,
 };
 pub use deployment::{Action, ActionKind, Plan, Step};
+pub use evidence::{Evidence, FailedResponse};
+pub use file_content::FileContent;
 pub use fingerprint::fingerprint;
+pub use group::{GroupDefinition, GroupSettings, ROOT_GROUP};
 pub use health_check::{HealthCheck, HealthProtocol};
-pub use id::{AgentId, AppId, ClusterId, DeploymentId, IdError, InstanceId, OfferId, TaskId};
+pub use id::{AgentId, AppId, ClusterId, DeploymentId, IdError, InstanceId, JobId, OfferId, RunId, TaskId};
 pub use instance::Goal;
-pub use launch::{LaunchCheck, LaunchContainer, PortBinding, Process, TaskLaunch};
+pub use job::{ConcurrencyPolicy, JobDefinition, RestartPolicy, RunCause};
+pub use launch::{
+    HostMount, LaunchCheck, LaunchContainer, LaunchReadinessCheck, LaunchVolume, PodContainer, PortBinding,
+    Process, TaskLaunch, VolumeSource,
+};
 pub use offer::Offer;
 pub use pattern::{Pattern, PatternError};
+pub use pod::{ContainerSpec, PodSpec, PodVolume, PodVolumeSource, VolumeMount};
 pub use policy::{Backoff, KillSelection, Millionths, UnreachableStrategy, UpgradeStrategy};
 pub use preferences::{Affinity, AttributePreference, Preferences, Spread, Strategy, Target, ValueMatch};
-pub use resources::{PortRanges, Resources, Scalar};
+pub use readiness_check::{ReadinessCheck, ReadinessResponse, ReadinessResult};
+pub use residency::{Residency, TaskLostBehavior};
+pub use resources::{Limit, PortRanges, ResourceKind, ResourceLimits, Resources, Scalar};
 pub use role::{ANY_ROLE, AcceptedRoles, Reserved, ResourcePools};
+pub use rollout::{
+    Canary, FAILURES_MIN, KeyChangeAction, PROGRESS_DEADLINE, Pause, Rollout, RolloutOptions, RolloutPhase,
+    Traffic,
+};
 pub use routed_port::RoutedPort;
-pub use run_spec::{AppVersion, PortDemand, RunSpec, SpecChange};
+pub use run_spec::{AppVersion, EnvKey, PortDemand, RunSpec, SpecChange};
+pub use schedule::{Schedule, ScheduleError, Timetable};
+pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use task::{Exit, HealthResult, MIN_READY, TaskState, TaskStatus, UpdateId};
 pub use time::{SpecVersion, Timestamp};
 pub use violation::Violation;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::rollout::RolloutOptions;
+
 /// A decimal number as an integer, so that every master computes the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -53,11 +55,24 @@ pub struct UpgradeStrategy {
     pub minimum_health_capacity: Millionths,
     /// Share of instances that may run in addition to the desired number, 0 to 1.
     pub maximum_over_capacity: Millionths,
+    #[serde(default, skip_serializing_if = "RolloutOptions::is_empty")]
+    pub options: RolloutOptions,
+}
+
+impl UpgradeStrategy {
+    /// Whether a complete set of new instances starts before the old ones stop.
+    pub fn is_blue_green(&self) -> bool {
+        self.minimum_health_capacity >= Millionths::ONE && self.maximum_over_capacity >= Millionths::ONE
+    }
 }
 
 impl Default for UpgradeStrategy {
     fn default() -> Self {
-        Self { minimum_health_capacity: Millionths::ONE, maximum_over_capacity: Millionths::ONE }
+        Self {
+            minimum_health_capacity: Millionths::ONE,
+            maximum_over_capacity: Millionths::ONE,
+            options: RolloutOptions::default(),
+        }
     }
 }
 

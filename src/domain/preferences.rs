@@ -8,6 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::violation::Violations;
 use super::{AppId, Constraint, Operator, Pattern, Violation};
 
 /// Attribute preferences per app; the scheduler evaluates each for every agent.
@@ -57,6 +58,9 @@ pub struct Preferences {
     pub preferences: Vec<AttributePreference>,
     pub spread: Vec<Spread>,
     pub affinity: Vec<Affinity>,
+    /// Whether one instance runs on each agent. See [`RunSpec::is_on_every_agent`](super::RunSpec::is_on_every_agent).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub every_agent: bool,
 }
 
 /// Prefers or avoids agents by the value of an attribute.
@@ -128,14 +132,14 @@ pub struct Affinity {
 }
 
 impl Preferences {
-    /// Whether anything but the strategy is set.
+    /// Whether there is an attribute preference, a spread or an affinity.
     pub fn has_any(&self) -> bool {
         !(self.preferences.is_empty() && self.spread.is_empty() && self.affinity.is_empty())
     }
 
     /// All violations in the definition of app `id`.
     pub fn violations(&self, id: &AppId) -> Vec<Violation> {
-        let mut violations = Violations(Vec::new());
+        let mut violations = Violations::default();
         violations.check_count(self.preferences.len(), PREFERENCES_MAX, "/placement/preferences");
         for (at, preference) in self.preferences.iter().take(PREFERENCES_MAX).enumerate() {
             let path = format!("/placement/preferences({at})");
@@ -173,19 +177,7 @@ impl Preferences {
     }
 }
 
-struct Violations(Vec<Violation>);
-
 impl Violations {
-    fn add(&mut self, path: impl Into<String>, message: impl Into<String>) {
-        self.0.push(Violation::new(path, message));
-    }
-
-    fn check_count(&mut self, count: usize, max: usize, path: &str) {
-        if count > max {
-            self.add(path, format!("must not have more than {max} entries, has {count}"));
-        }
-    }
-
     fn check_attribute(&mut self, name: &str, path: &str) {
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             let message = "must be hostname or the name of an attribute, of at most 1024 bytes";

@@ -189,7 +189,39 @@ pub struct Resources {
     pub ports: PortRanges,
 }
 
+/// Resources with an amount, unlike ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResourceKind {
+    Cpus,
+    Mem,
+    Disk,
+    Gpus,
+}
+
+impl ResourceKind {
+    pub const ALL: [Self; 4] = [Self::Cpus, Self::Mem, Self::Disk, Self::Gpus];
+
+    /// The name in app definitions.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Cpus => "cpus",
+            Self::Mem => "mem",
+            Self::Disk => "disk",
+            Self::Gpus => "gpus",
+        }
+    }
+}
+
 impl Resources {
+    pub fn amount(&self, kind: ResourceKind) -> Scalar {
+        match kind {
+            ResourceKind::Cpus => self.cpus,
+            ResourceKind::Mem => self.mem,
+            ResourceKind::Disk => self.disk,
+            ResourceKind::Gpus => self.gpus,
+        }
+    }
+
     pub fn contains(&self, need: &Self) -> bool {
         self.cpus >= need.cpus
             && self.mem >= need.mem
@@ -219,6 +251,26 @@ impl Resources {
             gpus: self.gpus.minus(other.gpus),
             ports: self.ports.minus(&other.ports),
         }
+    }
+}
+
+/// What a task may use at most. `None` means Marathon's default: as much CPU time as is idle, and the requested memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceLimits {
+    pub cpus: Option<Limit>,
+    pub mem: Option<Limit>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Limit {
+    Unlimited,
+    Amount(Scalar),
+}
+
+impl ResourceLimits {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::resources::{PortRanges, Resources, Scalar};
+use super::resources::{PortRanges, ResourceKind, Resources, Scalar};
 
 /// The role of unreserved resources.
 pub const ANY_ROLE: &str = "*";
@@ -108,17 +108,17 @@ impl ResourcePools {
         // For one kind of resource: free amounts by role, and the free unreserved amount.
         let free_amounts = |kind: ResourceKind| {
             let sum =
-                |parts: &Reserved| parts.values().fold(Scalar::ZERO, |sum, part| sum.plus(kind.get(part)));
+                |parts: &Reserved| parts.values().fold(Scalar::ZERO, |sum, part| sum.plus(part.amount(kind)));
             let part =
-                |parts: &Reserved, role: &str| parts.get(role).map_or(Scalar::ZERO, |part| kind.get(part));
-            let excess = reserved_part
-                .iter()
-                .fold(Scalar::ZERO, |sum, (role, used)| sum.plus(kind.get(used).minus(part(reserved, role))));
-            let unreserved_total = kind.get(totals).minus(sum(reserved));
-            let unreserved_used = kind.get(used).minus(sum(reserved_part)).plus(excess);
+                |parts: &Reserved, role: &str| parts.get(role).map_or(Scalar::ZERO, |part| part.amount(kind));
+            let excess = reserved_part.iter().fold(Scalar::ZERO, |sum, (role, used)| {
+                sum.plus(used.amount(kind).minus(part(reserved, role)))
+            });
+            let unreserved_total = totals.amount(kind).minus(sum(reserved));
+            let unreserved_used = used.amount(kind).minus(sum(reserved_part)).plus(excess);
             let mut shortage = unreserved_used.minus(unreserved_total);
             let free_by_role = reserved.iter().map(|(role, total)| {
-                let free = kind.get(total).minus(part(reserved_part, role));
+                let free = total.amount(kind).minus(part(reserved_part, role));
                 let reduction = free.min(shortage);
                 shortage = shortage.minus(reduction);
                 free.minus(reduction)
@@ -215,27 +215,6 @@ impl ResourcePools {
                 .reserved
                 .iter()
                 .any(|(role, pool)| !self.reserved.get(role).unwrap_or(&none).contains(pool))
-    }
-}
-
-#[derive(Clone, Copy)]
-enum ResourceKind {
-    Cpus,
-    Mem,
-    Disk,
-    Gpus,
-}
-
-impl ResourceKind {
-    const ALL: [Self; 4] = [Self::Cpus, Self::Mem, Self::Disk, Self::Gpus];
-
-    fn get(self, resources: &Resources) -> Scalar {
-        match self {
-            Self::Cpus => resources.cpus,
-            Self::Mem => resources.mem,
-            Self::Disk => resources.disk,
-            Self::Gpus => resources.gpus,
-        }
     }
 }
 

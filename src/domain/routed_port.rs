@@ -40,6 +40,14 @@ impl RunSpec {
         routed
     }
 
+    /// Labels that leave service ports to marathon-lb.
+    pub fn marathon_lb_labels(&self) -> impl Iterator<Item = &str> {
+        self.labels.keys().map(String::as_str).filter(|name| {
+            let index = name.strip_prefix("HAPROXY_").and_then(|rest| rest.strip_suffix("_GROUP"));
+            *name == MARATHON_LB_LABEL || index.is_some_and(|index| index.parse::<usize>().is_ok())
+        })
+    }
+
     /// Whether the port at `index` speaks HTTP: by the label `PLATFORMD_{n}_MODE`, or else if it has an HTTP health
     /// check.
     fn is_http_port(&self, index: usize, service_port: u16) -> bool {
@@ -106,7 +114,7 @@ mod tests {
     #[test]
     fn finds_http_ports_by_health_check_or_label() {
         let mut spec = with_ports(&[10_000, 10_001]);
-        spec.health_checks = an_app("/a").check().spec().health_checks;
+        spec.health_checks = an_app("/a").health_check().spec().health_checks;
         check(&spec, &[(10_000, 0, false), (10_001, 1, false)]);
         spec.health_checks[0].protocol = HealthProtocol::Http;
         check(&spec, &[(10_000, 0, true), (10_001, 1, false)]);

@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::artifact::Artifact;
 use super::constraint::Constraint;
-use super::container::{Container, Network, PortDefinition};
+use super::container::{Container, FileKey, Network, PortDefinition};
 use super::health_check::HealthCheck;
+use super::pod::PodSpec;
 use super::policy::{Backoff, KillSelection, UnreachableStrategy, UpgradeStrategy};
 use super::preferences::{Preferences, Strategy, ValueMatch};
-use super::resources::Scalar;
+use super::readiness_check::ReadinessCheck;
+use super::residency::Residency;
+use super::resources::{ResourceLimits, Scalar};
 use super::role::{ANY_ROLE, AcceptedRoles};
 use super::{AppId, ContainerKind};
 
@@ -25,6 +29,17 @@ pub struct RunSpec {
     /// `None` means the agent's user.
     pub user: Option<String>,
     pub env: BTreeMap<String, String>,
+    /// Variables whose values are secrets, with the names of the secrets.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_secrets: BTreeMap<String, String>,
+    /// Names of secrets, each with its file on the agents.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, String>,
+    /// Variables whose values are in the key/value store.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub env_keys: BTreeMap<String, EnvKey>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fetch: Vec<Artifact>,
     pub instances: u32,
     pub cpus: Scalar,
     /// MiB per instance.
@@ -32,6 +47,9 @@ pub struct RunSpec {
     /// MiB per instance.
     pub disk: Scalar,
     pub gpus: Scalar,
+    /// What an instance may use beyond its request.
+    #[serde(skip_serializing_if = "ResourceLimits::is_default")]
+    pub limits: ResourceLimits,
     /// Has no effect. Kept because clients expect it in responses.
     pub executor: String,
     pub constraints: Vec<Constraint>,
@@ -48,6 +66,9 @@ pub struct RunSpec {
     pub require_ports: bool,
     pub backoff: Backoff,
     pub health_checks: Vec<HealthCheck>,
+    /// At most one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub readiness_checks: Vec<ReadinessCheck>,
     /// Ids of apps and groups that must be deployed before this app.
     pub dependencies: BTreeSet<String>,
     pub upgrade: UpgradeStrategy,
@@ -57,6 +78,21 @@ pub struct RunSpec {
     pub kill_selection: KillSelection,
     pub unreachable: UnreachableStrategy,
     pub tty: bool,
+    /// Set if the app has persistent volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub residency: Option<Residency>,
+    /// The containers of a pod. See [`RunSpec::of_pod`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodSpec>,
+}
+
+/// A key whose value an environment variable gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnvKey {
+    pub key: String,
+    /// The value that instances of this version get. `None` until the definition is recorded.
+    #[serde(default)]
+    pub value: Option<String>,
 }
 
 impl Default for RunSpec {
@@ -66,11 +102,16 @@ impl Default for RunSpec {
             args: Vec::new(),
             user: None,
             env: BTreeMap::new(),
+            env_secrets: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            env_keys: BTreeMap::new(),
+            fetch: Vec::new(),
             instances: 1,
             cpus: Scalar::from_thousandths(1000),
             mem: Scalar::from_thousandths(128_000),
             disk: Scalar::ZERO,
             gpus: Scalar::ZERO,
+            limits: ResourceLimits::default(),
             executor: String::new(),
             constraints: Vec::new(),
             placement: None,
@@ -82,6 +123,7 @@ impl Default for RunSpec {
             require_ports: false,
             backoff: Backoff::default(),
             health_checks: Vec::new(),
+            readiness_checks: Vec::new(),
             dependencies: BTreeSet::new(),
             upgrade: UpgradeStrategy::default(),
             labels: BTreeMap::new(),
@@ -89,6 +131,8 @@ impl Default for RunSpec {
             kill_selection: KillSelection::default(),
             unreachable: UnreachableStrategy::default(),
             tty: false,
+            residency: None,
+            pod: None,
         }
     }
 }
@@ -96,7 +140,7 @@ impl Default for RunSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecChange {
     Nothing,
-    /// Only the number of instances changed.
+    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions) or [`Residency`] changed.
     Scale,
     /// Anything else changed, so all instances are replaced.
     Replace,
@@ -127,7 +171,8 @@ impl RunSpec {
         if self == old {
             return SpecChange::Nothing;
         }
-        let scaled = Self { instances: self.instances, ..old.clone() };
+        let mut scaled = Self { instances: self.instances, residency: self.residency, ..old.clone() };
+        scaled.upgrade.options = self.upgrade.options;
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }
 
@@ -135,12 +180,15 @@ impl RunSpec {
         self.networks.is_empty() || self.networks.iter().any(|network| matches!(network, Network::Host))
     }
 
-    /// The container image, or `None` for a plain process.
+    /// The container image, or `None` for a plain process. For a pod, the first image among its containers.
     pub fn image(&self) -> Option<&str> {
+        if let Some(pod) = &self.pod {
+            return pod.containers.iter().find_map(|container| container.spec.image());
+        }
         self.container.as_ref()?.docker.as_ref().map(|docker| docker.image.as_str())
     }
 
-    /// The image of a DOCKER container. Marathon exposes only this one to the task.
+    /// The image of a DOCKER container. Marathon does not expose other images to the task.
     pub fn docker_image(&self) -> Option<&str> {
         let container = self.container.as_ref()?;
         (container.kind == ContainerKind::Docker).then(|| self.image()).flatten()
@@ -148,6 +196,9 @@ impl RunSpec {
 
     /// One entry per host port of a task, in the order of port definitions or mappings.
     pub fn port_demands(&self) -> Vec<PortDemand> {
+        if let Some(pod) = &self.pod {
+            return pod.containers.iter().flat_map(|container| container.spec.port_demands()).collect();
+        }
         if self.is_host_network() {
             let exactly = |port| {
                 if self.require_ports && port != 0 { PortDemand::Exactly(port) } else { PortDemand::Any }
@@ -159,6 +210,30 @@ impl RunSpec {
             .filter_map(|mapping| mapping.host_port)
             .map(|port| if port == 0 { PortDemand::Any } else { PortDemand::Exactly(port) })
             .collect()
+    }
+
+    /// Files whose content is the value of a key, with their positions in `container.volumes`.
+    pub fn file_keys(&self) -> impl Iterator<Item = (usize, &FileKey)> {
+        let volumes = self.container.iter().flat_map(|container| &container.volumes).enumerate();
+        volumes.filter_map(|(at, volume)| Some((at, volume.kv.as_ref()?)))
+    }
+
+    /// In the order of [`RunSpec::file_keys`].
+    pub fn file_keys_mut(&mut self) -> impl Iterator<Item = (usize, &mut FileKey)> {
+        let volumes = self.container.iter_mut().flat_map(|container| &mut container.volumes).enumerate();
+        volumes.filter_map(|(at, volume)| Some((at, volume.kv.as_mut()?)))
+    }
+
+    /// All keys whose values the app gets.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        let variables = self.env_keys.values().map(|source| source.key.as_str());
+        variables.chain(self.file_keys().map(|(_, file)| file.key.as_str()))
+    }
+
+    /// Forgets the values of all keys, so that the app gets the current ones.
+    pub fn reset_keys(&mut self) {
+        self.env_keys.values_mut().for_each(|source| source.value = None);
+        self.file_keys_mut().for_each(|(_, file)| file.index = None);
     }
 
     /// All regular expressions in constraints and preferences.
@@ -200,4 +275,12 @@ pub struct AppVersion {
     pub last_scaling: super::SpecVersion,
     /// The version that last changed anything else. Older instances are replaced.
     pub last_config_change: super::SpecVersion,
+    /// Log index up to which changes of [`RunSpec::keys`] were considered. Later ones start a deployment.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub keys_index: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
+fn is_zero(index: &u64) -> bool {
+    *index == 0
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{TaskId, Timestamp};
+use super::{ReadinessResult, TaskId, Timestamp};
 
 /// Time that a task without health checks must run before it is ready: the default of `minReadySeconds`.
 pub const MIN_READY: Duration = Duration::from_secs(5);
@@ -20,16 +20,18 @@ pub enum TaskState {
     Killing,
     /// Exited with code 0.
     Finished,
-    /// Exited with another code or by a signal.
+    /// Could not be started, exited with another code or by a signal, or ran out of memory.
     Failed,
     /// Ended after a stop request.
     Killed,
-    /// Could not be started, and a retry would not help.
+    /// A state of Mesos that agents do not report.
     Error,
-    /// Ran once and has disappeared from its agent.
+    /// Disappeared from its agent, or ended by a reboot of the host.
     Lost,
+    /// A state of Mesos that agents do not report.
     Gone,
-    /// Never reached its agent.
+    /// Was not started, through no fault of its app, for example because another program uses its host port. Does not
+    /// increase the app's backoff.
     Dropped,
 }
 
@@ -76,7 +78,7 @@ impl TaskState {
 
     /// Whether ending in this state increases the app's backoff.
     pub fn delays_launch(self) -> bool {
-        matches!(self, Self::Finished | Self::Failed | Self::Error | Self::Gone | Self::Lost | Self::Dropped)
+        matches!(self, Self::Finished | Self::Failed | Self::Error | Self::Gone | Self::Lost)
     }
 }
 
@@ -92,11 +94,14 @@ pub struct TaskStatus {
     /// One result per health check that has run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub health: Vec<HealthResult>,
+    /// Set if the app has a readiness check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Box<ReadinessResult>>,
     /// Addresses of the task's own network, if it has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ip_addresses: Vec<String>,
-    /// Whether the task can receive traffic: all of its health checks pass, or without any, it has run for some
-    /// time and accepts connections. Only running tasks are ready.
+    /// Whether the task can receive traffic: all of its health checks pass, and its readiness check passed once.
+    /// Without checks, it has run for some time and accepts connections. Only running tasks are ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ready: bool,
 }
@@ -109,6 +114,7 @@ impl TaskStatus {
             message: message.into(),
             exit: None,
             health: Vec::new(),
+            readiness: None,
             ip_addresses: Vec::new(),
             ready: false,
         }
@@ -133,6 +139,9 @@ pub struct HealthResult {
     /// Whether the latest check succeeded.
     pub alive: bool,
     pub consecutive_failures: u32,
+    /// Whether the check failed too often. The leader then replaces the task; the agent does not stop it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_replace: bool,
     pub first_success: Option<Timestamp>,
     pub last_success: Option<Timestamp>,
     pub last_failure: Option<Timestamp>,

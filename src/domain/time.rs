@@ -34,6 +34,16 @@ impl Timestamp {
         Duration::from_millis(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
 
+    /// For example `20150409123000`, in UTC.
+    pub(super) fn compact(self) -> String {
+        self.to_jiff().strftime("%Y%m%d%H%M%S").to_string()
+    }
+
+    /// A timestamp outside jiff's range becomes jiff's maximum.
+    pub(super) fn to_jiff(self) -> jiff::Timestamp {
+        jiff::Timestamp::from_millisecond(self.0).unwrap_or(jiff::Timestamp::MAX)
+    }
+
     /// Parses ISO 8601 with any offset, such as `2015-04-09T12:30:00.000Z`.
     pub fn parse(text: &str) -> Option<Self> {
         text.parse::<jiff::Timestamp>().ok().map(|at| Self(at.as_millisecond()))
@@ -43,8 +53,7 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     /// For example `2015-04-09T12:30:00.000Z`: always in UTC, with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = jiff::Timestamp::from_millisecond(self.0).unwrap_or(jiff::Timestamp::MAX);
-        write!(f, "{at:.3}")
+        write!(f, "{:.3}", self.to_jiff())
     }
 }
 

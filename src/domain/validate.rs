@@ -3,9 +3,14 @@
 //! The rules are Marathon's (docs/marathon.md), the size limits are platformd's. Features that are not
 //! supported yet are rejected, never ignored (docs/decisions/gaps.md).
 
+mod inputs;
+mod pod;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::agent_limits::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX};
+use super::readiness_check;
+use super::violation::Violations;
 use super::{
     ANY_ROLE, AppId, Constraint, ContainerKind, HealthCheck, HealthProtocol, Millionths, Network, Operator,
     Pattern, RunSpec, Scalar, UnreachableStrategy, Violation,
@@ -33,12 +38,27 @@ pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 /// Label that limits an app to one instance.
 const SINGLE_INSTANCE: &str = "MARATHON_SINGLE_INSTANCE_APP";
 
-/// All violations in the definition of app `id`.
+/// All violations in the definition of app or pod `id`.
 pub fn run_spec(id: &AppId, spec: &RunSpec) -> Vec<Violation> {
-    let mut violations = Violations(Vec::new());
+    let mut violations = match &spec.pod {
+        Some(pod) => pod::violations(id, spec, pod),
+        None => app(id, spec),
+    };
+    check_encoded_size(spec, &mut violations);
+    violations.0
+}
+
+fn app(id: &AppId, spec: &RunSpec) -> Violations {
+    let mut violations = Violations::default();
     check_process(spec, &mut violations);
     check_sizes(spec, &mut violations);
     check_amounts(spec, &mut violations);
+    inputs::check_artifacts(spec, &mut violations);
+    inputs::check_secrets(spec, &mut violations);
+    inputs::check_env_keys(spec, &mut violations);
+    inputs::check_file_keys(spec, &mut violations);
+    inputs::check_limits(spec, &mut violations);
+    inputs::check_residency(spec, &mut violations);
     check_roles(id, spec, &mut violations);
     check_container(spec, &mut violations);
     check_ports(spec, &mut violations);
@@ -46,35 +66,27 @@ pub fn run_spec(id: &AppId, spec: &RunSpec) -> Vec<Violation> {
         check_health_check(spec, check, &format!("/healthChecks({at})"), &mut violations);
     }
     check_health_check_count(spec, &mut violations);
+    violations.0.extend(readiness_check::violations(spec));
     check_policies(spec, &mut violations);
     check_labels(spec, &mut violations);
     check_constraints(spec, &mut violations);
     violations.0.extend(spec.placement.iter().flat_map(|preferences| preferences.violations(id)));
+    violations.0.extend(super::every_agent::violations(spec));
     if spec.dependencies.contains(id.as_str()) {
         violations.add("/", "Dependency graph has cyclic dependencies.");
     }
-    violations.0
+    violations
 }
 
-struct Violations(Vec<Violation>);
+/// Rejects an update that changes the persistent volumes of an app.
+pub fn spec_change(old: &RunSpec, new: &RunSpec) -> Option<Violation> {
+    let message =
+        "Persistent volumes can not be changed! Create another app, or delete this one and its data first";
+    let is_allowed = !old.is_resident() || old.persistent_volumes().eq(new.persistent_volumes());
+    (!is_allowed).then(|| Violation::new("/container/volumes", message))
+}
 
 impl Violations {
-    fn add(&mut self, path: impl Into<String>, message: impl Into<String>) {
-        self.0.push(Violation::new(path, message));
-    }
-
-    fn require(&mut self, holds: bool, path: &str, message: &str) {
-        if !holds {
-            self.add(path, message);
-        }
-    }
-
-    fn check_count(&mut self, count: usize, max: usize, path: &str) {
-        if count > max {
-            self.add(path, format!("must not have more than {max} entries, has {count}"));
-        }
-    }
-
     /// Checks a string that is passed to the kernel, which would cut it at a NUL.
     fn check_text(&mut self, text: &str, path: &str) {
         if text.len() > TEXT_BYTES_MAX {
@@ -127,6 +139,9 @@ fn check_sizes(spec: &RunSpec, violations: &mut Violations) {
         let parameters = container.docker.as_ref().map_or(0, |docker| docker.parameters.len());
         violations.check_count(parameters, ARGS_MAX, "/container/docker/parameters");
     }
+}
+
+fn check_encoded_size(spec: &RunSpec, violations: &mut Violations) {
     let bytes = rmp_serde::to_vec_named(spec).map_or(usize::MAX, |bytes| bytes.len());
     if bytes > SPEC_BYTES_MAX {
         violations.add("/", format!("must not be larger than {SPEC_BYTES_MAX} bytes, is {bytes}"));
@@ -143,7 +158,7 @@ fn check_amounts(spec: &RunSpec, violations: &mut Violations) {
     violations.require(gpus_fit, "/gpus", "GPU resources only work with the Mesos containerizer");
 }
 
-/// An app has role `*` or that of its top-level group.
+/// The role of an app must be `*` or the name of its top-level group.
 fn check_roles(id: &AppId, spec: &RunSpec, violations: &mut Violations) {
     let role = spec.role.as_str();
     let group = top_level_group(id);
@@ -174,9 +189,8 @@ fn check_container(spec: &RunSpec, violations: &mut Violations) {
         let image = container.docker.as_ref().map(|docker| docker.image.as_str());
         violations.require(image != Some(""), "/container/docker/image", "must not be empty");
         violations.check_text(image.unwrap_or_default(), "/container/docker/image");
-        if !has_image && !container.volumes.is_empty() {
-            let message = "volumes need an image in this version; name one in container.docker.image";
-            violations.add("/container/volumes", message);
+        if !has_image {
+            inputs::check_process_volumes(&container.volumes, violations);
         }
         for (at, volume) in container.volumes.iter().enumerate() {
             violations.check_text(&volume.container_path, &format!("/container/volumes({at})/containerPath"));
@@ -189,13 +203,13 @@ fn check_container(spec: &RunSpec, violations: &mut Violations) {
 fn check_networks(spec: &RunSpec, violations: &mut Violations) {
     let named = |network: &Network| matches!(network, Network::Named { .. });
     for (at, network) in spec.networks.iter().enumerate() {
-        if named(network) {
-            let message = "user-defined networks are not supported by this version yet; use \"host\" or \"container/bridge\"";
-            violations.add(format!("/networks({at})"), message);
-        }
         if spec.networks.iter().take(at).any(|earlier| earlier == network) {
             violations.add("/networks", "Duplicate networks are not allowed");
         }
+    }
+    if spec.networks.iter().filter(|network| named(network)).count() > 1 {
+        let message = "may only specify a single container network when using the Docker container engine";
+        violations.add("/networks", message);
     }
     let differs = |network: &Network| Some(network) != spec.networks.first();
     let is_mixed = spec.networks.iter().any(differs) && !spec.networks.iter().all(named);
@@ -204,8 +218,8 @@ fn check_networks(spec: &RunSpec, violations: &mut Violations) {
         "/networks",
         "must be either one host, or one bridge, or container networks",
     );
-    if spec.networks.contains(&Network::Bridge) && spec.image().is_none() {
-        let message = "bridge networking needs an image in this version; name one in container.docker.image";
+    if !spec.is_host_network() && spec.image().is_none() {
+        let message = "only host networking works without an image; name one in container.docker.image";
         violations.add("/networks", message);
     }
 }
@@ -263,10 +277,6 @@ fn check_health_check(spec: &RunSpec, check: &HealthCheck, path: &str, violation
         check.protocol,
         HealthProtocol::MesosHttp | HealthProtocol::MesosHttps | HealthProtocol::MesosTcp
     );
-    if matches!(check.protocol, HealthProtocol::Https | HealthProtocol::MesosHttps) {
-        let message = "HTTPS checks are not supported by this version yet; use HTTP, TCP or COMMAND";
-        violations.add(format!("{path}/protocol"), message);
-    }
     let is_command = check.protocol == HealthProtocol::Command;
     violations.require(
         is_command == check.command.is_some(),
@@ -310,6 +320,12 @@ fn check_policies(spec: &RunSpec, violations: &mut Violations) {
     for (share, path) in shares {
         violations.require(share <= Millionths::ONE, path, "must be between 0 and 1");
     }
+    let deadline = upgrade.options.deadline;
+    violations.require(
+        deadline.is_none_or(|deadline| !deadline.is_zero()),
+        "/upgradeStrategy/deadlineSeconds",
+        "must be at least 1",
+    );
     violations.require(spec.backoff.factor >= Millionths::ONE, "/backoffFactor", "must be at least 1");
     if let UnreachableStrategy::After { inactive, expunge } = spec.unreachable
         && inactive > expunge
@@ -413,7 +429,7 @@ fn shortened(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Container, DockerImage, PortMapping, Volume};
+    use crate::domain::{Container, DockerImage, PortMapping};
 
     #[test]
     fn skips_compiling_patterns_beyond_constraint_limit() {
@@ -423,7 +439,7 @@ mod tests {
             operand: Some(format!(r"(?:\w{{50}}){{8}}{at}")),
         };
         let spec = RunSpec { constraints: (0..100_000).map(hard).collect(), ..RunSpec::default() };
-        let mut violations = Violations(Vec::new());
+        let mut violations = Violations::default();
         check_constraints(&spec, &mut violations);
         assert_eq!(violations.0.len(), CONSTRAINTS_MAX);
         let long = Constraint { operand: Some("(".repeat(4_000)), ..hard(0) };
@@ -492,14 +508,11 @@ mod tests {
     }
 
     #[test]
-    fn rejects_networks_and_volumes_without_matching_container() {
+    fn rejects_networks_without_matching_container() {
         check(|spec| spec.networks = vec![Network::Bridge], &["/networks"]);
         check(|spec| (spec.networks, spec.container) = (vec![Network::Bridge], image()), &[]);
         let mixed = || vec![Network::Host, Network::Bridge];
         check(|spec| (spec.networks, spec.container) = (mixed(), image()), &["/networks"]);
-        let volumes = vec![Volume::default()];
-        let bare = Container { kind: ContainerKind::Mesos, volumes, ..Container::default() };
-        check(|spec| spec.container = Some(bare), &["/container/volumes"]);
     }
 
     #[test]

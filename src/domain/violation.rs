@@ -15,11 +15,33 @@ impl Violation {
         Self { path: path.into(), message: message.into() }
     }
 
-    /// The same violation, seen from an enclosing document that has this document at the path `parent`.
+    /// Prefixes the path with `parent`, for a document that is nested in another.
     #[must_use]
     pub fn below(self, parent: &str) -> Self {
         let path = if self.path == "/" { "" } else { self.path.as_str() };
         Self { path: format!("{parent}{path}"), message: self.message }
+    }
+}
+
+/// Collects the violations of a definition.
+#[derive(Default)]
+pub(super) struct Violations(pub(super) Vec<Violation>);
+
+impl Violations {
+    pub(super) fn add(&mut self, path: impl Into<String>, message: impl Into<String>) {
+        self.0.push(Violation::new(path, message));
+    }
+
+    pub(super) fn require(&mut self, holds: bool, path: &str, message: &str) {
+        if !holds {
+            self.add(path, message);
+        }
+    }
+
+    pub(super) fn check_count(&mut self, count: usize, max: usize, path: &str) {
+        if count > max {
+            self.add(path, format!("must not have more than {max} entries, has {count}"));
+        }
     }
 }
 

@@ -1,15 +1,21 @@
-//! Which instances receive the traffic of each service port, as a function of the state.
+//! Which instances receive the traffic of each app, as a function of the state.
 //!
-//! [`RoutingTable`] is for the proxies of all hosts: the ready instances of each service port. If an app has none, those
-//! that were ready before and still run, so that a failure between masters and agents does not empty the table.
+//! [`RoutingTable`] is for the proxies of all hosts: the ready instances of each service port. If none is ready, it lists
+//! running instances that were ready before, so that a failure between masters and agents does not empty the table.
+//! [`Catalog`] is for clients that find instances by name, through DNS or Consul's API.
 
+mod catalog;
+mod shared_catalog;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::{AppId, RoutedPort, SpecVersion};
-use crate::state::{ClusterState, InstanceRow, Table, TaskRow};
+use crate::domain::{AppId, RoutedPort, SpecVersion, TaskId};
+use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
+
+pub use catalog::{Catalog, ServiceEndpoint};
+pub use shared_catalog::SharedCatalog;
 
 pub use crate::protocol::{ClosedPort, Endpoint, ServiceRoutes, TrafficMode};
 
@@ -36,6 +42,14 @@ impl Claim {
     }
 }
 
+/// An app whose definition has a service port that is routed to another app.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PortConflict<'a> {
+    pub service_port: u16,
+    pub app: &'a AppId,
+    pub used_by: &'a AppId,
+}
+
 /// What differs between two tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteChanges {
@@ -51,17 +65,22 @@ impl RoutingTable {
         table
     }
 
-    /// Only the service ports of one app.
+    /// Only the service ports of one app, with the other apps that have them.
     pub fn of_app(state: &ClusterState, app: &AppId) -> Self {
         let mut table = Self::default();
-        claims(state, app).into_iter().for_each(|(port, claim)| table.set(port, app, Some(claim)));
+        for (port, claim) in claims(state, app) {
+            table.set(port, app, Some(claim));
+            for other in state.apps_with_service_port(port).iter().filter(|other| *other != app) {
+                table.set(port, other, claims(state, other).remove(&port));
+            }
+        }
         table
     }
 
     /// Updates the table from one state to another. The cost depends on the apps that changed. Returns whether any
-    /// instance was added or removed that may receive traffic, which may leave the table as it is.
+    /// app or any instance that may receive traffic has changed, even if the table stays the same.
     pub fn update(&mut self, old: &ClusterState, new: &ClusterState) -> bool {
-        let changed = changed_apps(old, new);
+        let changed = apps_with_changed_traffic(old, new);
         for app in &changed {
             let (mut before, after) = (claims(old, app), claims(new, app));
             for (port, claim) in after {
@@ -93,6 +112,17 @@ impl RoutingTable {
         self.ports.values().filter_map(|claims| routes(claims))
     }
 
+    /// Ordered by service port.
+    pub fn conflicts(&self) -> impl Iterator<Item = PortConflict<'_>> {
+        self.ports.iter().flat_map(|(service_port, claims)| {
+            let used_by = routes(claims).map(|routes| &routes.app);
+            let others = claims.iter().skip(1).filter(|claim| !claim.is_former);
+            others.filter_map(move |claim| {
+                Some(PortConflict { service_port: *service_port, app: &claim.routes.app, used_by: used_by? })
+            })
+        })
+    }
+
     /// Differences to an earlier table.
     pub fn changes_since(&self, old: &Self) -> RouteChanges {
         let mut changes = RouteChanges::default();
@@ -112,29 +142,29 @@ fn routes(claims: &[Claim]) -> Option<&ServiceRoutes> {
     claims.first().map(|claim| &claim.routes)
 }
 
-/// The app that gets the traffic of a service port, among those whose current definition has it.
-pub fn owner(state: &ClusterState, service_port: u16) -> Option<&AppId> {
-    let has_port = |app: &&AppId| {
-        let ports = state.current(app).map(|content| content.spec.routed_ports()).unwrap_or_default();
-        ports.iter().any(|port| port.service_port == service_port)
-    };
-    let apps = state.apps_with_service_port(service_port).iter().filter(has_port);
-    apps.min_by_key(|app| (state.apps.get(*app).and_then(|row| row.created), *app))
+/// Apps that were created, updated or removed, and those of which an instance began or ceased to take traffic. Fewer than
+/// [`ClusterState::apps_changed_since`], because all agents are notified of them.
+fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
+    changed_apps(old, new, |row| {
+        let task = row.task.as_ref().filter(|_| row.may_take_traffic())?;
+        Some((task.attempt, row.is_ready()))
+    })
 }
 
-/// Apps that were created, updated or removed, and those of which an instance began or ceased to take traffic.
-fn changed_apps(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
+/// Apps that were created, updated or removed, and those with an instance for which `relevant` changed.
+fn changed_apps<T: PartialEq>(
+    old: &ClusterState,
+    new: &ClusterState,
+    relevant: impl Fn(&InstanceRow) -> Option<T>,
+) -> BTreeSet<AppId> {
     let apps = new.apps.changes_since(&old.apps).into_iter();
+    let routing = |row: &AppRow| (row.version, row.rollout.as_ref().map(|rollout| rollout.traffic.clone()));
     let updated =
-        apps.filter(|change| change.before.map(|row| row.version) != change.after.map(|row| row.version));
+        apps.filter(|change| change.before.map(|row| routing(row)) != change.after.map(|row| routing(row)));
     let mut changed: BTreeSet<AppId> = updated.map(|change| change.key.clone()).collect();
     for change in new.instances.changes_since(&old.instances) {
-        let suitability = |row: &InstanceRow| {
-            let task = row.task.as_ref().filter(|_| row.may_take_traffic())?;
-            Some((task.attempt, row.is_ready()))
-        };
         let (before, after) = (change.before, change.after);
-        if before.and_then(|row| suitability(row)) != after.and_then(|row| suitability(row))
+        if before.and_then(|row| relevant(row)) != after.and_then(|row| relevant(row))
             && let Some(row) = after.or(before)
             && !changed.contains(&row.app)
         {
@@ -158,15 +188,20 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
         current.iter().map(|port| (port.service_port, claim(port, false))).collect();
     let mut ports_by_version: BTreeMap<SpecVersion, Vec<RoutedPort>> = BTreeMap::new();
     let mut with_ready: BTreeSet<u16> = BTreeSet::new();
-    for row in state.app_instances(app).filter(|row| row.may_take_traffic()) {
+    let canary = state.apps.get(app).and_then(|row| row.rollout.as_ref()?.traffic.canary);
+    let mut canaries: BTreeSet<TaskId> = BTreeSet::new();
+    for row in state.app_instances(app).filter(|row| row.may_take_traffic() && state.has_traffic(row)) {
         let Some(task) = &row.task else { continue };
+        if canary.is_some_and(|(config, _)| state.config_of(row) == Some(config)) {
+            canaries.insert(task.id.clone());
+        }
         let ports = ports_by_version.entry(row.version).or_insert_with(|| {
             state.app_version_of(row).map(|content| content.spec.routed_ports()).unwrap_or_default()
         });
         for port in ports.iter() {
             let Some(endpoint) = endpoint(task, port) else { continue };
             let routes = &mut claims.entry(port.service_port).or_insert_with(|| claim(port, true)).routes;
-            // Others count only until the first ready instance is found.
+            // Unready instances count only until the first ready instance is found.
             if row.is_ready() && with_ready.insert(port.service_port) {
                 routes.endpoints.clear();
             }
@@ -175,7 +210,27 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
             }
         }
     }
+    if let Some((_, share)) = canary {
+        claims.values_mut().for_each(|claim| set_weights(&mut claim.routes.endpoints, &canaries, share));
+    }
     claims
+}
+
+/// Gives the `canaries` together `share` percent of the requests.
+fn set_weights(endpoints: &mut [Endpoint], canaries: &BTreeSet<TaskId>, share: u32) {
+    let count = endpoints.iter().filter(|endpoint| canaries.contains(&endpoint.task)).count();
+    let others = u32::try_from(endpoints.len() - count).unwrap_or(u32::MAX);
+    let count = u32::try_from(count).unwrap_or(u32::MAX);
+    if count == 0 || others == 0 {
+        return;
+    }
+    for endpoint in endpoints {
+        endpoint.weight = if canaries.contains(&endpoint.task) {
+            share.saturating_mul(others)
+        } else {
+            100u32.saturating_sub(share).saturating_mul(count)
+        };
+    }
 }
 
 fn endpoint(task: &TaskRow, port: &RoutedPort) -> Option<Endpoint> {

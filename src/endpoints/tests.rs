@@ -3,9 +3,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::{InstanceId, TaskState};
+use crate::domain::{AgentId, ClusterId, InstanceId, TaskState};
+use crate::protocol::{EndpointStatus, Fence};
 use crate::state::Command;
-use crate::testkit::{TestCluster, an_app};
+use crate::testkit::{TestCluster, an_agent, an_app};
 
 fn id(app: &str) -> AppId {
     AppId::parse(app).unwrap()
@@ -18,6 +19,19 @@ fn table(cluster: &TestCluster) -> Vec<(u16, Vec<InstanceId>)> {
         routes.endpoints.iter().map(|endpoint| endpoint.task.parts().unwrap().0).collect()
     };
     table.services().map(|routes| (routes.service_port, instances(routes))).collect()
+}
+
+/// Tasks with their states in the catalog.
+fn listed(catalog: &Catalog) -> BTreeMap<TaskId, EndpointStatus> {
+    catalog.endpoints().map(|endpoint| (endpoint.instance.task.clone(), endpoint.instance.status)).collect()
+}
+
+fn passing(catalog: &Catalog) -> BTreeSet<TaskId> {
+    listed(catalog).into_iter().filter(|(_, status)| status.is_passing()).map(|(task, _)| task).collect()
+}
+
+fn fence(index: u64) -> Fence {
+    Fence { cluster: ClusterId::new("c"), epoch: 1, term: 1, index }
 }
 
 /// `/web` with service port 10000.
@@ -80,7 +94,12 @@ fn gives_contested_port_to_app_that_was_created_first() {
     let a = cluster.run_one("/a");
     cluster.put(&an_app("/web").service_ports(&[10_000]).cmd("new"));
     assert_eq!(table(&cluster), [(10_000, vec![web])]);
-    assert_eq!(owner(&cluster.state, 10_000), Some(&id("/web")));
+    let conflict = PortConflict { service_port: 10_000, app: &id("/a"), used_by: &id("/web") };
+    assert_eq!(
+        RoutingTable::of(&cluster.state).conflicts().collect::<Vec<_>>(),
+        std::slice::from_ref(&conflict)
+    );
+    assert_eq!(RoutingTable::of_app(&cluster.state, &id("/a")).conflicts().collect::<Vec<_>>(), [conflict]);
     cluster.remove(&an_app("/web"));
     assert_eq!(table(&cluster), [(10_000, vec![a])]);
 }
@@ -103,15 +122,107 @@ fn lists_changed_and_removed_ports() {
     assert_eq!((removed.services.len(), removed.removed), (0, vec![10_001]));
 }
 
+/// Addresses and ports of the passing instances of a service.
+fn addresses(catalog: &Catalog, service: &str) -> Vec<(Option<String>, u16)> {
+    let passing = catalog.service(service).filter(|endpoint| endpoint.instance.status.is_passing());
+    passing
+        .map(|endpoint| (endpoint.instance.address.map(|address| address.to_string()), endpoint.port))
+        .collect()
+}
+
+#[test]
+fn lists_instances_by_service_from_start_to_stop() {
+    let mut cluster = TestCluster::default();
+    cluster.record(vec![an_agent("a1").hostname("10.0.0.1").register()]);
+    cluster.put(&web(0));
+    let status =
+        |cluster: &TestCluster| listed(&Catalog::of(&cluster.state)).into_values().collect::<Vec<_>>();
+    let instance = cluster.stage_one("/web");
+    assert_eq!(status(&cluster), [], "not running");
+    cluster.start_unready(&instance);
+    assert_eq!(status(&cluster), [EndpointStatus::Critical]);
+    cluster.report_health(&instance, true);
+    assert_eq!(status(&cluster), [EndpointStatus::Passing]);
+    let port = cluster.row(&instance).task.as_ref().unwrap().ports[0];
+    assert_eq!(addresses(&Catalog::of(&cluster.state), "web"), [(Some("10.0.0.1".to_owned()), port)]);
+
+    cluster.mark_unreachable("a1");
+    assert_eq!(status(&cluster), [EndpointStatus::Critical], "a lost agent");
+    cluster.record(vec![an_agent("a1").hostname("10.0.0.2").run(2).register()]);
+    assert_eq!(addresses(&Catalog::of(&cluster.state), "web"), [(Some("10.0.0.2".to_owned()), port)]);
+    let tasks = vec![cluster.row(&instance).task.as_ref().unwrap().id.clone()];
+    cluster.record(vec![Command::StopTasks { tasks, reason: "test".into() }]);
+    assert!(cluster.row(&instance).is_live());
+    assert_eq!(status(&cluster), [EndpointStatus::Critical], "before the process gets a signal");
+}
+
+/// A lost agent whose task was replaced on another one.
+fn with_replaced_instance() -> (TestCluster, AgentId, BTreeSet<TaskId>) {
+    let mut cluster = TestCluster::with_agents(2);
+    cluster.deploy(&web(1).unreachable_after(Duration::ZERO, Duration::ZERO));
+    cluster.settle();
+    let lost = passing(&Catalog::of(&cluster.state));
+    let agent = cluster.state.task(lost.first().unwrap()).unwrap().1.agent.clone();
+    cluster.mark_unreachable(agent.as_str());
+    cluster.advance_time(Duration::from_secs(3_600));
+    cluster.settle();
+    (cluster, agent, lost)
+}
+
+#[test]
+fn instances_of_lost_agent_leave_catalog_when_replacements_run() {
+    let (cluster, _, lost) = with_replaced_instance();
+    let replaced = listed(&Catalog::of(&cluster.state));
+    assert_eq!(replaced.len(), 1, "{replaced:?}");
+    assert!(
+        replaced.values().all(|status| status.is_passing())
+            && lost.is_disjoint(&passing(&Catalog::of(&cluster.state)))
+    );
+}
+
+#[test]
+fn returning_agent_brings_back_no_old_registration() {
+    let (mut cluster, agent, _) = with_replaced_instance();
+    let before = listed(&Catalog::of(&cluster.state));
+    cluster.register(agent.as_str());
+    assert_eq!(listed(&Catalog::of(&cluster.state)), before);
+}
+
+#[test]
+fn raises_index_only_of_changed_services() {
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.put(&web(0));
+    cluster.put(&an_app("/db").instances(0).service_ports(&[10_001]));
+    let (web, _db) = (cluster.run_one("/web"), cluster.run_one("/db"));
+    let mut previous = cluster.state.clone();
+    let mut catalog = Catalog::of(&previous);
+    let before = catalog.clone();
+    let mut update = |cluster: &TestCluster, catalog: &mut Catalog| {
+        catalog.update(&previous, &cluster.state);
+        previous = cluster.state.clone();
+    };
+    cluster.report_health(&web, false);
+    update(&cluster, &mut catalog);
+    assert_eq!(catalog.service_changed_at("web"), cluster.state.index);
+    assert_eq!(catalog.service_changed_at("db"), before.service_changed_at("db"));
+    assert_eq!(catalog.service_names_changed_at(), before.service_names_changed_at());
+    cluster.report_state(&web, TaskState::Failed);
+    update(&cluster, &mut catalog);
+    assert_eq!((catalog.service("web").count(), catalog.service_changed_at("web")), (0, cluster.state.index));
+    assert_eq!(catalog.service_names_changed_at(), cluster.state.index);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// After random changes, an updated table equals a new one, and contains no task that was asked to stop.
+    /// After random changes, an updated table equals a new one, and contains no task that was asked to stop. The catalog
+    /// and its copy on agents have the same instances in the same log entry.
     #[test]
     fn updated_table_equals_new_one(steps in proptest::collection::vec((0u8..9, any::<u8>()), 1..40)) {
         let mut cluster = TestCluster::default();
         ["a1", "a2"].into_iter().for_each(|agent| cluster.register(agent));
         let mut table = RoutingTable::default();
+        let (mut catalog, mut copy) = (Catalog::default(), Catalog::default());
         let mut previous = ClusterState::default();
         for (what, number) in steps {
             let app = ["/web", "/db"][usize::from(number % 2)];
@@ -145,6 +256,13 @@ proptest! {
                 _ => {}
             }
             table.update(&previous, &cluster.state);
+            let sent = catalog.clone();
+            catalog.update(&previous, &cluster.state);
+            prop_assert_eq!(listed(&catalog), listed(&Catalog::of(&cluster.state)));
+            copy.merge(catalog.changes_since(copy.is_known().then_some(&sent), fence(cluster.state.index)));
+            prop_assert_eq!(passing(&copy), passing(&catalog));
+            let ready = cluster.state.instances.values().filter(|row| row.is_ready());
+            prop_assert_eq!(passing(&catalog), ready.map(|row| row.task.as_ref().unwrap().id.clone()).collect());
             previous = cluster.state.clone();
             let new = RoutingTable::of(&cluster.state);
             prop_assert!(table.services().eq(new.services()), "{table:?} {new:?}");

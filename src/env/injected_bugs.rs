@@ -13,6 +13,15 @@ pub static SKIP_FSYNC: AtomicBool = AtomicBool::new(false);
 #[cfg(feature = "sim")]
 pub static SKIP_TERM_CHECK: AtomicBool = AtomicBool::new(false);
 
+/// Stops draining instances before the proxies have applied a table without them.
+#[cfg(feature = "sim")]
+pub static SKIP_ROUTE_CHECK: AtomicBool = AtomicBool::new(false);
+
+#[cfg(feature = "sim")]
+pub(crate) fn skips_route_check() -> bool {
+    SKIP_ROUTE_CHECK.load(Ordering::Relaxed)
+}
+
 #[cfg(feature = "sim")]
 pub(crate) fn skips_fsync() -> bool {
     SKIP_FSYNC.load(Ordering::Relaxed)
@@ -30,5 +39,10 @@ pub(crate) const fn skips_fsync() -> bool {
 
 #[cfg(not(feature = "sim"))]
 pub(crate) const fn skips_term_check() -> bool {
+    false
+}
+
+#[cfg(not(feature = "sim"))]
+pub(crate) const fn skips_route_check() -> bool {
     false
 }

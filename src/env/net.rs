@@ -1,7 +1,7 @@
-//! TCP sockets of tokio, or of the simulated network.
+//! Sockets of tokio, or of the simulated network.
 
 #[cfg(not(feature = "sim"))]
-pub use tokio::net::{TcpListener, TcpStream};
+pub use tokio::net::{TcpListener, TcpStream, UdpSocket};
 #[cfg(feature = "sim")]
 pub use turmoil::net::{TcpListener, TcpStream};
 

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors for everything except connections of clients and agents: the log, snapshots, other masters, Docker.
-/// Without one for the log, a master has to stop.
+/// A master that cannot open its log has to stop.
 const RESERVED: usize = 256;
 
 /// The soft limit before [`raise_limit`].

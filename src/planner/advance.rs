@@ -2,26 +2,25 @@
 //!
 //! Decisions depend only on the present instances, so that a new leader continues where the old one stopped.
 
-use super::app_instances::{
-    AppInstances, can_keep_running, health_check_count, is_unreachable, returning_instances, serves,
-};
-use super::capacity::{Bounds, Counts, next_batch};
+use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
 use super::kill_selection::victims;
-use super::{CREATED_MAX, CREATED_PER_PASS_MAX, Intent};
-use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId};
+use super::{CREATED_MAX, CREATED_PER_PASS_MAX, Intent, Reconciliation, every_agent};
+use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Timestamp};
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
 /// Decides which instances to create and to stop for the current step, and finishes steps that have
-/// nothing left to do. `new_id` creates an instance id.
+/// nothing left to do. `new_id` creates an instance id. Must run again at `next_check_at` at the latest.
 pub fn advance(
     state: &ClusterState,
     deployment: &DeploymentRow,
+    now: Timestamp,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
-) -> Vec<Intent> {
-    let mut intents = Vec::new();
+) -> Reconciliation {
+    let mut reconciliation = Reconciliation::default();
     let mut at = deployment.steps_done;
     while let Some(step) = usize::try_from(at).ok().and_then(|at| deployment.plan.steps.get(at)) {
-        let mut planner = StepPlanner { state, deployment, new_id, intents: &mut intents };
+        let Reconciliation { intents, next_check_at } = &mut reconciliation;
+        let mut planner = StepPlanner { state, deployment, now, new_id, intents, next_check_at };
         // The actions of a step run in parallel, so do not stop at the first unfinished one.
         let unfinished = step.actions.iter().filter(|action| !planner.advance(action)).count();
         if unfinished > 0 {
@@ -29,16 +28,27 @@ pub fn advance(
         }
         intents.push(Intent::FinishStep { deployment: deployment.id.clone(), step: at });
         at = at.saturating_add(1);
+        // The next step has to begin before its upgrades can be planned.
+        if has_upgrades(deployment, at) {
+            break;
+        }
     }
-    intents
+    reconciliation
 }
 
 /// Collects the intents of one step.
-struct StepPlanner<'a> {
-    state: &'a ClusterState,
-    deployment: &'a DeploymentRow,
+pub(super) struct StepPlanner<'a> {
+    pub(super) state: &'a ClusterState,
+    pub(super) deployment: &'a DeploymentRow,
+    pub(super) now: Timestamp,
     new_id: &'a mut dyn FnMut(&AppId) -> InstanceId,
-    intents: &'a mut Vec<Intent>,
+    pub(super) intents: &'a mut Vec<Intent>,
+    next_check_at: &'a mut Option<Timestamp>,
+}
+
+fn has_upgrades(deployment: &DeploymentRow, step: u32) -> bool {
+    let step = usize::try_from(step).ok().and_then(|at| deployment.plan.steps.get(at));
+    step.is_some_and(|step| step.upgraded_apps().next().is_some())
 }
 
 impl StepPlanner<'_> {
@@ -50,11 +60,11 @@ impl StepPlanner<'_> {
             // The app was removed by a later deployment.
             (_, None) => true,
             (ActionKind::Scale, Some(content)) => self.scale(action, content),
-            (ActionKind::Restart, Some(content)) => self.restart(&action.app, content),
+            (ActionKind::Restart, Some(content)) => self.upgrade(&action.app, content),
         }
     }
 
-    fn decommission(
+    pub(super) fn decommission(
         &mut self,
         app: &AppId,
         ids: Vec<InstanceId>,
@@ -64,8 +74,12 @@ impl StepPlanner<'_> {
         self.intents.extend(Intent::decommission(self.state, app, ids, keep_serving, reason));
     }
 
-    fn create(&mut self, app: &AppId, count: u32) {
+    pub(super) fn create(&mut self, app: &AppId, count: u32) {
         self.intents.extend(create(self.state, app, count, self.new_id));
+    }
+
+    pub(super) fn check_again_at(&mut self, at: Timestamp) {
+        *self.next_check_at = Some(self.next_check_at.map_or(at, |other| other.min(at)));
     }
 
     fn stop(&mut self, app: &AppId) -> bool {
@@ -86,6 +100,12 @@ impl StepPlanner<'_> {
         if !leftovers.is_empty() {
             self.decommission(app, leftovers, None, "belongs to a removed app with the same id");
             return false;
+        }
+        if let Some(agents) = every_agent::wanted_agents(state, app) {
+            let intents = every_agent::balance(state, app, &agents, &app_instances, self.new_id);
+            let is_done = intents.is_empty() && self.are_new_serving(&app_instances);
+            self.intents.extend(intents);
+            return is_done;
         }
         let target = content.spec.instances;
         let counted = count(&app_instances.counted);
@@ -109,8 +129,12 @@ impl StepPlanner<'_> {
             self.create(app, target - counted);
             return false;
         }
+        self.are_new_serving(&app_instances)
+    }
+
+    fn are_new_serving(&self, app_instances: &AppInstances<'_>) -> bool {
         let mut new = app_instances.counted.iter().filter(|row| row.version >= self.deployment.version);
-        new.all(|row| serves(state, row))
+        new.all(|row| serves(self.state, row))
     }
 
     /// Instances of a removed app with the same id, if this deployment recreated the app.
@@ -124,60 +148,9 @@ impl StepPlanner<'_> {
             .filter(|row| is_new && self.state.is_outdated(row));
         rows.map(|row| row.id.clone()).collect()
     }
-
-    fn restart(&mut self, app: &AppId, content: &AppVersion) -> bool {
-        let target = content.spec.instances;
-        if target == 0 {
-            return true;
-        }
-        let state = self.state;
-        let app_instances = AppInstances::of(state, app);
-        let (outdated, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
-            app_instances.counted.iter().partition(|row| state.is_outdated(row));
-        // Outdated instances that are pending or unreachable are removed right away.
-        let (mut obsolete, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
-            outdated.into_iter().partition(|row| !row.is_live() || is_unreachable(row));
-        obsolete.extend(app_instances.inactive.iter().filter(|row| state.is_outdated(row)));
-        let serves = state.capacity_of(app);
-        let new_ready = new.iter().filter(|row| serves(row)).count();
-        let counts = Counts {
-            old: count(&old),
-            old_healthy: old
-                .iter()
-                .filter(|row| is_considered_healthy(state, row))
-                .count()
-                .try_into()
-                .unwrap_or(0),
-            stopping: count(&app_instances.stopping),
-            new: count(&new),
-            new_ready: new_ready.try_into().unwrap_or(0),
-        };
-        let bounds = Bounds::of(target, &content.spec.upgrade);
-        let batch = next_batch(counts, bounds);
-        let to_stop = select_replaced(state, content, &old, batch.stop, serves);
-        let surplus_count = new.len().saturating_sub(usize::try_from(target).unwrap_or(usize::MAX));
-        let surplus = victims(state, &new, surplus_count, &[], &content.spec);
-        let is_done = old.is_empty()
-            && obsolete.is_empty()
-            && surplus.is_empty()
-            && app_instances.stopping.is_empty()
-            && counts.new_ready == target;
-        let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
-        let keep_serving = Some(bounds.min_healthy);
-        self.decommission(app, obsolete, keep_serving, "replaced by a newer version");
-        self.decommission(app, to_stop, keep_serving, "replaced by a newer version");
-        self.decommission(app, surplus, keep_serving, "scaled down");
-        let returning = returning_instances(state, &app_instances, target.saturating_sub(counts.new));
-        if returning.is_empty() {
-            self.create(app, batch.start);
-        } else {
-            self.intents.push(Intent::ReturnToService(returning));
-        }
-        is_done
-    }
 }
 
-/// Selects `stop` of the instances to replace, those that do not serve first.
+/// Selects `stop` instances from `old`, starting with instances that do not serve.
 pub(super) fn select_replaced(
     state: &ClusterState,
     content: &AppVersion,

@@ -1,6 +1,6 @@
 //! Groups the instances of one app by their effect on its capacity.
 
-use crate::domain::{AppId, Goal, InstanceId, TaskState};
+use crate::domain::{AppId, Goal, InstanceId, RunSpec, TaskState};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
@@ -15,6 +15,8 @@ pub(super) struct AppInstances<'a> {
     pub(super) stopping_unreachable: Vec<&'a InstanceRow>,
     /// Expunged while their agent was unreachable, and still running after it returned.
     pub(super) reconnected: Vec<&'a InstanceRow>,
+    /// Removed by a scale-down, with volumes that can be used again.
+    pub(super) detached: Vec<&'a InstanceRow>,
 }
 
 impl<'a> AppInstances<'a> {
@@ -27,7 +29,9 @@ impl<'a> AppInstances<'a> {
         let mut app_instances = Self::default();
         for row in rows {
             let is_desired = row.goal == Goal::Running;
-            if row.expunged {
+            if row.is_detached() {
+                app_instances.detached.push(row);
+            } else if row.expunged {
                 if is_desired && can_keep_running(row) {
                     app_instances.reconnected.push(row);
                 }
@@ -45,13 +49,14 @@ impl<'a> AppInstances<'a> {
     }
 }
 
-/// At most `count` draining instances that can replace missing ones.
+/// At most `count` draining or detached instances that can replace missing ones.
 pub(super) fn returning_instances(
     state: &ClusterState,
     app_instances: &AppInstances<'_>,
     count: u32,
 ) -> Vec<InstanceId> {
-    let returning = app_instances.stopping.iter().filter(|row| state.can_return_to_service(row));
+    let candidates = app_instances.stopping.iter().chain(&app_instances.detached);
+    let returning = candidates.filter(|row| state.can_return_to_service(row));
     returning.take(usize::try_from(count).unwrap_or(usize::MAX)).map(|row| row.id.clone()).collect()
 }
 
@@ -67,8 +72,10 @@ pub(super) fn can_keep_running(row: &InstanceRow) -> bool {
     })
 }
 
+/// Number of health and readiness checks.
 pub(super) fn health_check_count(state: &ClusterState, row: &InstanceRow) -> usize {
-    state.health_check_count(row)
+    let count = |spec: &RunSpec| spec.health_checks.len() + spec.readiness_checks.len();
+    state.app_version_of(row).map_or(0, |content| count(&content.spec))
 }
 
 pub(super) fn serves(state: &ClusterState, row: &InstanceRow) -> bool {

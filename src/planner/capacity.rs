@@ -54,6 +54,12 @@ impl Bounds {
         Self { min_healthy, ..self }
     }
 
+    /// The bounds for restarts in place: no extra instance may start, and at least one instance may stop.
+    pub(super) fn for_restart(self) -> Self {
+        let min_healthy = self.min_healthy.min(self.target.saturating_sub(1));
+        Self { min_healthy, max_instances: self.target, ..self }
+    }
+
     /// Allows one more instance if the strategy permits neither fewer nor more; otherwise the upgrade could
     /// not start.
     fn max_instances_with(&self, healthy: u32) -> u32 {
@@ -99,6 +105,7 @@ mod tests {
         let strategy = UpgradeStrategy {
             minimum_health_capacity: Millionths::from_f64(min).unwrap(),
             maximum_over_capacity: Millionths::from_f64(over).unwrap(),
+            ..UpgradeStrategy::default()
         };
         Bounds::of(target, &strategy)
     }

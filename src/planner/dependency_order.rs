@@ -1,6 +1,7 @@
 //! Orders apps by their dependencies. A dependency on a group means all apps in it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use crate::domain::AppId;
 
@@ -16,55 +17,126 @@ fn names(apps: &[AppId]) -> String {
 }
 
 /// Groups apps into layers that depend only on earlier layers; within a layer they are sorted by id.
-/// Ignores dependencies on unknown apps.
-pub(super) fn layers(
-    apps: &BTreeMap<&AppId, &BTreeSet<String>>,
-) -> Result<Vec<Vec<AppId>>, CyclicDependencies> {
-    let ids: Vec<&AppId> = apps.keys().copied().collect();
-    let mut missing: BTreeMap<&AppId, usize> = BTreeMap::new();
-    let mut dependents: BTreeMap<&AppId, Vec<&AppId>> = BTreeMap::new();
-    for (app, names) in apps {
-        let needed: BTreeSet<&AppId> =
-            names.iter().flat_map(|name| resolve_dependency(&ids, name, app)).collect();
-        missing.insert(app, needed.len());
-        for other in needed {
-            dependents.entry(other).or_default().push(app);
+/// Ignores dependencies on unknown apps and groups.
+pub(super) fn layers(apps: &BTreeMap<&AppId, BTreeSet<&str>>) -> Result<Vec<Vec<AppId>>, CyclicDependencies> {
+    let mut graph = Graph::of(apps);
+    let mut ready: Vec<usize> = graph.positions(|node| node.missing == 0);
+    while let Some(at) = ready.pop() {
+        ready.extend(graph.finish(at));
+    }
+    let in_cycle = graph.positions(|node| node.missing > 0);
+    if !in_cycle.is_empty() {
+        let apps = in_cycle.into_iter().filter_map(|at| graph.ids.get(at).copied().cloned());
+        return Err(CyclicDependencies(apps.collect()));
+    }
+    let mut layers: Vec<Vec<AppId>> = Vec::new();
+    for (id, node) in graph.ids.iter().zip(&graph.nodes) {
+        if layers.len() <= node.layer {
+            layers.resize_with(node.layer + 1, Vec::new);
         }
+        layers.get_mut(node.layer).into_iter().for_each(|layer| layer.push((*id).clone()));
     }
-    let mut layers = Vec::new();
-    let mut layer: Vec<&AppId> =
-        missing.iter().filter(|(_, count)| **count == 0).map(|(app, _)| *app).collect();
-    while !layer.is_empty() {
-        let mut next = Vec::new();
-        for app in &layer {
-            missing.remove(app);
-            for dependent in dependents.get(app).into_iter().flatten() {
-                let Some(count) = missing.get_mut(dependent) else { continue };
-                *count = count.saturating_sub(1);
-                if *count == 0 {
-                    next.push(*dependent);
-                }
-            }
-        }
-        next.sort();
-        layers.push(layer.into_iter().cloned().collect());
-        layer = next;
-    }
-    if missing.is_empty() {
-        return Ok(layers);
-    }
-    Err(CyclicDependencies(missing.into_keys().cloned().collect()))
+    Ok(layers)
 }
 
-/// The app `name`, or all apps in the group `name` except `from_app`.
-fn resolve_dependency<'a>(ids: &[&'a AppId], name: &str, from_app: &AppId) -> Vec<&'a AppId> {
-    let app = ids.binary_search_by(|id| id.as_str().cmp(name)).ok().and_then(|at| ids.get(at).copied());
-    let mut found: Vec<&AppId> = app.into_iter().collect();
-    let folder = if name.ends_with('/') { name.to_owned() } else { format!("{name}/") };
-    let start = ids.partition_point(|id| id.as_str() < folder.as_str());
-    let below = ids.iter().skip(start).take_while(|id| id.as_str().starts_with(&folder));
-    found.extend(below.copied().filter(|id| *id != from_app));
-    found
+/// One node per app, followed by one per group on which apps depend. A group depends on its apps, so that the number
+/// of edges grows with the number of apps and not with its square.
+struct Graph<'a> {
+    /// Apps, sorted.
+    ids: Vec<&'a AppId>,
+    nodes: Vec<Node>,
+    groups: BTreeMap<&'a str, GroupNode>,
+}
+
+#[derive(Default)]
+struct Node {
+    /// Dependencies that are not finished.
+    missing: usize,
+    /// First layer after those of all finished dependencies.
+    layer: usize,
+    dependents: Vec<usize>,
+}
+
+struct GroupNode {
+    position: usize,
+    /// Whether an app in the group depends on the group.
+    has_dependent_member: bool,
+}
+
+impl<'a> Graph<'a> {
+    fn of(apps: &BTreeMap<&'a AppId, BTreeSet<&'a str>>) -> Self {
+        let ids: Vec<&AppId> = apps.keys().copied().collect();
+        let nodes = ids.iter().map(|_| Node::default()).collect();
+        let mut graph = Self { ids, nodes, groups: BTreeMap::new() };
+        for (app, names) in apps.values().enumerate() {
+            for name in names {
+                if let Ok(other) = graph.ids.binary_search_by(|id| id.as_str().cmp(name)) {
+                    graph.add_edge(app, other);
+                }
+                graph.add_group_edges(app, name);
+            }
+        }
+        graph
+    }
+
+    fn add_edge(&mut self, dependent: usize, on: usize) {
+        if let Some(node) = self.nodes.get_mut(on) {
+            node.dependents.push(dependent);
+        }
+        if let Some(node) = self.nodes.get_mut(dependent) {
+            node.missing += 1;
+        }
+    }
+
+    /// An app in the group depends on all others in it. If there are two such apps, they form a cycle.
+    fn add_group_edges(&mut self, app: usize, name: &'a str) {
+        let members = self.members(name);
+        if members.is_empty() {
+            return;
+        }
+        if !self.groups.contains_key(name) {
+            let position = self.nodes.len();
+            self.nodes.push(Node::default());
+            members.clone().for_each(|member| self.add_edge(position, member));
+            self.groups.insert(name, GroupNode { position, has_dependent_member: false });
+        }
+        let Some(group) = self.groups.get_mut(name) else { return };
+        let is_first_dependent_member =
+            members.contains(&app) && !std::mem::replace(&mut group.has_dependent_member, true);
+        if is_first_dependent_member {
+            members.filter(|member| *member != app).for_each(|member| self.add_edge(app, member));
+        } else {
+            let position = group.position;
+            self.add_edge(app, position);
+        }
+    }
+
+    /// Positions of the apps in a group and its subgroups.
+    fn members(&self, group: &str) -> Range<usize> {
+        let start = format!("{}/", group.trim_end_matches('/'));
+        let first = self.ids.partition_point(|id| id.as_str() < start.as_str());
+        let below = self.ids.iter().skip(first).take_while(|id| id.as_str().starts_with(&start));
+        first..first + below.count()
+    }
+
+    fn positions(&self, is_selected: impl Fn(&Node) -> bool) -> Vec<usize> {
+        self.nodes.iter().enumerate().filter(|(_, node)| is_selected(node)).map(|(at, _)| at).collect()
+    }
+
+    /// Returns the dependents that have no other unfinished dependency.
+    fn finish(&mut self, at: usize) -> Vec<usize> {
+        let is_app = at < self.ids.len();
+        let Some(node) = self.nodes.get_mut(at) else { return Vec::new() };
+        let next_layer = node.layer + usize::from(is_app);
+        let mut dependents = std::mem::take(&mut node.dependents);
+        dependents.retain(|dependent| {
+            let Some(node) = self.nodes.get_mut(*dependent) else { return false };
+            node.layer = node.layer.max(next_layer);
+            node.missing = node.missing.saturating_sub(1);
+            node.missing == 0
+        });
+        dependents
+    }
 }
 
 #[cfg(test)]
@@ -81,7 +153,9 @@ mod tests {
                 (AppId::parse(id).unwrap(), names.split_whitespace().map(str::to_owned).collect())
             })
             .collect();
-        let got = layers(&parsed.iter().map(|(id, names)| (id, names)).collect());
+        let got = layers(
+            &parsed.iter().map(|(id, names)| (id, names.iter().map(String::as_str).collect())).collect(),
+        );
         let line = |ids: &Vec<AppId>| ids.iter().map(AppId::as_str).collect::<Vec<_>>().join(" ");
         match (got, expected) {
             (Ok(got), Ok(expected)) => assert_eq!(got.iter().map(line).collect::<Vec<_>>(), expected),

@@ -1,12 +1,14 @@
 //! Decisions of the planner, and the commands that record them.
 
 use crate::domain::{AppId, DeploymentId, InstanceId, SpecVersion, TaskId};
-use crate::state::{ClusterState, Command};
+use crate::state::{AdvanceRollout, ClusterState, Command};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Intent {
     /// Create instances of an app's current version.
     Create { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
+    /// Record the number of agents on which an app runs.
+    SetInstances { app: AppId, version: SpecVersion, instances: u32 },
     /// Stop and remove instances.
     Decommission {
         app: AppId,
@@ -21,6 +23,10 @@ pub enum Intent {
     ReturnToService(Vec<InstanceId>),
     /// Stop tasks. Their instances are launched again.
     StopTasks { tasks: Vec<TaskId>, reason: &'static str },
+    /// Stop tasks that fail their health checks. Their instances are launched again.
+    ReplaceUnhealthy(Vec<TaskId>),
+    /// Move the traffic of an upgrade, or begin its next phase.
+    AdvanceRollout(Box<AdvanceRollout>),
     FinishStep {
         deployment: DeploymentId,
         /// Position of the step.
@@ -28,6 +34,8 @@ pub enum Intent {
     },
     /// Stop counting unreachable instances, so that replacements start.
     MarkInactive(Vec<InstanceId>),
+    /// Replace unreachable instances by new ones of the same version.
+    ReplaceLost(Vec<(InstanceId, InstanceId)>),
     /// Hide unreachable instances from the API.
     Expunge(Vec<InstanceId>),
     /// Count expunged instances again whose agent returned.
@@ -52,13 +60,19 @@ impl From<Intent> for Command {
     fn from(intent: Intent) -> Self {
         match intent {
             Intent::Create { app, version, ids } => Self::CreateInstances { app, version, ids },
+            Intent::SetInstances { app, version, instances } => {
+                Self::SetInstances { app, version, instances }
+            }
             Intent::Decommission { app, version, ids, keep_serving, reason } => {
                 Self::Decommission { app, version, instances: ids, keep_serving, reason: reason.to_owned() }
             }
             Intent::ReturnToService(instances) => Self::ReturnToService { instances },
             Intent::StopTasks { tasks, reason } => Self::StopTasks { tasks, reason: reason.to_owned() },
+            Intent::AdvanceRollout(change) => Self::AdvanceRollout(change),
+            Intent::ReplaceUnhealthy(tasks) => Self::ReplaceUnhealthy { tasks },
             Intent::FinishStep { deployment, step } => Self::FinishStep { deployment, step },
             Intent::MarkInactive(instances) => Self::MarkInactive { instances },
+            Intent::ReplaceLost(instances) => Self::ReplaceLost { instances },
             Intent::Expunge(instances) => Self::Expunge { instances },
             Intent::RestoreInstances(instances) => Self::RestoreInstances { instances },
         }

@@ -8,12 +8,12 @@ use crate::state::{ClusterState, InstanceRow};
 use super::app_instances::is_unreachable;
 use super::spread_victims::SpreadGroups;
 
-/// Instances with the lowest priority are stopped first.
+/// Instances are stopped in the order of these variants.
 ///
 /// Marathon's order is unreachable, staging, starting, running. In addition, pending, unhealthy and
 /// relocating instances are stopped before healthy ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum KillPriority {
+enum KillOrder {
     Unreachable,
     Pending,
     Staging,
@@ -25,20 +25,20 @@ enum KillPriority {
     Ending,
 }
 
-fn kill_priority(state: &ClusterState, row: &InstanceRow) -> KillPriority {
-    let Some(task) = row.task.as_ref().filter(|task| task.is_live()) else { return KillPriority::Pending };
+fn kill_order(state: &ClusterState, row: &InstanceRow) -> KillOrder {
+    let Some(task) = row.task.as_ref().filter(|task| task.is_live()) else { return KillOrder::Pending };
     if is_unreachable(row) {
-        return KillPriority::Unreachable;
+        return KillOrder::Unreachable;
     }
     match task.status.state {
-        TaskState::Staging => KillPriority::Staging,
-        TaskState::Starting => KillPriority::Starting,
+        TaskState::Staging => KillOrder::Staging,
+        TaskState::Starting => KillOrder::Starting,
         TaskState::Running if !state.serves(row) || (state.has_proxies() && !row.is_ready()) => {
-            KillPriority::NotServing
+            KillOrder::NotServing
         }
-        TaskState::Running if row.is_relocating() => KillPriority::Relocating,
-        TaskState::Running => KillPriority::Running,
-        _ => KillPriority::Ending,
+        TaskState::Running if row.is_relocating() => KillOrder::Relocating,
+        TaskState::Running => KillOrder::Running,
+        _ => KillOrder::Ending,
     }
 }
 
@@ -48,7 +48,7 @@ fn since(row: &InstanceRow) -> Timestamp {
     task.started_at.unwrap_or(task.staged_at)
 }
 
-/// Selects `tasks_to_kill`, and more instances until there are `surplus`. Among equal priorities, instances
+/// Selects `tasks_to_kill`, and more instances until there are `surplus`. Within one [`KillOrder`], instances
 /// of the largest GROUP_BY groups come first, then `killSelection` and the id decide.
 pub(super) fn victims(
     state: &ClusterState,
@@ -59,28 +59,28 @@ pub(super) fn victims(
 ) -> Vec<InstanceId> {
     let (mut selected, rest): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
         candidates.iter().copied().partition(|row| tasks_to_kill.contains(&row.id));
-    let mut rest: Vec<_> = rest.into_iter().map(|row| (kill_priority(state, row), since(row), row)).collect();
+    let mut rest: Vec<_> = rest.into_iter().map(|row| (kill_order(state, row), since(row), row)).collect();
     match spec.kill_selection {
         KillSelection::YoungestFirst => {
-            rest.sort_by_key(|(kill_priority, at, row)| (*kill_priority, Reverse(*at), &row.id));
+            rest.sort_by_key(|(kill_order, at, row)| (*kill_order, Reverse(*at), &row.id));
         }
         KillSelection::OldestFirst => {
-            rest.sort_by_key(|(kill_priority, at, row)| (*kill_priority, *at, &row.id));
+            rest.sort_by_key(|(kill_order, at, row)| (*kill_order, *at, &row.id));
         }
     }
     let more = surplus.saturating_sub(selected.len());
-    let rest: Vec<(KillPriority, &InstanceRow)> =
-        rest.into_iter().map(|(kill_priority, _, row)| (kill_priority, row)).collect();
+    let rest: Vec<(KillOrder, &InstanceRow)> =
+        rest.into_iter().map(|(kill_order, _, row)| (kill_order, row)).collect();
     selected.extend(select_evenly(state, spec, &rest, more));
     selected.into_iter().map(|row| row.id.clone()).collect()
 }
 
-/// Selects `count` of `rows`, which are sorted by priority. Where only some rows of one priority are
+/// Selects `count` of `rows`, which are sorted by [`KillOrder`]. Where only some rows of one rank are
 /// needed, takes them from the largest groups.
 fn select_evenly<'r>(
     state: &ClusterState,
     spec: &RunSpec,
-    rows: &[(KillPriority, &'r InstanceRow)],
+    rows: &[(KillOrder, &'r InstanceRow)],
     count: usize,
 ) -> Vec<&'r InstanceRow> {
     let all: Vec<&InstanceRow> = rows.iter().map(|(_, row)| *row).collect();
@@ -89,8 +89,8 @@ fn select_evenly<'r>(
         return first;
     };
     let mut selected = Vec::new();
-    for same_priority in rows.chunk_by(|(one, _), (other, _)| one == other) {
-        let candidates: Vec<&InstanceRow> = same_priority.iter().map(|(_, row)| *row).collect();
+    for same_rank in rows.chunk_by(|(one, _), (other, _)| one == other) {
+        let candidates: Vec<&InstanceRow> = same_rank.iter().map(|(_, row)| *row).collect();
         let missing = count - selected.len();
         if candidates.len() <= missing {
             candidates.iter().for_each(|row| groups.remove(state, row));
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn selects_unreachable_and_unhealthy_instances_first() {
         let mut test_cluster = TestCluster::with_agents(1);
-        test_cluster.put(&an_app("/web").instances(0).check());
+        test_cluster.put(&an_app("/web").instances(0).health_check());
         let lost = test_cluster.run_one("/web");
         test_cluster.mark_unreachable("a1");
         test_cluster.register("a2");

@@ -7,22 +7,37 @@
 mod advance;
 mod app_instances;
 mod capacity;
+mod change_app;
+mod config_keys;
 mod dependency_order;
 mod drain_deadline;
+mod every_agent;
 mod intent;
+mod jobs;
 mod kill_selection;
 mod plan;
 mod reconcile;
 mod relocate;
+mod rollback;
+mod rollout;
 mod spread_victims;
+mod unhealthy;
 mod unreachable;
+mod unready;
 
 pub use advance::advance;
+pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
+pub use config_keys::{changed_keys, resolve_keys, update_keys};
 pub use dependency_order::CyclicDependencies;
+pub use every_agent::fit_to_agents;
 pub use intent::Intent;
-pub use plan::plan_deployment;
+pub use jobs::{JobIntent, JobPlan, JobPlanner, plan_start};
+pub use plan::{TargetApp, plan_deployment};
 pub use reconcile::{Reconciler, Reconciliation, reconcile};
 pub use relocate::starts_replacement_first;
+pub use rollback::{NewIds, advance_deployments, rollback_target, rollout_failure};
+pub use rollout::{RolloutCounts, promote, rollout_counts};
+pub use unready::unready_reason;
 
 /// Maximum instances per [`Intent::Create`], so that log entries stay small.
 pub const CREATED_MAX: u32 = 1_000;

@@ -3,24 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::dependency_order::{CyclicDependencies, layers};
-use crate::domain::{Action, ActionKind, AppId, Plan, RunSpec, SpecChange, Step};
-use crate::state::ClusterState;
+use crate::domain::group::enclosing_groups;
+use crate::domain::{
+    Action, ActionKind, AppId, Goal, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecChange, Step,
+};
+use crate::state::{ClusterState, GroupChanges};
 
-/// Plans the changes in `target`: the new spec of each app, with a flag that forces a restart, or `None`
-/// to remove the app.
+/// The new definition of an app and whether to replace its instances even if it did not change, or `None` to remove the
+/// app.
+pub type TargetApp = Option<(RunSpec, bool)>;
+
+/// Plans the changes in `target` and `groups`.
 ///
 /// Removed apps stop first. The next step starts new apps; it has no effect, but clients of Marathon expect it.
 /// New and changed apps follow in the order of their dependencies.
 pub fn plan_deployment(
     state: &ClusterState,
-    target: &[(AppId, Option<(RunSpec, bool)>)],
+    target: &[(AppId, TargetApp)],
+    groups: &GroupChanges,
 ) -> Result<Plan, CyclicDependencies> {
-    let edits: BTreeMap<&AppId, &Option<(RunSpec, bool)>> =
-        target.iter().map(|(id, edit)| (id, edit)).collect();
+    let target = Target::of(state, target, groups);
     let mut stops = Vec::new();
     let mut starts = Vec::new();
     let mut changes: BTreeMap<&AppId, ActionKind> = BTreeMap::new();
-    for (app, edit) in &edits {
+    for (app, edit) in &target.apps {
         let current = state.current(app).map(|content| &content.spec);
         match (current, edit) {
             (None, None) => {}
@@ -30,12 +36,13 @@ pub fn plan_deployment(
                 changes.insert(app, ActionKind::Scale);
             }
             (Some(old), Some((new, restart))) => {
-                changes.extend(kind_of(old, new, *restart).map(|kind| (*app, kind)));
+                let restart = *restart || should_finish_replacement(state, app, old, new);
+                changes.extend(kind_of(old, new, restart).map(|kind| (*app, kind)));
             }
         }
     }
     let mut steps = vec![stops, starts];
-    for layer in layers(&dependencies(state, &edits))? {
+    for layer in layers(&target.dependencies())? {
         steps.push(layer.iter().filter_map(|app| Some(action(app, *changes.get(app)?))).collect());
     }
     steps.retain(|actions| !actions.is_empty());
@@ -44,6 +51,13 @@ pub fn plan_deployment(
 
 fn action(app: &AppId, kind: ActionKind) -> Action {
     Action { app: app.clone(), kind, tasks_to_kill: Vec::new() }
+}
+
+/// Whether a cancelled deployment has left outdated instances. Scaling the app then replaces them, too. So does
+/// an unchanged definition, unless another deployment is about to replace them.
+fn should_finish_replacement(state: &ClusterState, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
+    state.app_instances(app).any(|row| row.goal == Goal::Running && !row.expunged && state.is_outdated(row))
+        && (new != old || state.app_deployments(app).next().is_none())
 }
 
 fn kind_of(old: &RunSpec, new: &RunSpec, restart: bool) -> Option<ActionKind> {
@@ -55,29 +69,65 @@ fn kind_of(old: &RunSpec, new: &RunSpec, restart: bool) -> Option<ActionKind> {
     }
 }
 
-/// Dependencies of the edited apps, of the apps on which these depend, and so on, after the change. Other apps
-/// affect neither the order of the edited ones nor whether they are part of a cycle.
-fn dependencies<'a>(
+/// The state after the change.
+struct Target<'a> {
     state: &'a ClusterState,
-    edits: &BTreeMap<&'a AppId, &'a Option<(RunSpec, bool)>>,
-) -> BTreeMap<&'a AppId, &'a BTreeSet<String>> {
-    let mut found: BTreeMap<&AppId, &BTreeSet<String>> = BTreeMap::new();
-    let mut groups: BTreeSet<&str> = BTreeSet::new();
-    let mut next: Vec<&AppId> = edits.keys().copied().collect();
-    while let Some(app) = next.pop() {
-        let spec = match edits.get(app) {
-            Some(edit) => edit.as_ref().map(|(spec, _)| spec),
-            None => state.current(app).map(|current| &current.spec),
-        };
-        let Some(spec) = spec.filter(|_| !found.contains_key(app)) else { continue };
-        found.insert(app, &spec.dependencies);
-        // Edited apps are in `next` from the start, so that only the others have to be looked up.
-        for name in spec.dependencies.iter().filter(|name| groups.insert(name)) {
-            next.extend(state.apps.key(name.as_str()));
-            next.extend(state.apps_in_group(name));
+    apps: BTreeMap<&'a AppId, &'a TargetApp>,
+    groups: &'a GroupChanges,
+}
+
+impl<'a> Target<'a> {
+    fn of(state: &'a ClusterState, apps: &'a [(AppId, TargetApp)], groups: &'a GroupChanges) -> Self {
+        let apps = apps.iter().map(|(id, edit)| (id, edit)).collect();
+        Self { state, apps, groups }
+    }
+
+    fn settings(&self, group: &str) -> Option<&'a GroupSettings> {
+        match self.groups.get(group) {
+            Some(changed) => changed.as_ref(),
+            None => self.state.groups.get(group).map(|settings| &**settings),
         }
     }
-    found
+
+    /// Dependencies of an app and of the groups that contain it. `None` if the app does not exist.
+    fn dependencies_of(&self, app: &AppId) -> Option<BTreeSet<&'a str>> {
+        let spec = match self.apps.get(app) {
+            Some(edit) => edit.as_ref().map(|(spec, _)| spec),
+            None => self.state.current(app).map(|current| &current.spec),
+        };
+        let groups = enclosing_groups(app.as_str()).chain([ROOT_GROUP]);
+        let inherited = groups.filter_map(|group| self.settings(group)).flat_map(|it| &it.dependencies);
+        Some(spec?.dependencies.iter().chain(inherited).map(String::as_str).collect())
+    }
+
+    /// Dependencies of the changed apps, of the apps on which these depend, and so on. Other apps affect neither the
+    /// order of the changed ones nor whether they are part of a cycle.
+    fn dependencies(&self) -> BTreeMap<&'a AppId, BTreeSet<&'a str>> {
+        let mut found: BTreeMap<&AppId, BTreeSet<&str>> = BTreeMap::new();
+        let mut visited: BTreeSet<&str> = BTreeSet::new();
+        let mut next: Vec<&AppId> = self.apps.keys().copied().collect();
+        let has_new_dependencies = |group: &&String| {
+            let before = self.state.groups.get(group.as_str()).map(|settings| &settings.dependencies);
+            let after = self.settings(group).map(|settings| &settings.dependencies);
+            after.is_some_and(|after| !after.is_empty() && before != Some(after))
+        };
+        next.extend(
+            self.groups.keys().filter(has_new_dependencies).flat_map(|group| self.state.apps_in_group(group)),
+        );
+        while let Some(app) = next.pop() {
+            if found.contains_key(app) {
+                continue;
+            }
+            let Some(names) = self.dependencies_of(app) else { continue };
+            // Changed apps are in `next` from the start, so that only the others have to be looked up.
+            for name in names.iter().filter(|name| visited.insert(name)) {
+                next.extend(self.state.apps.key(*name));
+                next.extend(self.state.apps_in_group(name));
+            }
+            found.insert(app, names);
+        }
+        found
+    }
 }
 
 #[cfg(test)]
@@ -102,7 +152,10 @@ mod tests {
             .iter()
             .map(|(id, app)| (AppId::parse(id).unwrap(), app.clone().map(|app| (app.spec(), false))))
             .collect();
-        assert_eq!(format_plan(&plan_deployment(&test_cluster.state, &target).unwrap()), steps);
+        assert_eq!(
+            format_plan(&plan_deployment(&test_cluster.state, &target, &GroupChanges::new()).unwrap()),
+            steps
+        );
     }
 
     #[test]
@@ -167,7 +220,7 @@ mod tests {
         let [web, db, service] = ["/web", "/db/x", "/service"].map(|id| AppId::parse(id).unwrap());
         let target = [(db.clone(), Some((an_app("/db/x").after("/web").spec(), false)))];
         let cycle = CyclicDependencies(vec![db, service, web]);
-        assert_eq!(plan_deployment(&test_cluster.state, &target), Err(cycle));
+        assert_eq!(plan_deployment(&test_cluster.state, &target, &GroupChanges::new()), Err(cycle));
     }
 
     #[test]
@@ -198,8 +251,12 @@ mod tests {
         let restart = |instances| {
             let spec = an_app("/web").instances(instances).spec();
             format_plan(
-                &plan_deployment(&test_cluster.state, &[(AppId::parse("/web").unwrap(), Some((spec, true)))])
-                    .unwrap(),
+                &plan_deployment(
+                    &test_cluster.state,
+                    &[(AppId::parse("/web").unwrap(), Some((spec, true)))],
+                    &GroupChanges::new(),
+                )
+                .unwrap(),
             )
         };
         assert_eq!(restart(1), ["Restart /web"]);
@@ -211,6 +268,6 @@ mod tests {
         let mut test_cluster = TestCluster::default();
         test_cluster.put(&an_app("/a").after("/b"));
         let target = [(AppId::parse("/b").unwrap(), Some((an_app("/b").after("/a").spec(), false)))];
-        assert!(plan_deployment(&test_cluster.state, &target).is_err());
+        assert!(plan_deployment(&test_cluster.state, &target, &GroupChanges::new()).is_err());
     }
 }

@@ -7,8 +7,10 @@ use super::Intent;
 use super::advance::create;
 use super::app_instances::{AppInstances, returning_instances};
 use super::drain_deadline::overdue_tasks;
+use super::every_agent;
 use super::kill_selection::victims;
 use super::relocate::relocate;
+use super::unhealthy::UnhealthyInstances;
 use super::unreachable::UnreachableInstances;
 use crate::domain::{AppId, InstanceId, Timestamp};
 use crate::state::{ClusterState, InstanceRow};
@@ -21,8 +23,8 @@ pub struct Reconciliation {
     pub next_check_at: Option<Timestamp>,
 }
 
-/// Checks every app. For apps under deployment, handles only unreachable instances, because the deployment
-/// controls the number of instances.
+/// Checks every app. For apps under deployment, handles only unreachable and unhealthy instances, because the
+/// deployment controls the number of instances.
 pub fn reconcile(
     state: &ClusterState,
     now: Timestamp,
@@ -45,8 +47,10 @@ pub fn reconcile(
 #[derive(Clone, Debug, Default)]
 pub struct Reconciler {
     checked: ClusterState,
-    /// When to check apps with unreachable instances again.
+    /// When to check apps with unreachable or unhealthy instances again.
     timeouts: BTreeMap<AppId, Timestamp>,
+    /// Apps to check when agents change.
+    on_every_agent: BTreeSet<AppId>,
 }
 
 impl Reconciler {
@@ -60,7 +64,17 @@ impl Reconciler {
         if self.checked.has_proxies() != state.has_proxies() {
             *self = Self::default(); // Changes which instances of every app count as capacity.
         }
-        let mut apps = changed_apps(&self.checked, state);
+        let mut apps = state.apps_changed_since(&self.checked);
+        for app in &apps {
+            if state.current(app).is_some_and(|content| content.spec.is_on_every_agent()) {
+                self.on_every_agent.insert(app.clone());
+            } else {
+                self.on_every_agent.remove(app);
+            }
+        }
+        if !self.on_every_agent.is_empty() && every_agent::agents_changed(&self.checked, state) {
+            apps.extend(self.on_every_agent.iter().cloned());
+        }
         apps.extend(self.timeouts.iter().filter(|(_, at)| **at <= now).map(|(app, _)| app.clone()));
         for app in &apps {
             self.timeouts.remove(app);
@@ -70,20 +84,6 @@ impl Reconciler {
         self.checked = state.clone();
         reconciliation
     }
-}
-
-/// Apps with changes that [`reconcile`] may react to.
-fn changed_apps(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
-    let mut apps: BTreeSet<AppId> = new.apps.keys_changed_since(&old.apps).into_iter().collect();
-    let instances = new.instances.changes_since(&old.instances);
-    let mut of_instances: Vec<&AppId> =
-        instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app)).collect();
-    of_instances.dedup();
-    apps.extend(of_instances.into_iter().cloned());
-    for change in new.deployments.changes_since(&old.deployments) {
-        apps.extend(change.after.or(change.before).into_iter().flat_map(|row| row.plan.affected_apps()));
-    }
-    apps
 }
 
 /// Checks the apps in `rows`, which has all of their instances, and adds their next timeouts to `timeouts`.
@@ -96,19 +96,38 @@ fn reconcile_rows(
 ) -> Reconciliation {
     let locked: BTreeSet<&AppId> = locked_apps(state);
     let mut unreachable = UnreachableInstances::default();
+    let mut unhealthy = UnhealthyInstances::default();
     let mut intents = Vec::new();
-    for (app, rows) in rows {
+    for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_run()) {
         let app_instances = AppInstances::group(rows.into_iter());
-        let target = state.current(app).map_or(0, |content| content.spec.instances);
-        unreachable.add(state, &app_instances, target, now);
-        timeouts.extend(unreachable.next_check_at.take().map(|at| (app.clone(), at)));
-        if !locked.contains(app) {
-            intents.extend(reconcile_app(state, app, &app_instances, new_id));
+        let mut target = state.current(app).map_or(0, |content| content.spec.instances);
+        let agents = every_agent::wanted_agents(state, app);
+        if let Some(agents) = &agents {
+            let instances = u32::try_from(agents.len()).unwrap_or(u32::MAX);
+            let version = state.apps.get(app).map(|row| row.version).filter(|_| instances != target);
+            intents.extend(version.map(|version| Intent::SetInstances {
+                app: app.clone(),
+                version,
+                instances,
+            }));
+            target = instances;
         }
+        unreachable.add(state, &app_instances, target, now, new_id);
+        unhealthy.add(state, &app_instances, target, now);
+        let next_checks = [unreachable.next_check_at.take(), unhealthy.next_check_at.take()];
+        timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
+        intents.extend(match agents {
+            _ if locked.contains(app) => Vec::new(),
+            Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
+            None => reconcile_app(state, app, &app_instances, new_id),
+        });
     }
     let (overdue, next_deadline) = overdue_tasks(state, now);
     let next_check_at = timeouts.values().copied().chain(next_deadline).min();
     let mut all = unreachable.into_intents();
+    if !unhealthy.to_replace.is_empty() {
+        all.push(Intent::ReplaceUnhealthy(unhealthy.to_replace));
+    }
     all.extend(intents);
     if !overdue.is_empty() {
         all.push(Intent::StopTasks { tasks: overdue, reason: "the deadline for draining its agent passed" });

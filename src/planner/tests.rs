@@ -11,6 +11,8 @@ use crate::endpoints::RoutingTable;
 use crate::state::{ClusterState, Command, TaskRow};
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
+mod residency;
+
 const AGENTS: [&str; 3] = ["a1", "a2", "a3"];
 
 fn web(instances: u32) -> AppBuilder {
@@ -27,10 +29,11 @@ fn with_proxies() -> TestCluster {
 /// Commands of the planner, without recording them.
 fn decide(cluster: &mut TestCluster) -> Vec<Command> {
     let state = cluster.state.clone();
+    let now = cluster.now();
     let mut new_id = |app: &AppId| cluster.new_id(app);
+    let rows = state.deployments.values();
     let mut intents: Vec<Intent> =
-        state.deployments.values().flat_map(|row| advance(&state, row, &mut new_id)).collect();
-    let now = state.now;
+        rows.flat_map(|row| advance(&state, row, now, &mut new_id).intents).collect();
     intents.extend(reconcile(&state, now, &mut new_id).intents);
     intents.into_iter().map(Command::from).collect()
 }
@@ -76,7 +79,7 @@ fn returns_draining_instances_to_service_when_scaled_up() {
     let mut cluster = with_proxies();
     cluster.put(&web(3));
     cluster.settle();
-    let all = cluster.counted("/web");
+    let all = cluster.counted_instances("/web");
     for deployed in [false, true] {
         cluster.put(&web(1));
         let commands = decide(&mut cluster);
@@ -90,7 +93,7 @@ fn returns_draining_instances_to_service_when_scaled_up() {
         }
         let commands = decide(&mut cluster);
         cluster.record(commands);
-        assert_eq!((cluster.counted("/web"), routed(&cluster)), (all.clone(), all.clone()));
+        assert_eq!((cluster.counted_instances("/web"), routed(&cluster)), (all.clone(), all.clone()));
         cluster.record(vec![Command::StopDrained { tasks: drains }]);
         assert_eq!(stopped(&cluster.state), 0, "too late");
     }
@@ -99,23 +102,23 @@ fn returns_draining_instances_to_service_when_scaled_up() {
 #[test]
 fn finishes_relocation_when_the_last_proxy_disappears() {
     let mut cluster = TestCluster::with_agents(2);
-    // Has no instances, so that a change of it changes none.
+    // Agent a3 is drained, so removing its proxy changes no instance.
     let drain = Command::DrainAgent { agent: AgentId::new("a3"), deadline: None };
     cluster.record(vec![an_agent("a3").with_proxy().register(), drain]);
     cluster.put(&web(1));
     cluster.settle();
-    let old = cluster.counted("/web").remove(0);
+    let old = cluster.counted_instances("/web").remove(0);
     let agent = cluster.row(&old).task.as_ref().unwrap().agent.clone();
     cluster.record(vec![Command::DrainAgent { agent, deadline: None }]);
     cluster.plan();
     cluster.place();
-    let new = cluster.counted("/web").into_iter().find(|id| *id != old).unwrap();
+    let new = cluster.counted_instances("/web").into_iter().find(|id| *id != old).unwrap();
     let task = cluster.row(&new).task.clone().unwrap();
     let running = TaskStatus::new(TaskState::Running, cluster.now(), "");
     cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, running)] }]);
     assert_eq!(cluster.plan(), 0, "the replacement is not ready for requests");
     cluster.record(vec![an_agent("a3").register()]);
-    assert_eq!((cluster.plan(), cluster.counted("/web")), (1, vec![new]));
+    assert_eq!((cluster.plan(), cluster.counted_instances("/web")), (1, vec![new]));
 }
 
 #[test]
@@ -123,13 +126,13 @@ fn replaces_killed_instances_instead_of_returning_them() {
     let mut cluster = with_proxies();
     cluster.put(&web(1));
     cluster.settle();
-    let killed = cluster.counted("/web");
+    let killed = cluster.counted_instances("/web");
     let goal = crate::domain::Goal::Decommissioned;
     cluster.record(vec![Command::SetGoal { instances: killed.clone(), goal, reason: "killed".into() }]);
     let commands = decide(&mut cluster);
     cluster.record(commands);
     assert_eq!(draining(&cluster.state).len(), 1);
-    assert!(cluster.counted("/web").len() == 1 && cluster.counted("/web") != killed);
+    assert!(cluster.counted_instances("/web").len() == 1 && cluster.counted_instances("/web") != killed);
 }
 
 #[test]
@@ -157,17 +160,19 @@ fn upgrade_waits_until_new_instances_are_ready() {
     cluster.put(&web(1));
     cluster.settle();
     cluster.deploy(&web(1).cmd("new"));
-    let old = cluster.counted("/web");
+    let old = cluster.counted_instances("/web");
     let commands = decide(&mut cluster);
     cluster.record(commands);
     cluster.place();
-    let new = cluster.counted("/web").into_iter().find(|id| !old.contains(id)).unwrap();
+    let new = cluster.counted_instances("/web").into_iter().find(|id| !old.contains(id)).unwrap();
     report(&mut cluster, &new, false);
     assert_eq!((decide(&mut cluster), routed(&cluster)), (vec![], old.clone()));
     report(&mut cluster, &new, true);
-    let commands = decide(&mut cluster);
-    cluster.record(commands);
-    assert_eq!((draining(&cluster.state).len(), routed(&cluster)), (1, vec![new]));
+    for drains in [0, 1] {
+        let commands = decide(&mut cluster);
+        cluster.record(commands);
+        assert_eq!((draining(&cluster.state).len(), routed(&cluster)), (drains, vec![new.clone()]));
+    }
 }
 
 #[test]
@@ -180,11 +185,15 @@ fn upgrade_does_not_wait_for_apps_that_never_listen() {
     let commands = decide(&mut cluster);
     cluster.record(commands);
     cluster.place();
-    let new = cluster.counted("/web").into_iter().find(|other| *other != id).unwrap();
+    let new = cluster.counted_instances("/web").into_iter().find(|other| *other != id).unwrap();
     report(&mut cluster, &new, false);
-    let commands = decide(&mut cluster);
-    cluster.record(commands);
-    assert_eq!((draining(&cluster.state).len(), stopped(&cluster.state)), (0, 1));
+    assert_eq!(decide(&mut cluster), [], "it may crash soon");
+    cluster.advance_time(crate::domain::MIN_READY);
+    for stops in [0, 1] {
+        let commands = decide(&mut cluster);
+        cluster.record(commands);
+        assert_eq!((draining(&cluster.state).len(), stopped(&cluster.state)), (0, stops));
+    }
 }
 
 /// Reports a task as running.
@@ -274,8 +283,11 @@ proptest! {
         let rows = cluster.state.instances.values().filter(|row| row.task.as_ref().is_some_and(is_running));
         let running: Vec<InstanceId> = rows.map(|row| row.id.clone()).collect();
         running.iter().for_each(|id| report(&mut cluster, id, true));
-        cluster.advance_time(Duration::from_secs(3_600));
-        cluster.settle();
+        // Each launch restarts the backoff, and at most four instances wait for it.
+        for _ in 0..4 {
+            cluster.advance_time(Duration::from_secs(3_600));
+            cluster.settle();
+        }
         let wanted = cluster.state.current(&AppId::parse("/web").unwrap()).unwrap().spec.instances;
         prop_assert_eq!(capacity(&cluster.state).0, wanted);
     }

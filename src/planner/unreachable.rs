@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use super::Intent;
 use super::app_instances::{AppInstances, is_unreachable, serves};
-use crate::domain::{InstanceId, Timestamp, UnreachableStrategy};
+use crate::domain::{AppId, InstanceId, Timestamp, UnreachableStrategy};
 use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
 pub(super) struct UnreachableInstances {
     pub(super) to_deactivate: Vec<InstanceId>,
+    /// Pairs of a lost instance and its replacement.
+    pub(super) replaced: Vec<(InstanceId, InstanceId)>,
     pub(super) expunged: Vec<InstanceId>,
     pub(super) restored: Vec<InstanceId>,
     pub(super) surplus: Vec<Intent>,
@@ -24,21 +26,31 @@ impl UnreachableInstances {
         app_instances: &AppInstances<'_>,
         target: u32,
         now: Timestamp,
+        new_id: &mut dyn FnMut(&AppId) -> InstanceId,
     ) {
         // Deployments do not wait for these instances. They are stopped when their agent returns.
         self.expunged.extend(app_instances.stopping_unreachable.iter().map(|row| row.id.clone()));
         for row in app_instances.counted.iter().chain(&app_instances.inactive) {
-            self.add_unreachable(state, row, now);
+            self.add_unreachable(state, row, now, new_id);
         }
         self.add_returned(state, app_instances, target);
     }
 
-    fn add_unreachable(&mut self, state: &ClusterState, row: &InstanceRow, now: Timestamp) {
+    fn add_unreachable(
+        &mut self,
+        state: &ClusterState,
+        row: &InstanceRow,
+        now: Timestamp,
+        new_id: &mut dyn FnMut(&AppId) -> InstanceId,
+    ) {
         let Some(task) = row.task.as_ref().filter(|_| is_unreachable(row)) else { return };
         let Some(since) = task.unreachable_since else { return };
-        let strategy = state.app_version_of(row).map(|content| content.spec.unreachable).unwrap_or_default();
+        let strategy = state.app_version_of(row).map(|content| content.spec.unreachable_strategy());
+        let strategy = strategy.unwrap_or_default();
         let UnreachableStrategy::After { inactive, expunge } = strategy else { return };
-        if self.is_due(since, expunge, now) {
+        if !task.inactive && self.is_due(since, inactive.min(expunge), now) && state.is_kept_by_upgrade(row) {
+            self.replaced.push((row.id.clone(), new_id(&row.app)));
+        } else if self.is_due(since, expunge, now) {
             self.expunged.push(row.id.clone());
         } else if !task.inactive && self.is_due(since, inactive, now) {
             self.to_deactivate.push(row.id.clone());
@@ -55,40 +67,55 @@ impl UnreachableInstances {
     }
 
     /// Restores a returned instance if fewer than `target` others serve; its replacement is then removed as
-    /// surplus. One that does not serve is restored only if the app has fewer than `target` instances.
+    /// surplus. One that does not serve is restored only if the app has fewer than `target` instances, and one of an
+    /// earlier version only during an upgrade, which replaces it.
     fn add_returned(&mut self, state: &ClusterState, app_instances: &AppInstances<'_>, target: u32) {
-        if app_instances.reconnected.is_empty() {
-            return;
-        }
-        let keep_serving = Some(target);
+        let Some(first) = app_instances.reconnected.first() else { return };
+        // The replacement needs the same agent, so the returned instance has to stop first.
+        let blocks_replacement =
+            state.current(&first.app).is_some_and(|content| content.spec.is_on_every_agent());
+        let keep_serving = Some(if blocks_replacement { 0 } else { target });
         let target = usize::try_from(target).unwrap_or(usize::MAX);
         let mut surplus = Vec::new();
         let mut serving = app_instances.counted.iter().filter(|row| serves(state, row)).count();
         let mut counted = app_instances.counted.len();
+        let has_capacity = state.capacity_of(&first.app);
+        let mut capacity = app_instances.counted.iter().filter(|row| has_capacity(row)).count();
         for row in &app_instances.reconnected {
             let is_serving = serves(state, row);
-            let is_needed = if is_serving { serving < target } else { counted < target };
-            if !is_needed {
+            // During an upgrade, others may serve but get no requests yet.
+            let is_capacity_needed = has_capacity(row) && capacity < target;
+            let is_needed =
+                is_capacity_needed || if is_serving { serving < target } else { counted < target };
+            let is_upgrading = || state.apps.get(&row.app).is_some_and(|app| app.rollout.is_some());
+            if state.is_outdated(row) && !is_upgrading() {
+                // An outdated instance that is not stopped here keeps serving until its replacements serve.
+                if !is_serving || capacity >= target || blocks_replacement {
+                    surplus.push(row.id.clone());
+                }
+                continue;
+            }
+            if !is_needed && !state.is_paused(&row.app) {
                 surplus.push(row.id.clone());
                 continue;
             }
             serving += usize::from(is_serving);
+            capacity += usize::from(has_capacity(row));
             counted += 1;
             self.restored.push(row.id.clone());
         }
-        if let Some(first) = app_instances.reconnected.first() {
-            let reason = "returned after it was replaced";
-            self.surplus.extend(Intent::decommission(state, &first.app, surplus, keep_serving, reason));
-        }
+        let reason = "returned after it was replaced";
+        self.surplus.extend(Intent::decommission(state, &first.app, surplus, keep_serving, reason));
     }
 
     pub(super) fn into_intents(self) -> Vec<Intent> {
-        let intent = |ids: Vec<InstanceId>, intent: fn(Vec<InstanceId>) -> Intent| {
-            (!ids.is_empty()).then(|| intent(ids))
-        };
+        fn intent<T>(instances: Vec<T>, intent: fn(Vec<T>) -> Intent) -> Option<Intent> {
+            (!instances.is_empty()).then(|| intent(instances))
+        }
+        let replaced = intent(self.replaced, Intent::ReplaceLost);
         let restored = intent(self.restored, Intent::RestoreInstances);
         let expunged = intent(self.expunged, Intent::Expunge);
         let inactive = intent(self.to_deactivate, Intent::MarkInactive);
-        restored.into_iter().chain(self.surplus).chain(expunged).chain(inactive).collect()
+        restored.into_iter().chain(self.surplus).chain(replaced).chain(expunged).chain(inactive).collect()
     }
 }

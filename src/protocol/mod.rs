@@ -9,7 +9,10 @@
 //! * An agent repeats a status update until the leader acknowledges it. The leader does so after the update is
 //!   committed.
 
+mod catalog;
+mod exec;
 mod routes;
+mod traffic;
 
 use std::fmt;
 use std::time::Duration;
@@ -17,10 +20,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, ClusterId, PortRanges, TaskId, TaskLaunch, TaskStatus, UpdateId,
+    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, InstanceId, PortRanges, TaskId, TaskLaunch,
+    TaskStatus, UpdateId,
 };
 
+pub use catalog::{
+    AppEndpoints, CatalogChanges, DATACENTER, EndpointGroup, EndpointStatus, InstanceEndpoint, MasterAddress,
+    Node,
+};
+pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
+pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic, Traffic};
 
 /// A connection uses the lower version of the master's and the agent's.
 pub const PROTOCOL_VERSION: u16 = 1;
@@ -67,9 +77,13 @@ pub enum FromAgent {
     /// Tasks that the agent has found without a record of them. Sent repeatedly until the leader assigns or stops
     /// them, or they end.
     OrphanedTasks { tasks: Vec<OrphanedTask> },
+    /// Explains why a task failed. Sent once, after the status that reports the failure.
+    Evidence { task: TaskId, evidence: Evidence },
     /// State of the proxy on the agent's host. Sent when it changes, and after each registration. An agent
     /// without a proxy never sends it.
     RoutesApplied(RoutesApplied),
+    /// Instances whose persistent volumes the agent has, without a task. Sent repeatedly.
+    UnusedVolumes { instances: Vec<InstanceId> },
 }
 
 /// Whether a heartbeat needs no response. At least every other heartbeat gets one.
@@ -120,6 +134,9 @@ pub struct Register {
     /// Ports of the agent's ranges that other programs use.
     #[serde(default)]
     pub held_ports: PortRanges,
+    /// Whether the agent answers DNS queries, and needs [`FromMaster::Catalog`] for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_dns: bool,
     /// All tasks except those whose end was acknowledged.
     #[serde(default)]
     pub tasks: Vec<TaskReport>,
@@ -167,8 +184,12 @@ pub enum FromMaster {
     Acknowledge { fence: Fence, updates: Vec<UpdateId> },
     /// Sent to agents with a proxy: in full after their first report, then when endpoints change.
     Routes(Routes),
+    /// Sent to agents that answer DNS queries: in full after the registration, then when it changes.
+    Catalog(CatalogChanges),
     /// Sent only while the leader is in contact with its quorum.
     HeartbeatAck { fence: Fence, seq: u64 },
+    /// Delete the persistent volumes of these instances, which do not exist any more.
+    RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -58,7 +58,7 @@ fn default_weight() -> u32 {
     1
 }
 
-/// What a proxy does now. Replaces its previous report.
+/// The current state of a proxy. Replaces its previous report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesApplied {
     /// Fence of the table in use; `None` if the proxy has none.
@@ -74,6 +74,6 @@ pub struct RoutesApplied {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedPort {
     pub service_port: u16,
-    /// For people, for example `address already in use by pid 4711 (nginx)`.
+    /// A message for users, for example `port is already in use by nginx, process 4711`.
     pub reason: String,
 }

@@ -6,30 +6,29 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 
 use super::ProxyError;
 use crate::env;
-use crate::protocol::{Routes, RoutesApplied};
+use crate::protocol::{ProxyReport, Routes};
 use crate::transport::Connection;
 
 /// An agent that does not read a report within this time is disconnected.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Replaces the socket of a proxy that has ended.
-pub async fn bind(path: &Path) -> Result<UnixListener, ProxyError> {
-    if UnixStream::connect(path).await.is_ok() {
-        return Err(ProxyError::AlreadyRunning(path.to_owned()));
-    }
+/// Listens on `path`, atomically replacing the socket of a previous proxy.
+pub fn bind(path: &Path) -> Result<UnixListener, ProxyError> {
     let bind = || {
-        match std::fs::remove_file(path) {
+        let new = path.with_extension("new");
+        match std::fs::remove_file(&new) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let listener = UnixListener::bind(path)?;
-        std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
+        let listener = UnixListener::bind(&new)?;
+        std::fs::set_permissions(&new, Permissions::from_mode(0o600))?;
+        std::fs::rename(new, path)?;
         Ok(listener)
     };
     bind().map_err(|source| ProxyError::Socket { path: path.to_owned(), source })
@@ -50,14 +49,14 @@ pub fn is_same_socket(path: &Path, id: Option<(u64, u64)>) -> bool {
 pub async fn serve(
     listener: UnixListener,
     routes: mpsc::Sender<Routes>,
-    reports: watch::Receiver<RoutesApplied>,
+    reports: watch::Receiver<ProxyReport>,
 ) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (routes, reports) = (routes.clone(), reports.clone());
                 env::spawn(async move {
-                    match serve_agent(stream, routes, reports).await {
+                    match exchange(Connection::local(stream), routes, reports).await {
                         Ok(()) => tracing::info!("agent disconnected"),
                         Err(error) => tracing::warn!(%error, "connection to agent failed"),
                     }
@@ -71,12 +70,12 @@ pub async fn serve(
     }
 }
 
-async fn serve_agent(
-    stream: UnixStream,
+/// Receives tables and sends reports until the other side closes the connection.
+pub async fn exchange(
+    mut agent: Connection,
     routes: mpsc::Sender<Routes>,
-    mut reports: watch::Receiver<RoutesApplied>,
+    mut reports: watch::Receiver<ProxyReport>,
 ) -> io::Result<()> {
-    let mut agent = Connection::local(stream);
     reports.mark_changed();
     loop {
         tokio::select! {

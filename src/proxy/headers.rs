@@ -8,7 +8,8 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// Headers that concern one connection only. Source: RFC 9110, section 7.6.1.
-const HOP_BY_HOP: [HeaderName; 5] = [
+static HOP_BY_HOP: [HeaderName; 6] = [
+    header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
     header::TE,
@@ -16,8 +17,14 @@ const HOP_BY_HOP: [HeaderName; 5] = [
     header::UPGRADE,
 ];
 
-/// Removes hop-by-hop headers, including those that `Connection` names.
-pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+/// Removes hop-by-hop headers, including those that `Connection` names. Returns the protocol if the message
+/// requests or confirms an upgrade.
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
+    // Many messages have none, and one pass over the names is faster than a lookup of each.
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return None;
+    }
+    let protocol = upgrade_protocol(headers);
     if let header::Entry::Occupied(connection) = headers.entry(header::CONNECTION) {
         let (_, values) = connection.remove_entry_mult();
         let values: Vec<HeaderValue> = values.collect();
@@ -25,13 +32,13 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
             headers.remove(name.trim());
         }
     }
-    for name in HOP_BY_HOP {
+    for name in &HOP_BY_HOP {
         headers.remove(name);
     }
+    protocol
 }
 
-/// The protocol that the sender wants to switch to, or switches to.
-pub fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
+fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
     let names = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let has_upgrade =
@@ -85,8 +92,7 @@ mod tests {
             ("upgrade", "websocket"),
             ("accept", "*/*"),
         ]);
-        assert_eq!(upgrade_protocol(&map).unwrap(), "websocket");
-        remove_hop_by_hop(&mut map);
+        assert_eq!(remove_hop_by_hop(&mut map).unwrap(), "websocket");
         assert_eq!(map, headers(&[("accept", "*/*")]));
         assert!(upgrade_protocol(&headers(&[("upgrade", "h2c")])).is_none());
     }

@@ -1,4 +1,4 @@
-//! HTTP mode: each request of a connection goes to an instance of its own choice.
+//! HTTP mode: the proxy chooses an instance for each request, not for each connection.
 
 use std::convert::Infallible;
 use std::io;
@@ -27,7 +27,7 @@ use crate::env;
 
 /// Larger request heads are refused with status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Instances to which one request is sent or tried to be sent.
+/// Maximum number of attempts to forward one request.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Time-outs are multiples of this interval, so that a connection needs one timer and a request none.
@@ -36,7 +36,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_REQUEST_CHECKS_MAX: u32 = 3;
 /// Idle connections are closed after 3 minutes. Longer than clients usually keep them.
 const IDLE_CHECKS_MAX: u32 = 18;
-/// Idle connections are closed after 10 to 20 s while others wait because there are too many.
+/// Idle connections are closed after 10 to 20 s while the connection limit is reached.
 const IDLE_CHECKS_MAX_IF_FULL: u32 = 1;
 /// During a request, no byte for 10 minutes ends the connection, after a response with status 504 if possible.
 const STALLED_CHECKS_MAX: u32 = 60;
@@ -94,7 +94,7 @@ pub async fn serve(
     loop {
         tokio::select! {
             biased;
-            // Errors concern this client only, which knows them.
+            // Errors affect only this client, so they are not logged.
             _ = connection.as_mut() => return,
             () = closed.as_mut(), if !is_closing => {
                 is_closing = true;
@@ -152,9 +152,17 @@ impl ClientConnection {
             return self.error(StatusCode::BAD_REQUEST, "expected one Host header");
         }
         let upgrade = prepare(&mut request, &self.address);
+        let started_at = Instant::now();
         match self.forward(request).await {
-            Ok(exchange) => self.respond_with(exchange, upgrade),
-            Err((status, reason)) => self.error(status, &reason),
+            Ok(exchange) => {
+                self.service.counts.count_response(exchange.response.status().as_u16());
+                self.service.response_times.record(started_at.elapsed());
+                self.respond_with(exchange, upgrade)
+            }
+            Err((status, reason)) => {
+                self.service.counts.count_failure();
+                self.error(status, &reason)
+            }
         }
     }
 
@@ -164,8 +172,11 @@ impl ClientConnection {
         let mut last_error = None;
         // A request that was sent completely may have had an effect. It is repeated only if that does not matter.
         let mut repeat = repeatable_copy(&request);
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let Some(upstream) = self.service.begin_request(&tried) else { break };
+            if attempt > 0 {
+                self.service.counts.count_retry();
+            }
             let mut sender = match self.sender(&upstream).await {
                 Ok(sender) => sender,
                 Err(error) => {
@@ -215,12 +226,8 @@ impl ClientConnection {
         if let Some(sender) = upstream.take_idle(self.worker) {
             return Ok(sender);
         }
-        let io = TokioIo::new(upstream.connect().await?);
-        let (sender, connection) =
-            hyper::client::conn::http1::handshake(io).await.map_err(io::Error::other)?;
-        // Ends when the sender is dropped, or when the instance closes the connection.
-        env::spawn(connection.with_upgrades());
-        Ok(sender)
+        // Boxed, because this large future would otherwise be copied with every request.
+        Box::pin(connect(upstream)).await
     }
 
     fn respond_with(
@@ -229,11 +236,11 @@ impl ClientConnection {
         upgrade: Option<OnUpgrade>,
     ) -> Response<ResponseBody> {
         let Exchange { mut response, sender, upstream } = exchange;
-        let protocol = headers::upgrade_protocol(response.headers());
-        headers::remove_hop_by_hop(response.headers_mut());
-        // The version on this connection, whatever the instance uses.
+        let protocol = headers::remove_hop_by_hop(response.headers_mut());
+        // The instance's HTTP version does not apply to the client's connection.
         *response.version_mut() = Version::HTTP_11;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            self.close_if_replaced(&mut response);
             return response.map(|body| ResponseBody::forwarded(body, Arc::clone(&self), sender, upstream));
         }
         let (Some(client_side), Some(protocol)) = (upgrade, protocol) else {
@@ -255,11 +262,19 @@ impl ClientConnection {
     }
 
     fn error(self: Arc<Self>, status: StatusCode, reason: &str) -> Response<ResponseBody> {
-        let mut response = Response::new(ResponseBody::text(format!("{reason}\n"), self));
+        let mut response = Response::new(());
         *response.status_mut() = status;
         let text = HeaderValue::from_static("text/plain; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, text);
-        response
+        self.close_if_replaced(&mut response);
+        response.map(|()| ResponseBody::text(format!("{reason}\n"), self))
+    }
+
+    /// Makes the client connect to the next proxy for its next request.
+    fn close_if_replaced<T>(&self, response: &mut Response<T>) {
+        if self.service.is_replaced.load(Ordering::Relaxed) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
     }
 
     fn app(&self) -> String {
@@ -274,10 +289,20 @@ struct Exchange {
     upstream: OpenRequest,
 }
 
+async fn connect(upstream: &Upstream) -> io::Result<RequestSender> {
+    let io = TokioIo::new(upstream.connect().await?);
+    // Most requests are small, and `send` costs the kernel less than `writev`.
+    let handshake = hyper::client::conn::http1::Builder::new().writev(false).handshake(io);
+    let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+    // Ends when the sender is dropped, or when the instance closes the connection.
+    env::spawn(connection.with_upgrades());
+    Ok(sender)
+}
+
 /// Changes the head of a client's request to what the instance gets. Returns the client's side of an upgrade if the
 /// request asks for one.
 fn prepare(request: &mut Request<Incoming>, client: &HeaderValue) -> Option<OnUpgrade> {
-    // A target with host replaces the header. Source: RFC 9112, section 3.2.2.
+    // The host in an absolute URI replaces the `Host` header. Source: RFC 9112, section 3.2.2.
     if let Some(authority) = request.uri().authority()
         && let Ok(host) = HeaderValue::from_str(authority.as_str())
     {
@@ -288,15 +313,18 @@ fn prepare(request: &mut Request<Incoming>, client: &HeaderValue) -> Option<OnUp
     if request.headers().contains_key(header::HOST) {
         *request.version_mut() = Version::HTTP_11;
     }
-    let protocol = headers::upgrade_protocol(request.headers());
-    headers::remove_hop_by_hop(request.headers_mut());
+    let protocol = headers::remove_hop_by_hop(request.headers_mut());
+    if request.body().size_hint().exact().is_none() {
+        // Without this header, hyper sends a GET request without its body.
+        request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
     headers::add_forwarded(request.headers_mut(), client);
     let protocol = protocol?;
     headers::set_upgrade(request.headers_mut(), protocol);
     Some(hyper::upgrade::on(request))
 }
 
-/// A copy of a request without body whose repetition has no further effect.
+/// Copies a request for a retry. `None` unless the request is idempotent and has no body.
 fn repeatable_copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     if !request.method().is_idempotent() || !request.body().is_end_stream() {
         return None;

@@ -2,22 +2,25 @@
 //! instances.
 //!
 //! One process per host. The agent starts it and sends it routing tables over a Unix socket (`control`): [`Routes`] in
-//! one direction, [`RoutesApplied`](crate::protocol::RoutesApplied) in the other. The proxy outlives the agent and keeps
-//! using its last table. The main thread applies tables (`table`), one thread per CPU serves clients (`workers`).
+//! one direction, [`ProxyReport`] in the other. The proxy outlives the agent and keeps using its last table. The main thread
+//! applies tables (`table`), one thread per CPU serves clients (`workers`). If a proxy runs already, a new one takes over
+//! from it (`handover`).
 
 mod activity;
 mod balancer;
 mod control;
+mod handover;
 mod headers;
 mod http;
 mod response_body;
 mod service;
+mod statistics;
 mod table;
 mod tunnel;
 mod upstream;
 mod workers;
 
-use std::future::Future;
+use std::future::{Future, pending};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -26,12 +29,14 @@ use std::time::Duration;
 
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+use self::handover::{Inheritance, Predecessor};
 use self::table::RoutingTable;
 use self::workers::Workers;
 use crate::env;
-use crate::protocol::Routes;
+use crate::protocol::{ProxyReport, Routes};
 
 /// Idle time after which the kernel checks whether the peer of a connection still exists.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
@@ -42,13 +47,15 @@ const ROUTES_MAX: usize = 16;
 /// How often expired idle connections are closed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long connections may last after another proxy has taken over.
+const REPLACED_TIME_MAX: Duration = Duration::from_secs(600);
 /// How long open requests and connections may last after a request to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    #[error("another proxy uses the socket {0}; stop it first")]
-    AlreadyRunning(PathBuf),
+    #[error("cannot take over from the running proxy: {0}; stop it first")]
+    Handover(#[source] io::Error),
     #[error("cannot listen on the socket {path}: {source}; check its directory")]
     Socket { path: PathBuf, source: io::Error },
     #[error("cannot start threads: {0}; raise the limits of processes and open files")]
@@ -73,49 +80,82 @@ pub fn run(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) -> Res
 }
 
 async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) -> Result<(), ProxyError> {
-    let agents = control::bind(socket).await?;
-    let socket_id = control::socket_id(socket);
     // Each connection of a client may need one to an instance. The rest is for listeners and idle connections.
     let connections_max = env::open_files::client_connections_max().min(CONNECTIONS_MAX);
     let workers = Workers::start(listen, connections_max).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers);
+    let mut predecessor = take_over(socket, &mut table).await.map_err(ProxyError::Handover)?;
+    let agents = control::bind(socket)?;
+    let successors = control::bind(&handover::socket_path(socket))?;
+    let socket_id = control::socket_id(socket);
     let (routes, mut received) = mpsc::channel::<Routes>(ROUTES_MAX);
-    let reports = watch::Sender::new(table.report());
-    let control = env::spawn(control::serve(agents, routes, reports.subscribe()));
+    let reports = watch::Sender::new(ProxyReport { routes: table.report(), traffic: table.traffic() });
+    let control = env::spawn(control::serve(agents, routes.clone(), reports.subscribe()));
+    let mut successor: Option<Successor> = None;
     let mut cleanup = interval(CLEANUP_INTERVAL);
     cleanup.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut retry_at = Instant::now() + BIND_RETRY_INTERVAL;
-    tracing::info!(%listen, socket = %socket.display(), "proxy started");
+    tracing::info!(%listen, socket = %socket.display(), replaces = predecessor.is_some(), "proxy started");
 
     let mut stop = pin!(stop);
     loop {
+        let mut must_respond = false;
         tokio::select! {
             () = stop.as_mut() => break,
             Some(routes) = received.recv() => {
+                if let Some(predecessor) = &predecessor {
+                    predecessor.apply(routes.clone()).await;
+                }
                 table.apply(routes).await;
                 // Each table gets a response, even if it changes nothing.
-                reports.send_replace(table.report());
-                continue;
+                must_respond = true;
             }
             () = table.drained() => {}
-            _ = cleanup.tick() => {
-                if !control::is_same_socket(socket, socket_id) {
-                    tracing::info!("the socket was removed, so no agent can find this proxy");
-                    break;
+            is_running = changed(&mut predecessor) => {
+                if !is_running {
+                    tracing::info!("the previous proxy has ended");
+                    predecessor = None;
                 }
+            }
+            Ok((stream, _)) = successors.accept(), if successor.is_none() => {
+                let Some((listeners, inherited)) = table.inheritance() else { break };
+                match handover::hand_over(stream, listeners, inherited).await {
+                    Ok(connection) => {
+                        tracing::info!("another proxy has taken over");
+                        table.set_replaced();
+                        let exchange = control::exchange(connection, routes.clone(), reports.subscribe());
+                        successor = Some(Successor { since: Instant::now(), connection: env::spawn(exchange) });
+                    }
+                    Err(error) => tracing::warn!(%error, "another proxy failed to take over"),
+                }
+            }
+            _ = cleanup.tick() => {
                 table.close_expired_connections();
+                match &successor {
+                    // The successor has ended, so no more routing tables arrive.
+                    Some(successor) if successor.connection.is_finished() => break,
+                    Some(successor) if successor.since.elapsed() > REPLACED_TIME_MAX => break,
+                    Some(_) if predecessor.is_none() && table.connections() == 0 => break,
+                    None if !control::is_same_socket(socket, socket_id) => {
+                        tracing::info!("the socket was removed, so no agent can find this proxy");
+                        break;
+                    }
+                    _ => {}
+                }
+                let traffic = table.traffic();
+                reports.send_if_modified(|report| replace(&mut report.traffic, traffic));
                 if Instant::now() >= retry_at {
                     table.retry_closed_ports().await;
                     retry_at = Instant::now() + BIND_RETRY_INTERVAL;
                 }
             }
         }
-        let report = table.report();
-        reports.send_if_modified(|previous| {
-            let is_changed = *previous != report;
-            *previous = report;
-            is_changed
-        });
+        let own = table.report();
+        let joint = match &predecessor {
+            Some(predecessor) => predecessor.join(own),
+            None => own,
+        };
+        reports.send_if_modified(|report| replace(&mut report.routes, joint) || must_respond);
     }
 
     tracing::info!("proxy stopping");
@@ -123,11 +163,41 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     // Another proxy can start now.
     control.abort();
     if control::is_same_socket(socket, socket_id) {
-        let _may_be_gone = std::fs::remove_file(socket);
+        for socket in [socket, &handover::socket_path(socket)] {
+            let _may_be_gone = std::fs::remove_file(socket);
+        }
     }
-    drop(reports);
+    drop((reports, successors));
     if timeout(STOP_TIMEOUT, table.wait_until_idle()).await.is_err() {
         tracing::warn!("closed connections that were still open");
     }
     Ok(())
+}
+
+/// The proxy that has replaced this one.
+struct Successor {
+    since: Instant,
+    connection: JoinHandle<io::Result<()>>,
+}
+
+/// Takes the service ports over from a proxy that uses the same socket.
+async fn take_over(socket: &Path, table: &mut RoutingTable) -> io::Result<Option<Predecessor>> {
+    let Some(mut inheritance) = Inheritance::claim(socket).await? else { return Ok(None) };
+    table.inherit(std::mem::take(&mut inheritance.listeners), inheritance.routes.clone()).await;
+    inheritance.confirm().await.map(Some)
+}
+
+/// Waits until the previous proxy has reported. Returns `false` when it has ended.
+async fn changed(predecessor: &mut Option<Predecessor>) -> bool {
+    match predecessor {
+        Some(predecessor) => predecessor.changed().await,
+        None => pending().await,
+    }
+}
+
+/// Returns whether this changes the value.
+fn replace<T: PartialEq>(value: &mut T, new: T) -> bool {
+    let is_changed = *value != new;
+    *value = new;
+    is_changed
 }

@@ -44,7 +44,7 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let frame = Pin::new(&mut self.content).poll_frame(cx);
-        // Trailers are the last frame. The server does not ask for more after them.
+        // Trailers are the last frame. hyper does not poll again after them.
         self.has_ended = match &frame {
             Poll::Ready(None) => true,
             Poll::Ready(Some(Ok(frame))) => frame.is_trailers(),
@@ -65,7 +65,7 @@ impl Body for ResponseBody {
 impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.client.end_request();
-        // The server does not ask for more after the last byte of a body with known length.
+        // hyper does not poll again after the last byte of a body with known length.
         let has_ended = self.has_ended || self.content.is_end_stream();
         if let Some((sender, request)) = self.source.take()
             && has_ended

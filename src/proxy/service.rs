@@ -1,16 +1,18 @@
 //! What the workers know about one service port.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::{ArcSwap, Guard};
 use tokio_util::sync::CancellationToken;
 
 use super::balancer::Balancer;
+use super::statistics::{RequestCounts, ResponseTimes};
 use super::upstream::{OpenRequest, Upstream};
 use crate::domain::AppId;
 use crate::protocol::TrafficMode;
 
-/// Each try fails only if the instance left the table at that moment.
+/// Maximum attempts to choose an instance. An attempt fails only if the instance left the table at that moment.
 const CHOICES_MAX: usize = 10;
 
 pub struct Service {
@@ -18,6 +20,10 @@ pub struct Service {
     routes: ArcSwap<ActiveRoutes>,
     /// Cancelled when the port is closed: connections end after their current request.
     pub closed: CancellationToken,
+    /// Another proxy accepts new connections. This proxy's connections end after their next response.
+    pub is_replaced: Arc<AtomicBool>,
+    pub counts: RequestCounts,
+    pub response_times: ResponseTimes,
 }
 
 /// The routes of a service port that are in use.
@@ -28,8 +34,14 @@ pub struct ActiveRoutes {
 }
 
 impl Service {
-    pub fn new(port: u16, routes: ActiveRoutes, closed: CancellationToken) -> Self {
-        Self { port, routes: ArcSwap::from_pointee(routes), closed }
+    pub fn new(
+        port: u16,
+        routes: ActiveRoutes,
+        closed: CancellationToken,
+        is_replaced: Arc<AtomicBool>,
+    ) -> Self {
+        let (routes, counts) = (ArcSwap::from_pointee(routes), RequestCounts::default());
+        Self { port, routes, closed, is_replaced, counts, response_times: ResponseTimes::default() }
     }
 
     pub fn routes(&self) -> Guard<Arc<ActiveRoutes>> {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -13,10 +15,15 @@ use super::upstream::Upstream;
 use super::workers::{Listeners, Workers};
 use crate::domain::TaskId;
 use crate::env;
-use crate::protocol::{ClosedPort, Fence, Routes, RoutesApplied, ServiceRoutes};
+use crate::protocol::{
+    ClosedPort, DurationHistogram, Fence, Routes, RoutesApplied, ServiceRoutes, ServiceTraffic, Traffic,
+};
 
-/// Ports for which the process that uses them is searched in one pass. A search takes up to 50 ms.
+/// Maximum searches per pass for the process that occupies a port. A search takes up to 50 ms.
 const SEARCHES_MAX: usize = 5;
+
+/// Maximum number of service ports with their own metrics. The lowest port numbers are chosen.
+const PORTS_WITH_METRICS_MAX: usize = 1_000;
 
 pub struct RoutingTable {
     workers: Workers,
@@ -28,6 +35,10 @@ pub struct RoutingTable {
     drained: Arc<Notify>,
     /// Parent of all [`Service::closed`].
     closed: CancellationToken,
+    /// Another proxy listens on the service ports.
+    is_replaced: Arc<AtomicBool>,
+    /// Response times of service ports that were removed.
+    earlier_durations: DurationHistogram,
 }
 
 struct ServicePort {
@@ -54,10 +65,12 @@ impl RoutingTable {
             draining: Vec::new(),
             drained: Arc::default(),
             closed: CancellationToken::new(),
+            is_replaced: Arc::default(),
+            earlier_durations: DurationHistogram::default(),
         }
     }
 
-    /// Applies a table of the agent unless a newer one is in use. Changes need a table to which they apply.
+    /// Applies a table of the agent unless a newer one is in use. Ignores incremental changes before the first full table.
     pub async fn apply(&mut self, routes: Routes) {
         let is_next = self.fence.as_ref().is_none_or(|fence| routes.fence.is_at_least(fence));
         let is_other_cluster = self.fence.as_ref().is_some_and(|fence| fence.cluster != routes.fence.cluster);
@@ -108,8 +121,14 @@ impl RoutingTable {
                 ServicePort { upstreams, ..previous }
             }
             None => {
-                let service = Arc::new(Service::new(port, active, self.closed.child_token()));
-                let state = match self.workers.listen(&service) {
+                let (closed, is_replaced) = (self.closed.child_token(), Arc::clone(&self.is_replaced));
+                let service = Arc::new(Service::new(port, active, closed, is_replaced));
+                let listeners = if self.is_replaced() {
+                    Err(io::ErrorKind::AddrInUse.into())
+                } else {
+                    self.workers.listen(&service)
+                };
+                let state = match listeners {
                     Ok(listeners) => PortState::Open(listeners),
                     Err(error) => PortState::Closed { reason: bind_error(&error, None), was_searched: false },
                 };
@@ -129,6 +148,7 @@ impl RoutingTable {
         let routes = port.service.routes();
         let (app, mode) = (routes.app.clone(), routes.mode);
         port.service.publish(ActiveRoutes { app, mode, balancer: Balancer::default() });
+        self.earlier_durations.add(&port.service.response_times.histogram());
         self.drain(port.upstreams);
     }
 
@@ -163,13 +183,76 @@ impl RoutingTable {
         RoutesApplied { fence: self.fence.clone(), busy, closed_ports: closed_ports.collect() }
     }
 
+    pub fn traffic(&self) -> Traffic {
+        let mut durations = self.earlier_durations.clone();
+        self.ports.values().for_each(|port| durations.add(&port.service.response_times.histogram()));
+        let services = self.ports.iter().take(PORTS_WITH_METRICS_MAX).map(|(service_port, port)| {
+            let draining = self.draining.iter().filter(|upstream| upstream.service_port == *service_port);
+            let open = port.upstreams.values().chain(draining).map(|upstream| upstream.open());
+            ServiceTraffic {
+                service_port: *service_port,
+                results: port.service.counts.results(),
+                retries: port.service.counts.retries(),
+                open: u64::try_from(open.sum::<usize>()).unwrap_or(u64::MAX),
+                durations: port.service.response_times.histogram(),
+            }
+        });
+        Traffic { services: services.collect(), durations }
+    }
+
     pub fn close_expired_connections(&self) {
         let upstreams = self.ports.values().flat_map(|port| port.upstreams.values());
         upstreams.for_each(|upstream| upstream.close_expired());
     }
 
+    /// Takes over the listeners and the table of the previous proxy.
+    pub async fn inherit(&mut self, listeners: Vec<TcpListener>, routes: Routes) {
+        self.workers.inherit(listeners);
+        self.apply(routes).await;
+        self.workers.inherit(Vec::new());
+    }
+
+    /// What the next proxy inherits. `None` before the first table.
+    pub fn inheritance(&self) -> Option<(Vec<Arc<TcpListener>>, Routes)> {
+        let (mut listeners, mut services) = (Vec::new(), Vec::new());
+        for (service_port, port) in &self.ports {
+            if let PortState::Open(open) = &port.state {
+                listeners.extend(open.sockets.iter().cloned());
+            }
+            let routes = port.service.routes();
+            // The weights may be outdated until the agent sends its table.
+            let endpoints = port.upstreams.values().map(|upstream| upstream.endpoint.clone()).collect();
+            let (service_port, app, mode) = (*service_port, routes.app.clone(), routes.mode);
+            services.push(ServiceRoutes { service_port, app, mode, endpoints });
+        }
+        let fence = self.fence.clone()?;
+        Some((listeners, Routes { fence, full: true, services, removed: Vec::new() }))
+    }
+
+    /// Leaves new connections to the next proxy.
+    pub fn set_replaced(&mut self) {
+        self.is_replaced.store(true, Ordering::Relaxed);
+        for port in self.ports.values_mut() {
+            if let PortState::Open(listeners) = &mut port.state {
+                listeners.stop();
+            }
+        }
+    }
+
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+    }
+
+    /// Number of client connections.
+    pub fn connections(&self) -> usize {
+        self.workers.connections()
+    }
+
     /// Tries to listen on closed ports again, and finds out who uses them.
     pub async fn retry_closed_ports(&mut self) {
+        if self.is_replaced() {
+            return;
+        }
         let mut searches = 0;
         for (number, port) in &mut self.ports {
             let PortState::Closed { reason, was_searched } = &mut port.state else { continue };

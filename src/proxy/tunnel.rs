@@ -17,18 +17,25 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// probes of the kernel detect lost peers.
 const HALF_CLOSED_CHECKS_MAX: u32 = 60;
 
-/// Connects a client to an instance. If none accepts the connection, the client's is closed.
+/// Connects a client to an instance. If no instance accepts, closes the client's connection.
 pub async fn forward_connection(client: TcpStream, service: &Service) {
     let mut tried = Vec::new();
     while let Some(request) = service.begin_request(&tried) {
+        if !tried.is_empty() {
+            service.counts.count_retry();
+        }
         match request.connect().await {
-            Ok(upstream) => return copy(client, upstream).await,
+            Ok(upstream) => {
+                service.counts.count_connection();
+                return copy(client, upstream).await;
+            }
             Err(error) => {
                 tracing::debug!(task = %request.endpoint.task, %error, "connect failed");
                 tried.push(Arc::clone(&request));
             }
         }
     }
+    service.counts.count_failure();
 }
 
 /// Copies bytes until both directions have ended, or one of the connections fails.
@@ -43,7 +50,7 @@ pub async fn copy(
     let mut stall = StallDetector::default();
     loop {
         tokio::select! {
-            // Errors are those of the connections, which are closed in any case.
+            // Errors are ignored, since both connections are closed in any case.
             _ = &mut copy => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {
                 let checks = stall.check(activity.transfers());

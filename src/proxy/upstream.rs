@@ -83,8 +83,8 @@ impl Upstream {
 
     /// Counts a new request until the result is dropped. `None` if the instance is draining.
     ///
-    /// The request is counted before the check, and [`Upstream::drain`] reads the count after it has set the flag.
-    /// Hence, an instance without open requests gets none any more.
+    /// The request is counted before the check, and the count is read after [`Upstream::drain`] has set the flag.
+    /// Hence, once a draining instance has no open requests, it never gets another.
     pub fn begin(self: &Arc<Self>) -> Option<OpenRequest> {
         self.open.fetch_add(1, Ordering::SeqCst);
         let request = OpenRequest(Arc::clone(self));
@@ -197,7 +197,7 @@ impl Drop for OpenRequest {
 }
 
 fn millis_since_start() -> u64 {
-    // Never 0, which has a meaning of its own.
+    // Never 0, which means "not avoided" in `avoid_until`.
     millis(START.elapsed()) + 1
 }
 

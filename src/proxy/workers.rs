@@ -1,9 +1,10 @@
 //! Threads that serve clients. Each has its own runtime and its own listener for every service port; the kernel
 //! distributes new connections.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::service::Service;
 use super::{KEEPALIVE_TIME, http, tunnel};
@@ -34,10 +36,17 @@ pub struct Workers {
     /// One permit per client connection.
     connections: Arc<Semaphore>,
     connections_max: usize,
+    /// Listeners of the previous proxy, by service port.
+    inherited: BTreeMap<u16, Vec<StdTcpListener>>,
 }
 
 /// The listeners of one service port.
-pub struct Listeners(Vec<JoinHandle<()>>);
+pub struct Listeners {
+    /// Kept so that they can be handed over to the next proxy process.
+    pub sockets: Vec<Arc<StdTcpListener>>,
+    tasks: Vec<JoinHandle<()>>,
+    stop: CancellationToken,
+}
 
 impl Workers {
     /// Starts one thread per CPU. They run until the process ends.
@@ -45,28 +54,53 @@ impl Workers {
         let count = std::thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
         let runtimes = (0..count).map(|_| start_worker()).collect::<io::Result<_>>()?;
         let connections = Arc::new(Semaphore::new(connections_max));
-        Ok(Self { listen, runtimes, connections, connections_max })
+        Ok(Self { listen, runtimes, connections, connections_max, inherited: BTreeMap::new() })
     }
 
     pub fn count(&self) -> usize {
         self.runtimes.len()
     }
 
+    /// Stores the previous proxy's listeners for `listen` to reuse, replacing any stored earlier. Drops listeners
+    /// that are bound to another IP address.
+    pub fn inherit(&mut self, listeners: Vec<StdTcpListener>) {
+        self.inherited.clear();
+        for listener in listeners {
+            if let Ok(address) = listener.local_addr()
+                && address.ip() == self.listen
+            {
+                self.inherited.entry(address.port()).or_default().push(listener);
+            }
+        }
+    }
+
     /// Accepts connections to a service port until [`Service::closed`] is cancelled.
-    pub fn listen(&self, service: &Arc<Service>) -> io::Result<Listeners> {
+    pub fn listen(&mut self, service: &Arc<Service>) -> io::Result<Listeners> {
         let address = SocketAddr::new(self.listen, service.port);
-        let listeners = (0..self.count()).map(|worker| bind(address, worker > 0));
-        let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
-        let tasks = self.runtimes.iter().zip(listeners).enumerate().map(|(worker, (runtime, listener))| {
-            let (service, connections) = (Arc::clone(service), Arc::clone(&self.connections));
-            runtime.spawn(async move {
-                match TcpListener::from_std(listener) {
-                    Ok(listener) => accept(&listener, &service, worker, &connections).await,
+        let sockets = match self.inherited.remove(&service.port) {
+            Some(inherited) => inherited,
+            None => (0..self.count()).map(|worker| bind(address, worker > 0)).collect::<io::Result<_>>()?,
+        };
+        let stop = service.closed.child_token();
+        let mut tasks = Vec::with_capacity(sockets.len());
+        // The previous proxy may have had another number of workers.
+        for (socket, (worker, runtime)) in sockets.iter().zip(self.runtimes.iter().enumerate().cycle()) {
+            let socket = socket.try_clone()?;
+            let (service, connections, stop) =
+                (Arc::clone(service), Arc::clone(&self.connections), stop.clone());
+            tasks.push(runtime.spawn(async move {
+                match TcpListener::from_std(socket) {
+                    Ok(listener) => accept(&listener, &service, worker, &connections, &stop).await,
                     Err(error) => tracing::error!(port = service.port, %error, "cannot accept connections"),
                 }
-            })
-        });
-        Ok(Listeners(tasks.collect()))
+            }));
+        }
+        Ok(Listeners { sockets: sockets.into_iter().map(Arc::new).collect(), tasks, stop })
+    }
+
+    /// Number of client connections.
+    pub fn connections(&self) -> usize {
+        self.connections_max - self.connections.available_permits()
     }
 
     /// Waits until all connections have ended.
@@ -78,9 +112,16 @@ impl Workers {
 }
 
 impl Listeners {
+    /// Leaves new connections to the next proxy.
+    pub fn stop(&mut self) {
+        self.stop.cancel();
+        self.sockets.clear();
+    }
+
     /// Waits until the sockets are closed. Call it after [`Service::closed`] is cancelled.
     pub async fn closed(self) {
-        for mut task in self.0 {
+        drop(self.sockets);
+        for mut task in self.tasks {
             // The task may wait because there are too many connections.
             if tokio::time::timeout(CLOSE_TIMEOUT, &mut task).await.is_err() {
                 task.abort();
@@ -98,8 +139,8 @@ fn start_worker() -> io::Result<Handle> {
     Ok(handle)
 }
 
-/// Binds one of several listeners for the same address. The first one must be alone: two proxies of one user would
-/// share the port otherwise.
+/// Binds one of several listeners for the same address. The first listener binds without `SO_REUSEPORT`, so that it
+/// fails if another proxy of the same user has the port.
 fn bind(address: SocketAddr, is_shared: bool) -> io::Result<std::net::TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -113,32 +154,37 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<std::net::TcpListene
     socket.listen(BACKLOG)?.into_std()
 }
 
-async fn accept(listener: &TcpListener, service: &Arc<Service>, worker: usize, connections: &Arc<Semaphore>) {
-    let closed = service.closed.cancelled();
-    let mut closed = std::pin::pin!(closed);
+async fn accept(
+    listener: &TcpListener,
+    service: &Arc<Service>,
+    worker: usize,
+    connections: &Arc<Semaphore>,
+    stop: &CancellationToken,
+) {
+    let mut stopped = std::pin::pin!(stop.cancelled());
     loop {
         let accepted = tokio::select! {
             biased;
-            () = closed.as_mut() => break,
+            () = stopped.as_mut() => break,
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, peer)) => serve(stream, peer, service, worker, connections).await,
-            Err(error) if is_temporary(&error) => {}
+            Err(error) if is_closed_by_client(&error) => {}
             Err(error) => {
                 tracing::warn!(port = service.port, %error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
     }
-    // The kernel would reset connections that are waiting.
+    // Accept the backlog, because closing the listener would reset these connections.
     while let Some(Ok((stream, peer))) = listener.accept().now_or_never() {
         serve(stream, peer, service, worker, connections).await;
     }
 }
 
 /// Whether the client closed the connection before it was accepted.
-fn is_temporary(error: &io::Error) -> bool {
+fn is_closed_by_client(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 

@@ -1,4 +1,4 @@
-//! Current addresses of masters: those that they have reported since this master started.
+//! The addresses that masters have reported since this master started.
 //!
 //! They take precedence over the addresses in the membership, which may be outdated, because a master can
 //! restart on other ports.

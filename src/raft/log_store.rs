@@ -80,7 +80,7 @@ pub(crate) struct LogStore {
     reader: LogReader,
     appender: Appender,
     counters: Arc<Counters>,
-    /// Set until the first vote is saved.
+    /// The identity file in which to set `has_log` when the first vote is saved.
     identity_to_update: Option<Identity>,
 }
 

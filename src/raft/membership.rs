@@ -21,7 +21,7 @@ use super::peer_discovery::exchange_peer_info;
 use super::types::{MasterNode, TypeConfig};
 use crate::transport::Security;
 
-// The sum of these timeouts is below that of an API request. A repeated request continues the change.
+// The sum of these timeouts is below the timeout of an API request. A repeated request continues the change.
 
 /// Maximum time to wait for another membership change.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,6 +45,8 @@ pub struct Member {
     pub votes: bool,
     /// May be outdated if this master is not the leader.
     pub is_leader: bool,
+    /// Log entries that it has not received yet. Only the leader knows.
+    pub entries_behind: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +87,7 @@ pub struct Membership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replaced {
     Now,
-    /// An earlier request has already replaced it.
+    /// An earlier request has already replaced the member.
     Before,
 }
 
@@ -97,17 +99,23 @@ impl Membership {
     /// Members by node id. If this master is not a member, these are the members that others have reported.
     pub fn members(&self) -> Vec<Member> {
         let leader = self.local_node.leadership.borrow().leader.as_ref().map(|leader| leader.node);
+        let metrics = self.local_node.raft.metrics().borrow_watched().clone();
+        let entries_behind = |node: u64| {
+            let replicated = metrics.replication.as_ref()?.get(&node)?.as_ref().map_or(0, |last| last.index);
+            Some(metrics.last_log_index.unwrap_or(0).saturating_sub(replicated))
+        };
         let member = |node: u64, recorded: MasterNode, votes: bool| Member {
             node,
             at: self.address_book.get(node).unwrap_or(recorded),
             votes,
             is_leader: leader == Some(node),
+            entries_behind: entries_behind(node),
         };
         if matches!(self.membership_status(), MembershipStatus::NotAMember | MembershipStatus::Replaced) {
             let reported = self.address_book.latest_members().nodes.into_iter();
             return reported.map(|(node, recorded)| member(node, recorded, true)).collect();
         }
-        let config = self.local_node.raft.metrics().borrow_watched().membership_config.clone();
+        let config = &metrics.membership_config;
         let voters: BTreeSet<u64> = config.voter_ids().collect();
         config.nodes().map(|(node, at)| member(*node, at.clone(), voters.contains(node))).collect()
     }
@@ -119,7 +127,7 @@ impl Membership {
         live.filter(|(node, _)| !members.contains(node)).collect()
     }
 
-    /// Those of `masters`, given by id and cluster address, that answer this master now. Takes at most a second.
+    /// Queries `masters` (id and cluster address) and returns the ids of the masters that answer. Takes at most a second.
     pub async fn reachable(&self, masters: &[(u64, String)]) -> BTreeSet<u64> {
         let own = self.local_node.peer_info().await;
         let queries = masters.iter().map(|(node, address)| {

@@ -13,7 +13,7 @@ pub enum MembershipStatus {
     CatchingUp,
     /// Never added to a cluster, or removed.
     NotAMember,
-    /// A member according to its own log, but removed according to a newer one.
+    /// A member according to its own log, but removed according to another master's newer log.
     Replaced,
     /// A member according to its own log, but no leader has contacted it since it started.
     NoLeaderContact,

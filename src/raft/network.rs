@@ -17,6 +17,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use sync_wrapper::SyncWrapper;
 use tokio::time::{Instant, timeout};
 
 use super::address_book::AddressBook;
@@ -82,7 +83,7 @@ impl Peer {
 }
 
 struct Session {
-    connection: Connection,
+    connection: SyncWrapper<Connection>,
     /// Number of the latest request.
     number: u64,
     /// When the first unanswered request was sent.
@@ -158,9 +159,9 @@ impl Client {
         session.number += 1;
         session.unanswered_since.get_or_insert_with(Instant::now);
         let number = session.number;
-        session.connection.send(&RequestEnvelope { number, to, request }).await?;
+        session.connection.get_mut().send(&RequestEnvelope { number, to, request }).await?;
         loop {
-            let envelope: Option<ReplyEnvelope> = session.connection.receive().await?;
+            let envelope: Option<ReplyEnvelope> = session.connection.get_mut().receive().await?;
             let envelope = envelope.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             session.unanswered_since = None;
             if envelope.number == number {
@@ -175,7 +176,7 @@ impl Client {
         };
         if self.session.as_ref().is_none_or(is_stalled) {
             self.session = None;
-            let connection = self.peer.connect().await?;
+            let connection = SyncWrapper::new(self.peer.connect().await?);
             self.session = Some(Session { connection, number: 0, unanswered_since: None });
         }
         self.session.as_mut().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))

@@ -112,7 +112,7 @@ impl PeerDiscovery {
             .filter(|peer| !peer.members.contains_key(&self.local_node.node))
             .map(|peer| peer.membership_version)
             .max();
-        // A master without members relies on the addresses in `--masters`.
+        // A master that knows no members yet trusts the addresses in `--masters`.
         let leader = peers
             .values()
             .filter(|peer| peer.node != self.local_node.node)
@@ -128,7 +128,7 @@ impl PeerDiscovery {
         });
     }
 
-    /// Initializes a new cluster if all listed masters are empty and this one has the smallest address.
+    /// Initializes a new cluster if all listed masters have an empty log and this master has the smallest address.
     async fn initialize_if_complete(&self, peers: &PeerInfos) {
         let Some(smallest) = self.masters.iter().min() else { return };
         let listed: Option<Vec<&PeerInfo>> = self.masters.iter().map(|address| peers.get(address)).collect();
@@ -156,7 +156,9 @@ impl PeerDiscovery {
             }
             return is_replaced;
         }
-        let cluster = peers.iter().find(|(_, peer)| !peer.empty && !peer.members.contains_key(&node));
+        // A cluster that is being initialized has no members yet.
+        let excludes_this = |peer: &PeerInfo| !peer.members.is_empty() && !peer.members.contains_key(&node);
+        let cluster = peers.iter().find(|(_, peer)| !peer.empty && excludes_this(peer));
         if let Some((address, peer)) = cluster {
             warn!(
                 node,

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const FSYNC_BUCKETS_US: [u64; 10] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 50_000, 250_000, 1_000_000];
 
-/// Updated by the log writer, the snapshots and the state machine.
+/// Updated by the log writer, the log store and the snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) log_entries: AtomicU64,
@@ -61,7 +61,7 @@ pub struct RaftStats {
     pub log_bytes: u64,
     /// Total time of all fsyncs, in microseconds.
     pub fsync_us: u64,
-    /// Number of fsyncs in each bucket of [`FSYNC_BUCKETS_US`] and in the last one. Not cumulative.
+    /// Number of fsyncs in each bucket of [`FSYNC_BUCKETS_US`] and in the overflow bucket. Not cumulative.
     pub fsync_buckets: Vec<u64>,
     /// Snapshots written since the start, without those received from a leader.
     pub snapshots: u64,

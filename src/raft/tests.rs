@@ -228,7 +228,7 @@ async fn keeps_vote_when_last_segment_lacks_header() {
             append(log, (1..=3).map(|index| entry(4, index, &[7; 300])).collect()).await;
         })
         .await;
-        // The new segment after a crash immediately after a rotation.
+        // A crash right after a rotation leaves the new segment with an incomplete header.
         let mut bytes = fs::read(&dir.segments()[0]).unwrap()[..header].to_vec();
         bytes.resize(2048, 0);
         std::fs::write(segment::path(dir.path(), 1), bytes).unwrap();

@@ -47,7 +47,7 @@ impl ConstraintSet {
         if spec.constraints.is_empty() {
             return Self::default();
         }
-        // Scaling creates a new version, but existing instances keep theirs.
+        // Take the desired count from the current version: `content` may be older than the last scaling.
         let current = state.current(&content.app).unwrap_or(content);
         let instances = u64::from(current.spec.instances);
         let mut set = Self(
@@ -176,10 +176,13 @@ impl ConstraintSet {
     }
 }
 
-/// The task of an instance, if constraints count the instance. They do not count instances that ended, are
-/// unreachable and not yet inactive, or are being relocated.
+/// The task of an instance, if constraints count the instance. Constraints ignore instances that are expunged,
+/// relocating, or unreachable but not yet inactive. An instance whose task has ended counts only if it returns to
+/// the agent with its volumes.
 pub(super) fn counted_task(row: &InstanceRow) -> Option<&TaskRow> {
-    let task = row.task.as_ref().filter(|task| task.is_live() && !row.expunged && !row.is_relocating())?;
+    let is_counted =
+        (row.is_live() || row.returning_task().is_some()) && !row.expunged && !row.is_relocating();
+    let task = row.task.as_ref().filter(|_| is_counted)?;
     (task.unreachable_since.is_none() || task.inactive).then_some(task)
 }
 

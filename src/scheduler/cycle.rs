@@ -38,13 +38,13 @@ pub(super) fn group_by_agent(placements: &mut [Placement]) {
 pub struct CycleReport {
     /// Placements to record. All of them fit at the same time.
     pub placements: Vec<Placement>,
-    /// Apps with instances that stay pending, without apps that the cycle did not reach before it was full.
+    /// Apps with instances that stay pending. Omits apps that the cycle skipped after reaching its placement limit.
     pub pending: BTreeMap<AppId, PendingApp>,
     /// App versions of which no further instance fits, in queue order.
     pub blocked: Vec<(AppId, SpecVersion)>,
     /// Number of all instances that stay pending.
     pub left: usize,
-    /// When to run the next cycle even if nothing changes: now if the cycle was full, or when the first
+    /// When to run the next cycle even if nothing changes: now if the cycle reached its placement limit, or when the first
     /// backoff ends.
     pub next_check_at: Option<Timestamp>,
 }
@@ -77,7 +77,7 @@ fn count_rejections(view: &SchedulingView<'_>, report: &mut CycleReport) {
     for key in &report.blocked {
         let Some(content) = view.state.versions.get(key) else { continue };
         let mut requirements = Requirements::of(view.state, content);
-        requirements.constraints.add_placements(view.state, content, &report.placements);
+        requirements.add_placements(view.state, content, &report.placements);
         let pending = report.pending.entry(key.0.clone()).or_default();
         for reason in free_capacity
             .agents

@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 pub use self::instances::InstanceCounts;
 pub use self::placement::{AgentScore, PlacedTask};
-pub use self::unmet_requirement::{ResourceKind, UnmetRequirement};
+pub use self::unmet_requirement::UnmetRequirement;
 
 use self::unmet_requirement::AgentCheck;
-use super::IneligibleAgents;
 use super::launch_queue::{PendingGroup, pending_of};
 use super::requirements::Requirements;
+use super::{IneligibleAgents, agents_for};
 use crate::domain::{AgentInfo, AppId, Resources, Strategy, Timestamp};
 use crate::state::{AgentRow, ClusterState, InstanceRow, TaskFailure};
 
@@ -30,7 +30,7 @@ pub struct Explanation {
     pub index: u64,
     pub app: AppId,
     pub instances: InstanceCounts,
-    /// Time since which the longest pending instance is pending.
+    /// When the oldest pending instance became pending.
     pub pending_since: Option<Timestamp>,
     /// End of the backoff after failures.
     pub backing_off_until: Option<Timestamp>,
@@ -88,7 +88,8 @@ impl Explanation {
     }
 }
 
-/// Explains one app. `strategy` applies to apps that do not set one. Returns `None` for an unknown app.
+/// Explains an app or a run of a job. `ineligible_agents` get no new tasks of any app. `strategy` applies to apps that do not
+/// set one. Returns `None` for an unknown app, and for a run without a pending instance.
 pub fn explain(
     state: &ClusterState,
     app: &AppId,
@@ -97,9 +98,13 @@ pub fn explain(
     strategy: Strategy,
 ) -> Option<Explanation> {
     let pending = pending_of(state, app, now);
-    let content = pending.first().map_or(state.current(app)?, |group| group.content);
+    // The current version counts, even if instances are pending with an earlier one. A run of a job has only the version of
+    // its pending instance.
+    let content = state.current(app).or_else(|| pending.first().map(|group| group.content))?;
     let requirements = Requirements::of(state, content);
-    let check = AgentCheck::new(state, content, &requirements, ineligible_agents);
+    let longest_pending = pending.first().and_then(|group| group.instances.first());
+    let returning = longest_pending.and_then(|row| row.returning_task());
+    let check = AgentCheck::new(state, content, &requirements, ineligible_agents, returning);
     let (mut eligible, mut ineligible): (Vec<&AgentRow>, Vec<InfeasibleAgent>) = (Vec::new(), Vec::new());
     for agent in state.agents.values() {
         let unmet = check.unmet(agent);
@@ -131,7 +136,14 @@ pub fn explain(
             .min_by_key(|agent| agent.distance())
             .cloned(),
         suggestions: if is_stuck {
-            suggestions::suggestions(state, content, &requirements, &ineligible, &live)
+            let another_agent_helps = returning.is_none() && !requirements.one_per_agent;
+            let mut candidates = ineligible.clone();
+            // Suggest changes only for agents on which the app has to run.
+            if requirements.one_per_agent {
+                let agents = agents_for(state, &content.spec);
+                candidates.retain(|agent| agents.contains(&agent.info.id));
+            }
+            suggestions::suggestions(state, content, &requirements, &candidates, &live, another_agent_helps)
         } else {
             Vec::new()
         },
@@ -171,15 +183,15 @@ fn count_reasons(ineligible: &[InfeasibleAgent]) -> Vec<ReasonSummary> {
     reasons
 }
 
-type Group<'a> = Vec<(&'a InfeasibleAgent, &'a UnmetRequirement)>;
+type AgentGroup<'a> = Vec<(&'a InfeasibleAgent, &'a UnmetRequirement)>;
 
 /// Each agent once, with its first unmet requirement.
-fn group_by_reason(ineligible: &[InfeasibleAgent]) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
+fn group_by_reason(ineligible: &[InfeasibleAgent]) -> Vec<AgentGroup<'_>> {
+    let mut groups: Vec<AgentGroup<'_>> = Vec::new();
     for agent in ineligible {
         let Some(unmet) = agent.unmet.first() else { continue };
         let is_same =
-            |group: &&mut Group<'_>| group.first().is_some_and(|(_, other)| other.is_same_reason(unmet));
+            |group: &&mut AgentGroup<'_>| group.first().is_some_and(|(_, other)| other.is_same_reason(unmet));
         match groups.iter_mut().find(is_same) {
             Some(group) => group.push((agent, unmet)),
             None => groups.push(vec![(agent, unmet)]),

@@ -26,12 +26,11 @@ pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &Age
         && !requirements.fits(&capacity.available_to(&requirements.accepted))
 }
 
-/// Whether the agent runs containers if needed, constraints hold, and no instance of the app is being relocated
-/// from the agent.
+/// Whether the agent runs containers if needed, constraints hold, and the agent is not in `requirements.occupied`.
 fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     let info = &capacity.agent.info;
     (!requirements.needs_containers || capacity.agent.takes_containers())
-        && !requirements.relocating_from.contains(&info.id)
+        && !requirements.occupied.contains(&info.id)
         && requirements.constraints.allows(info)
 }
 

@@ -74,7 +74,8 @@ fn grouped<'a>(
     let mut queue: Vec<PendingGroup<'_>> = groups
         .into_iter()
         .filter_map(|((app, version), mut instances)| {
-            let delay = state.apps.get(app)?.delay;
+            state.version_to_launch(app)?;
+            let delay = state.launch_delay(app, version);
             let content = instances.first().and_then(|row| state.app_version_of(row))?;
             instances.sort_by_key(|row| (row.pending_since, &row.id));
             let backing_off_until = delay.map(|delay| delay.until()).filter(|until| *until > now);

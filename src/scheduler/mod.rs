@@ -6,6 +6,7 @@
 
 mod constraints;
 mod cycle;
+mod every_agent;
 mod explain;
 mod feasibility;
 mod free_capacity;
@@ -26,9 +27,10 @@ mod scorer;
 mod view;
 
 pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, run_cycle};
+pub use every_agent::agents_for;
 pub use explain::{
     AgentScore, Explanation, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask, ReasonSummary,
-    ResourceKind, UnmetRequirement, explain,
+    UnmetRequirement, explain,
 };
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};

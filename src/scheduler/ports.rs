@@ -1,7 +1,7 @@
 //! Assigns host ports from an agent's free ranges.
 //!
-//! Dynamic ports are consecutive free ports from a start that derives from the task id, so that the choice is
-//! reproducible and a port is not reused right after it was freed.
+//! Dynamic ports are consecutive free ports from a start that derives from the task id, so that the choice is reproducible.
+//! Ports that were freed lately come last, because proxies and clients may still connect to the ended task there.
 
 use std::collections::BTreeSet;
 
@@ -39,14 +39,21 @@ pub(super) fn fit(demands: &[PortDemand], available: &PortRanges) -> bool {
     fixed.iter().all(|port| available.contains(*port)) && free >= needed(demands)
 }
 
-/// One port per demand, in the order of the demands; `None` if not all are available.
-pub(super) fn assign(demands: &[PortDemand], available: &PortRanges, seed: u64) -> Option<Vec<u16>> {
+/// One port per demand, in the order of the demands; `None` if not all are available. `freed` are the ports that were freed
+/// lately, oldest first.
+pub(super) fn assign(
+    demands: &[PortDemand],
+    available: &PortRanges,
+    freed: &[u16],
+    seed: u64,
+) -> Option<Vec<u16>> {
     if !fit(demands, available) {
         return None;
     }
     let fixed = fixed(demands);
     let free = if fixed.is_empty() { available.clone() } else { available.minus(&PortRanges::of(fixed)) };
-    let mut dynamic = from_start(&free, seed);
+    let unused = from_start(&free, seed).filter(|port| !freed.contains(port));
+    let mut dynamic = unused.chain(freed.iter().copied().filter(|port| free.contains(*port)));
     let port_of = |demand: &PortDemand| match demand {
         PortDemand::Exactly(port) => Some(*port),
         PortDemand::Any => dynamic.next(),
@@ -84,7 +91,8 @@ mod tests {
 
     #[track_caller]
     fn check(demands: &[PortDemand], available: &[(u16, u16)], seed: u64, expected: Option<&[u16]>) {
-        assert_eq!(assign(demands, &PortRanges::new(available.iter().copied()), seed).as_deref(), expected);
+        let available = PortRanges::new(available.iter().copied());
+        assert_eq!(assign(demands, &available, &[], seed).as_deref(), expected);
     }
 
     #[test]
@@ -93,6 +101,15 @@ mod tests {
         check(&[Any, Any], &[(10, 19)], 19, Some(&[19, 10]));
         check(&[Any, Any, Any], &[(10, 11), (20, 21)], 1, Some(&[11, 20, 21]));
         check(&[], &[], 0, Some(&[]));
+    }
+
+    #[test]
+    fn assigns_ports_of_ended_tasks_last() {
+        let available = PortRanges::new([(10, 13)]);
+        let assign = |demands: &[PortDemand], freed: &[u16]| assign(demands, &available, freed, 1).unwrap();
+        assert_eq!(assign(&[Any, Any], &[11, 12]), [13, 10]);
+        assert_eq!(assign(&[Any, Any, Any], &[9, 12, 11, 10]), [13, 12, 11]);
+        assert_eq!(assign(&[Exactly(11), Any], &[11, 12]), [11, 13], "fixed ports have no alternative");
     }
 
     #[test]
@@ -114,11 +131,13 @@ mod tests {
         fn assigns_distinct_free_ports_for_all_demands(
             ranges in proptest::collection::vec((100u16..200, 100u16..200), 0..6),
             exact in proptest::collection::btree_set(100u16..200, 0..4), any in 0usize..20, seed in any::<u64>(),
+            freed in proptest::collection::btree_set(100u16..200, 0..20),
         ) {
             let available = PortRanges::new(ranges);
             let mut demands: Vec<PortDemand> = exact.iter().map(|port| Exactly(*port)).collect();
             demands.extend((0..any).map(|_| Any));
-            let got = assign(&demands, &available, seed);
+            let freed: Vec<u16> = freed.into_iter().collect();
+            let got = assign(&demands, &available, &freed, seed);
             prop_assert_eq!(got.is_some(), fit(&demands, &available));
             if let Some(ports) = got {
                 prop_assert_eq!(ports.len(), demands.len());

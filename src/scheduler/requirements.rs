@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use super::constraints::ConstraintSet;
 use super::ports;
-use crate::domain::{
-    AcceptedRoles, AgentId, AppId, AppVersion, PortDemand, PortRanges, Resources, RunSpec, Scalar,
-};
-use crate::state::ClusterState;
+use crate::domain::{AcceptedRoles, AgentId, AppVersion, PortDemand, PortRanges, Resources, RunSpec, Scalar};
+use crate::state::{ClusterState, InstanceRow, Placement};
 
 #[derive(Clone, Debug)]
 pub(super) struct Requirements {
@@ -20,8 +18,12 @@ pub(super) struct Requirements {
     pub(super) accepted: AcceptedRoles,
     /// With the app's other instances counted.
     pub(super) constraints: ConstraintSet,
-    /// Agents from which an instance of the app is being relocated. They get no new instance of the app.
-    pub(super) relocating_from: BTreeSet<AgentId>,
+    /// Whether an agent runs at most one instance of the app, of any version.
+    pub(super) one_per_agent: bool,
+    /// Agents that get no new instance of the app: an instance is being relocated from them, or they run an
+    /// instance and `one_per_agent` is
+    /// set.
+    pub(super) occupied: BTreeSet<AgentId>,
 }
 
 impl Requirements {
@@ -46,28 +48,47 @@ impl Requirements {
     pub(super) fn of(state: &ClusterState, content: &AppVersion) -> Self {
         Self {
             constraints: ConstraintSet::of(state, content),
-            relocating_from: relocating_from(state, &content.app),
+            occupied: occupied_agents(state, content),
             ..Self::of_spec(&content.spec)
         }
     }
 
-    /// Leaves `constraints` and `relocating_from` empty.
+    /// Counts placements that are not recorded in `state` yet.
+    pub(super) fn add_placements(
+        &mut self,
+        state: &ClusterState,
+        content: &AppVersion,
+        placements: &[Placement],
+    ) {
+        self.constraints.add_placements(state, content, placements);
+        if self.one_per_agent {
+            let is_own = |placement: &&Placement| {
+                state.instances.get(&placement.instance).is_some_and(|row| row.app == content.app)
+            };
+            self.occupied.extend(placements.iter().filter(is_own).map(|placement| placement.agent.clone()));
+        }
+    }
+
+    /// Leaves `constraints` and `occupied` empty.
     pub(super) fn of_spec(spec: &RunSpec) -> Self {
         Self {
             cpus: spec.cpus,
             mem: spec.mem,
-            disk: spec.disk,
+            disk: spec.disk.plus(spec.volume_size()),
             gpus: spec.gpus,
             ports: spec.port_demands(),
             needs_containers: spec.image().is_some(),
             accepted: spec.accepted(),
             constraints: ConstraintSet::default(),
-            relocating_from: BTreeSet::new(),
+            one_per_agent: spec.is_on_every_agent(),
+            occupied: BTreeSet::new(),
         }
     }
 }
 
-fn relocating_from(state: &ClusterState, app: &AppId) -> BTreeSet<AgentId> {
-    let moving = state.app_instances(app).filter(|row| row.is_relocating());
-    moving.filter_map(|row| Some(row.task.as_ref()?.agent.clone())).collect()
+fn occupied_agents(state: &ClusterState, content: &AppVersion) -> BTreeSet<AgentId> {
+    let one_per_agent = content.spec.is_on_every_agent();
+    let is_occupying = |row: &&InstanceRow| row.is_relocating() || (one_per_agent && row.is_live());
+    let rows = state.app_instances(&content.app).filter(is_occupying);
+    rows.filter_map(|row| Some(row.task.as_ref()?.agent.clone())).collect()
 }

@@ -13,7 +13,7 @@ use super::constraints::Predicate;
 use crate::domain::{AgentInfo, AppId, AppVersion, AttributePreference, RunSpec, Strategy, attribute_value};
 use crate::state::{ClusterState, InstanceRow, Placement};
 
-/// Thousandths of one point.
+/// One point. Scores are stored in thousandths of a point.
 const POINT: i64 = 1_000;
 
 /// Difference in points between an empty and a full agent.

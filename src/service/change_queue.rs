@@ -8,10 +8,12 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, earlier_result, next_version, plan};
+use super::edits::{InstancesToKill, earlier_result, plan};
+use super::groups::{Edits, GroupEdit};
 use super::{DEPLOYMENTS_MAX, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::{AppId, DeploymentId, Timestamp};
 use crate::env::{self, Clock, random_uuid};
+use crate::planner::next_version;
 use crate::state::{
     Applied, ClusterState, Command, DeploymentRow, LogEntry, Refusal, StartDeployment, apply, codec,
 };
@@ -29,8 +31,14 @@ const PLANNING_MAX: Duration = Duration::from_millis(20);
 /// Maximum number of attempts to plan a request whose plan is outdated before it is recorded.
 const PLAN_ATTEMPTS_MAX: u32 = 8;
 
+pub(super) enum Change {
+    Apps(Vec<(AppId, Edit)>),
+    Group(GroupEdit),
+    Undo(Edits),
+}
+
 pub(super) struct ChangeRequest {
-    pub(super) edits: Vec<(AppId, Edit)>,
+    pub(super) change: Change,
     pub(super) instances_to_kill: InstancesToKill,
     pub(super) options: WriteOptions,
 }
@@ -40,7 +48,7 @@ type Outcome = Result<StartedDeployment, ServiceError>;
 struct WaitingRequest {
     change: ChangeRequest,
     deployment: DeploymentId,
-    /// Outdated plans so far.
+    /// Number of times that the request was planned again because its plan was outdated.
     attempts: u32,
     outcome: oneshot::Sender<Outcome>,
 }
@@ -104,7 +112,7 @@ impl ChangeQueue {
         let mut next = VecDeque::new();
         for PlannedRequest { mut request, command, outcome } in requests {
             let outcome = match (&applied, command) {
-                // The refusal may be based on a change in the same entry.
+                // Refused requests get this error too: their refusal may be based on a change in the failed entry.
                 (Err(error), _) => Err(error.clone()),
                 (Ok(_), None) => outcome,
                 (Ok(applied), Some(command)) => match applied.refusal_of(command) {
@@ -114,7 +122,7 @@ impl ChangeQueue {
                         continue;
                     }
                     Some(refusal) => Err(refusal.clone().into()),
-                    None => match applied.answer_of(command) {
+                    None => match applied.earlier_result_of(command) {
                         Some(row) => Ok(row.clone().into()),
                         None => outcome.map(|started| StartedDeployment { index: applied.index, ..started }),
                     },
@@ -131,7 +139,13 @@ impl ChangeQueue {
 
 /// Whether a new plan for the current state may succeed.
 fn should_replan(refusal: &Refusal) -> bool {
-    matches!(refusal, Refusal::VersionConflict { .. } | Refusal::ServicePortTaken { .. })
+    matches!(
+        refusal,
+        Refusal::VersionConflict { .. }
+            | Refusal::GroupsChanged
+            | Refusal::ServicePortTaken { .. }
+            | Refusal::KeyChanged(_)
+    )
 }
 
 #[derive(Default)]
@@ -191,18 +205,27 @@ fn plan_request(
     if state.deployments.len() >= DEPLOYMENTS_MAX {
         return Err(ServiceError::TooManyDeployments(DEPLOYMENTS_MAX));
     }
-    let WaitingRequest { change: ChangeRequest { edits, instances_to_kill, options }, deployment, .. } =
+    let WaitingRequest { change: ChangeRequest { change, instances_to_kill, options }, deployment, .. } =
         request;
     let version = next_version(state, now);
-    let planned = plan(state, edits, instances_to_kill, version)?;
+    let edits = match change {
+        Change::Apps(apps) => Edits::of_apps(state, apps.clone()),
+        Change::Group(edit) => Edits::of_group(state, edit)?,
+        Change::Undo(edits) => edits.clone(),
+    };
+    let planned = plan(state, &edits, instances_to_kill, version)?;
     let start = StartDeployment {
         id: deployment.clone(),
         version,
         plan: planned.plan,
         changes: planned.changes,
+        groups: edits.groups,
         assigned_ports: planned.assigned_ports,
         force: options.force,
         request: options.request.clone(),
+        is_rollback: edits.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_))),
+        failed: None,
+        origin: options.origin.clone(),
     };
     let mut commands = applied_to(state, now, vec![Command::StartDeployment(Box::new(start))])?;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
@@ -292,7 +315,8 @@ mod tests {
 
     fn change(app: &AppBuilder, edit: Edit) -> ChangeRequest {
         let options = WriteOptions::default();
-        ChangeRequest { edits: vec![(app.id(), edit)], instances_to_kill: InstancesToKill::new(), options }
+        let change = Change::Apps(vec![(app.id(), edit)]);
+        ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options }
     }
 
     fn create(app: &AppBuilder) -> ChangeRequest {

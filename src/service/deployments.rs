@@ -1,8 +1,14 @@
-//! Cancels deployments.
+//! Cancels, promotes and pauses deployments.
 
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
-use crate::domain::{AppId, DeploymentId};
-use crate::state::{Command, DeploymentRow};
+use std::sync::Arc;
+
+use super::change_queue::{Change, ChangeRequest};
+use super::edits::InstancesToKill;
+use super::groups::Edits;
+use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, current_user};
+use crate::domain::{DeploymentId, Timestamp};
+use crate::planner;
+use crate::state::{ClusterState, Command, DeploymentRow, Origin, Refusal};
 
 impl ClusterService {
     /// Starts a deployment that restores the apps as they were before deployment `id`. With `force`, ends the
@@ -22,13 +28,61 @@ impl ClusterService {
             self.end_deployment(id).await?;
             return Ok(None);
         }
-        let options = WriteOptions { force: true, request: None };
-        let started = self.edit_apps(rollback_edits(row), options).await?;
+        let origin = Origin { user: current_user(), ..Origin::default() };
+        let options = WriteOptions { force: true, request: None, origin: Some(Arc::new(origin)) };
+        let change = Change::Undo(rollback_edits(&state, row));
+        let request = ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options };
+        let started = self.changes.record(request).await?;
         // Starting the rollback cancels the deployment, unless the rollback has no steps. Then end it here.
         if self.store.snapshot().deployments.contains(id) {
             self.end_deployment(id).await?;
         }
         Ok(Some(started))
+    }
+
+    /// Ends the waiting phase of a deployment's upgrades: new instances get all requests, or the old ones stop.
+    ///
+    /// # Errors
+    /// `NotFound` if the deployment is not running, and `CannotPromote` if it is not waiting for promotion, is
+    /// paused, or has too few ready new instances.
+    pub async fn promote(&self, id: &DeploymentId) -> Result<(), ServiceError> {
+        let state = self.store.snapshot();
+        let missing = || ServiceError::NotFound(format!("deployment {id} is not running"));
+        let row = state.deployments.get(id).ok_or_else(missing)?;
+        let now = Timestamp::from_millis(self.clock.now_millis()).max(state.now);
+        let cannot = |why| ServiceError::CannotPromote(id.clone(), why);
+        let not_waiting = "it is not waiting to be promoted; 'GET /v1/deployments' shows its phase";
+        let commands = planner::promote(&state, row, now).ok_or_else(|| cannot(not_waiting))?;
+        match self.propose(commands).await?.refusal() {
+            None => Ok(()),
+            Some(Refusal::StepConflict(_)) => Err(cannot("it has continued in the meantime")),
+            Some(Refusal::Paused(_)) => Err(cannot("it is paused; resume it first")),
+            Some(_) => Err(cannot("too few new instances are ready")),
+        }
+    }
+
+    /// Pauses or resumes the upgrades of a deployment. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound` if the deployment is not running, and `Conflict` if it is not replacing instances.
+    pub async fn set_paused(&self, id: &DeploymentId, is_paused: bool) -> Result<(), ServiceError> {
+        let deployment = id.clone();
+        let command = if is_paused {
+            Command::PauseUpgrade { deployment }
+        } else {
+            Command::ResumeUpgrade { deployment }
+        };
+        match self.propose(vec![command]).await?.refusal() {
+            None => Ok(()),
+            Some(Refusal::UnknownDeployment(_)) => {
+                Err(ServiceError::NotFound(format!("deployment {id} is not running")))
+            }
+            Some(refusal) => {
+                let text =
+                    format!("{refusal}; only upgrades can be paused, and 'GET /v1/deployments' shows them");
+                Err(ServiceError::Conflict(text))
+            }
+        }
     }
 
     async fn end_deployment(&self, id: &DeploymentId) -> Result<(), ServiceError> {
@@ -40,8 +94,13 @@ impl ClusterService {
     }
 }
 
-/// Restores apps that the deployment changed and removes those that it created.
-fn rollback_edits(row: &DeploymentRow) -> Vec<(AppId, Edit)> {
+/// Restores apps and groups that the deployment changed and removes those that it created. Keeps later changes of groups.
+fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
     let edit = |before: Option<_>| before.map_or(Edit::Remove, Edit::Rollback);
-    row.changes.iter().map(|change| (change.app.clone(), edit(change.before))).collect()
+    let apps = row.changes.iter().map(|change| (change.app.clone(), edit(change.before))).collect();
+    let changed = state.group_versions.get(&row.version).into_iter().flat_map(|row| &row.groups);
+    let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
+    let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());
+    let groups = unchanged_since.map(|change| (change.group.clone(), change.before.clone())).collect();
+    Edits { apps, groups, errors_name_app: true }
 }

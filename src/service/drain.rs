@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{ClusterService, ServiceError};
-use crate::domain::{AgentId, AgentInfo, AppId, Goal, Strategy, Timestamp, Violation};
-use crate::scheduler::{Explanation, IneligibleAgents, agent_status, explain};
-use crate::state::{ClusterState, Command, DrainRow, InstanceRow, TaskRow};
+use crate::domain::{AgentId, AgentInfo, AppId, Goal, Strategy, TaskState, TaskStatus, Timestamp, Violation};
+use crate::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
+use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow};
 
 /// Maximum number of apps per response for which the obstacle is determined. Each one takes a pass over all
 /// agents.
 const EXPLAINED_APPS_MAX: usize = 20;
 
-/// Characters of an agent's id that identify it if no other id starts with them, as `platformd agents list` shows.
+/// Minimum length of an id prefix that selects an agent. `platformd agents list` shows prefixes of this length.
 const ID_PREFIX_CHARS_MIN: usize = 8;
 
 /// Ids that an error lists.
@@ -58,7 +58,8 @@ impl ClusterService {
     /// Drains an agent, given as in [`find_agent`].
     ///
     /// # Errors
-    /// `NotFound` for an unknown agent, `Violations` for an ambiguous host name, and those of a proposal.
+    /// `NotFound` for an unknown agent, `Violations` for an ambiguous host name, and any error from proposing
+    /// the command.
     pub async fn drain_agent(&self, name: &str, deadline: DrainDeadline) -> Result<AgentId, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let agent = find_agent(&view, name)?;
@@ -81,6 +82,60 @@ impl ClusterService {
         let agent = find_agent(&view, name)?;
         self.propose(vec![Command::ActivateAgent { agent: agent.clone() }]).await?;
         Ok(agent)
+    }
+
+    /// Removes an agent that is gone for good. With `force`, its tasks count as lost, so that others replace them, and its
+    /// persistent volumes are given up. An agent that closed its connection counts as stopped at once.
+    ///
+    /// # Errors
+    /// As [`ClusterService::drain_agent`], and `Conflict` if the agent is connected, or has tasks or volumes without `force`.
+    pub async fn remove_agent(
+        &self,
+        name: &str,
+        force: bool,
+        ineligible_agents: &IneligibleAgents,
+    ) -> Result<(), ServiceError> {
+        let view = self.store.consistent_snapshot().await?;
+        let agent = find_agent(&view, name)?;
+        let registered =
+            view.agents.get(&agent).filter(|row| row.availability == AgentAvailability::Registered);
+        let has_stopped = matches!(ineligible_agents.get(&agent), Some(IneligibleReason::Closed { .. }));
+        let in_service_error = || {
+            let advice = "stop it. If its machine is lost, wait until 'platformd agents list' shows it as \
+                          unreachable";
+            ServiceError::Conflict(format!("agent '{name}' is still in service; {advice}"))
+        };
+        if registered.is_some() && !has_stopped {
+            return Err(in_service_error());
+        }
+        let occupying: Vec<&InstanceRow> = view.instances_occupying(&agent).collect();
+        if !occupying.is_empty() && !force {
+            return Err(ServiceError::Conflict(format!(
+                "agent '{name}' has {} tasks or persistent volumes. With force, they count as lost: other agents \
+                 replace the tasks, and volumes start empty",
+                occupying.len()
+            )));
+        }
+        let wiped = occupying.iter().filter(|row| row.has_volumes).map(|row| row.id.clone()).collect();
+        let reason = "its agent was removed".to_owned();
+        let status = TaskStatus::new(TaskState::Gone, view.now, &reason);
+        let live = occupying.iter().filter(|row| row.is_live()).filter_map(|row| row.task.as_ref());
+        let statuses = live.map(|task| (task.id.clone(), status.clone())).collect();
+        let lost = registered.map(|row| Command::MarkAgentUnreachable {
+            agent: agent.clone(),
+            run: row.info.incarnation.run,
+            since: view.now,
+        });
+        let removal = [
+            Command::SetGoal { instances: wiped, goal: Goal::Decommissioned, reason },
+            Command::RecordStatuses { agent: agent.clone(), statuses },
+            Command::RemoveAgent { agent },
+        ];
+        let applied = self.propose(lost.into_iter().chain(removal).collect()).await?;
+        match applied.refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::AgentReturned(_))) {
+            true => Err(in_service_error()),
+            false => Ok(()),
+        }
     }
 }
 
@@ -132,7 +187,7 @@ pub fn drain_progress(
             let status = state.agents.get(agent).map_or("ready", |row| agent_status(row, ineligible_agents));
             let is_connected = status == "ready";
             let (mut apps, mut blocked) = (BTreeMap::new(), BTreeMap::new());
-            for row in state.live_instances_on(agent) {
+            for row in state.instances_to_drain(agent) {
                 *apps.entry(row.app.clone()).or_default() += 1;
                 if !is_connected || awaits_replacement(row) {
                     *blocked.entry(&row.app).or_default() += 1;
@@ -170,7 +225,15 @@ fn relocation_obstacle(
     now: Timestamp,
     strategy: Strategy,
 ) -> Option<String> {
+    if state.current(app).is_some_and(|content| content.spec.is_resident()) {
+        return Some(
+            "persistent volumes stay on the agent; a deadline for the drain stops such instances".to_owned(),
+        );
+    }
     let explanation = || explain(state, app, ineligible_agents, now, strategy);
+    if state.current(app).is_some_and(|content| content.spec.is_on_every_agent()) {
+        return None; // Its instance is not moved; it stops once the other apps have left.
+    }
     if let Some(deployment) = state.app_deployments(app).next() {
         let id = &deployment.id;
         return Some(match rollout_obstacle(&explanation()?, now) {

@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::Duration;
 
-use super::change_queue::ChangeRequest;
+use super::change_queue::{Change, ChangeRequest};
+use super::groups::Edits;
+use super::service_ports::FreePorts;
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
+use crate::domain::group::enclosing_groups;
 use crate::domain::{
-    AppId, AppVersion, InstanceId, Plan, RunSpec, SpecChange, SpecVersion, Timestamp, Violation, validate,
+    ANY_ROLE, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion, Violation, validate,
 };
-use crate::planner;
-use crate::state::{AppChange, ClusterState, RequestKey, RequestRow};
+use crate::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
+use crate::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestRow};
 
 /// Distinct regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
 /// other changes.
@@ -46,14 +48,9 @@ impl ClusterService {
         instances_to_kill: InstancesToKill,
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
-        self.changes.record(ChangeRequest { edits, instances_to_kill, options }).await
+        let change = Change::Apps(edits);
+        self.changes.record(ChangeRequest { change, instances_to_kill, options }).await
     }
-}
-
-/// The current time, or the last version plus 1 ms if that is later.
-pub(super) fn next_version(state: &ClusterState, now: Timestamp) -> SpecVersion {
-    let after_last = state.last_version.0.plus(Duration::from_millis(1));
-    SpecVersion(now.max(state.now).max(after_last))
 }
 
 pub(super) fn earlier_result(
@@ -85,16 +82,16 @@ pub(super) struct Planned {
     pub(super) requested: Option<AppVersion>,
 }
 
-/// The new definition and whether to restart unchanged instances, or `None` to remove the app.
-type Target = Option<(RunSpec, bool)>;
+/// The new definition and its source, or `None` to remove the app.
+type EditedApp = Option<(RunSpec, SpecSource)>;
 
 pub(super) fn plan(
     state: &ClusterState,
-    edits: &[(AppId, Edit)],
+    edits: &Edits,
     instances_to_kill: &InstancesToKill,
     version: SpecVersion,
 ) -> Result<Planned, ServiceError> {
-    let mut assigned = BTreeSet::new();
+    let mut free_ports = FreePorts::without(edits.apps.iter().flat_map(|(_, edit)| requested_ports(edit)));
     let mut planned = Planned {
         plan: Plan::default(),
         changes: Vec::new(),
@@ -102,48 +99,90 @@ pub(super) fn plan(
         created: false,
         requested: None,
     };
-    let mut targets: Vec<(AppId, Target)> = Vec::new();
+    let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
     let mut patterns = BTreeSet::new();
-    for (app, edit) in edits {
-        let Some((mut spec, restart)) = target(state, app, edit)? else {
+    for (app, edit) in &edits.apps {
+        let Some((mut spec, source)) = target(state, app, edit)? else {
             targets.push((app.clone(), None));
             planned.changes.push(AppChange {
                 app: app.clone(),
                 expected: version_of(state, app),
                 content: None,
+                same_as: None,
             });
             continue;
         };
+        planner::fit_to_agents(state, &mut spec);
+        let current = state.current(app);
+        // A restart uses the current values of the app's keys, even if their deployment was rolled back.
+        let base = current.filter(|_| source != SpecSource::Restarted);
+        if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
+            return Err(invalid(app, violations, edits.errors_name_app));
+        }
+        if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
+            targets.push((app.clone(), Some((spec, false))));
+            continue;
+        }
+        if enforces_role(state, &edits.groups, app) {
+            set_role(app, current, &mut spec);
+        }
         patterns.extend(spec.patterns().map(str::to_owned));
         if patterns.len() > PATTERNS_MAX {
             return Err(ServiceError::Violations(vec![too_many_patterns()]));
         }
-        let violations = validate::run_spec(app, &spec);
+        let mut violations = validate::run_spec(app, &spec);
+        violations.extend(current.and_then(|current| validate::spec_change(&current.spec, &spec)));
         if !violations.is_empty() {
-            return Err(ServiceError::Violations(violations));
+            return Err(invalid(app, violations, edits.errors_name_app));
         }
         if let Edit::Create(_) = edit {
-            planned.requested = Some(app_version(app, spec.clone(), None, version, restart));
+            let (app, spec) = (app.clone(), spec.clone());
+            planned.requested = Some(AppVersion {
+                app,
+                spec,
+                last_scaling: version,
+                last_config_change: version,
+                keys_index: 0,
+            });
         }
-        planned.assigned_ports.extend(service_ports::assign(state, app, &mut spec, &mut assigned)?);
-        let current = state.current(app);
+        planned.assigned_ports.extend(service_ports::assign(state, app, &mut spec, &mut free_ports)?);
         planned.created |= current.is_none();
-        if restart || current.is_none_or(|current| current.spec != spec) {
-            let content = app_version(app, spec.clone(), current, version, restart);
-            let expected = version_of(state, app);
-            planned.changes.push(AppChange { app: app.clone(), expected, content: Some(Box::new(content)) });
-        }
-        targets.push((app.clone(), Some((spec, restart))));
+        let change = change_app(state, app, spec.clone(), version, source);
+        let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
+        planned.changes.extend(change);
+        targets.push((app.clone(), Some((spec, is_replaced))));
     }
-    check_paths(state, &targets)?;
-    planned.plan = planner::plan_deployment(state, &targets)
-        .map_err(|error| ServiceError::Violations(vec![Violation::new("/", error.to_string())]))?;
+    check_paths(state, &targets, &edits.groups)?;
+    planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {
+        let marathon_error = Violation::new("/", "Dependency graph has cyclic dependencies.");
+        ServiceError::Violations(vec![marathon_error, Violation::new("/", error.to_string())])
+    })?;
     for action in planned.plan.steps.iter_mut().flat_map(|step| &mut step.actions) {
         if let Some(ids) = instances_to_kill.get(&action.app) {
             action.tasks_to_kill = ids.clone();
         }
     }
     Ok(planned)
+}
+
+/// With `errors_name_app`, prefixes the path of each violation with the app's id.
+fn invalid(app: &AppId, violations: Vec<Violation>, errors_name_app: bool) -> ServiceError {
+    let below_app = |violation: Violation| violation.below(&format!("/apps/{app}"));
+    ServiceError::Violations(if errors_name_app {
+        violations.into_iter().map(below_app).collect()
+    } else {
+        violations
+    })
+}
+
+/// Service ports that a new definition names.
+fn requested_ports(edit: &Edit) -> Vec<u16> {
+    let mut ports = match edit {
+        Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } => spec.service_ports(),
+        Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => Vec::new(),
+    };
+    ports.retain(|port| *port != 0);
+    ports
 }
 
 fn too_many_patterns() -> Violation {
@@ -155,80 +194,96 @@ fn too_many_patterns() -> Violation {
 }
 
 /// Rejects paths that would name both an app and a group.
-fn check_paths(state: &ClusterState, targets: &[(AppId, Target)]) -> Result<(), ServiceError> {
+fn check_paths(
+    state: &ClusterState,
+    targets: &[(AppId, TargetApp)],
+    groups: &GroupChanges,
+) -> Result<(), ServiceError> {
     let changed: BTreeMap<AppId, bool> =
         targets.iter().map(|(app, target)| (app.clone(), target.is_some())).collect();
     let will_exist = |app: &AppId| changed.get(app).copied().unwrap_or_else(|| state.apps.contains(app));
+    let is_app = |path: &str| AppId::parse(path).is_ok_and(|app| will_exist(&app));
+    let is_below_app = |path: &str| enclosing_groups(path).any(is_app);
     let is_new = |app: &AppId| !state.apps.contains(app);
+    let mut is_ambiguous =
+        groups.iter().any(|(group, settings)| settings.is_some() && (is_app(group) || is_below_app(group)));
     for (app, _) in targets.iter().filter(|(app, target)| target.is_some() && is_new(app)) {
         let below = format!("{app}/");
         let changed_below = changed
             .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
             .map(|(other, _)| other);
         let mut changed_below = changed_below.take_while(|other| other.as_str().starts_with(&below));
-        let has_apps_below =
-            changed_below.any(will_exist) || state.apps_in_group(app.as_str()).any(will_exist);
-        if has_apps_below || ancestors(app).any(|path| will_exist(&path)) {
-            let message = "Groups and Applications may not have the same identifier.";
-            return Err(ServiceError::Violations(vec![Violation::new("/id", message)]));
-        }
+        is_ambiguous |= changed_below.any(will_exist)
+            || state.apps_in_group(app.as_str()).any(will_exist)
+            || is_below_app(app.as_str());
+    }
+    if is_ambiguous {
+        let message = "Groups and Applications may not have the same identifier.";
+        return Err(ServiceError::Violations(vec![Violation::new("/id", message)]));
     }
     Ok(())
 }
 
-/// Groups that contain an app, without the root.
-fn ancestors(app: &AppId) -> impl Iterator<Item = AppId> {
-    let path = app.as_str();
-    path.match_indices('/').skip(1).filter_map(move |(at, _)| AppId::parse(path.get(..at)?).ok())
+/// Whether the top-level group of an app enforces its role after the change.
+fn enforces_role(state: &ClusterState, groups: &GroupChanges, app: &AppId) -> bool {
+    let Some(top) = enclosing_groups(app.as_str()).next() else { return false };
+    let settings = match groups.get(top) {
+        Some(changed) => changed.as_ref(),
+        None => state.groups.get(top).map(|settings| &**settings),
+    };
+    settings.is_some_and(|settings| settings.enforce_role == Some(true))
+}
+
+/// An app without a role gets the role of its top-level group, unless it already exists without one.
+fn set_role(app: &AppId, current: Option<&AppVersion>, spec: &mut RunSpec) {
+    let had_none = current.is_some_and(|current| current.spec.role == ANY_ROLE);
+    if spec.role == ANY_ROLE && !had_none {
+        let top = enclosing_groups(app.as_str()).next().unwrap_or_default();
+        spec.role = top.trim_start_matches('/').to_owned();
+    }
 }
 
 fn version_of(state: &ClusterState, app: &AppId) -> Option<SpecVersion> {
     state.apps.get(app).map(|row| row.version)
 }
 
-fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<Target, ServiceError> {
+fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, ServiceError> {
     let current = state.current(app).map(|current| &current.spec);
     let existing = || current.ok_or_else(|| ServiceError::NotFound(format!("App '{app}' does not exist")));
-    let scaled = |instances: u32| Ok(Some((RunSpec { instances, ..existing()?.clone() }, false)));
+    let scaled = |instances: u32| {
+        if let Some(violation) = existing()?.scaling_violation() {
+            return Err(ServiceError::Violations(vec![violation]));
+        }
+        let spec = RunSpec { instances, ..existing()?.clone() };
+        Ok(Some((spec, SpecSource::Edited)))
+    };
+    let is_other_kind =
+        |spec: &RunSpec| current.is_some_and(|current| current.pod.is_some() != spec.pod.is_some());
     match edit {
+        Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } if is_other_kind(spec) => {
+            let message = "Applications and Pods may not share the same id.";
+            Err(ServiceError::Violations(vec![Violation::new("/id", message)]))
+        }
         Edit::Create(_) if current.is_some() => Err(ServiceError::AppExists(app.clone())),
         Edit::Update { base, .. } if version_of(state, app) != *base => {
             Err(ServiceError::VersionConflict(app.clone()))
         }
         Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } => {
-            Ok(Some(((**spec).clone(), false)))
+            Ok(Some(((**spec).clone(), SpecSource::Edited)))
         }
         Edit::Rollback(version) => {
             let missing =
                 || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
             let earlier = state.versions.get(&(app.clone(), *version)).ok_or_else(missing)?;
-            Ok(Some((earlier.spec.clone(), false)))
+            Ok(Some((earlier.spec.clone(), SpecSource::Restored(*version))))
         }
         Edit::Scale(instances) => scaled(*instances),
         Edit::ScaleDown(by) => scaled(existing()?.instances.saturating_sub(*by)),
-        Edit::Restart => Ok(Some((existing()?.clone(), true))),
+        Edit::Restart => {
+            let mut spec = existing()?.clone();
+            spec.reset_keys();
+            Ok(Some((spec, SpecSource::Restarted)))
+        }
         Edit::Remove => existing().map(|_| None),
     }
-}
-
-/// Adds the versions of the last scaling and the last configuration change to a definition.
-fn app_version(
-    app: &AppId,
-    spec: RunSpec,
-    current: Option<&AppVersion>,
-    version: SpecVersion,
-    restart: bool,
-) -> AppVersion {
-    let change = current.map_or(SpecChange::Replace, |current| spec.diff(&current.spec));
-    let (mut last_scaling, mut last_config_change) =
-        current.map_or((version, version), |current| (current.last_scaling, current.last_config_change));
-    match change {
-        SpecChange::Replace => (last_scaling, last_config_change) = (version, version),
-        SpecChange::Scale => last_scaling = version,
-        SpecChange::Nothing => {}
-    }
-    if restart {
-        last_config_change = version;
-    }
-    AppVersion { app: app.clone(), spec, last_scaling, last_config_change }
 }

@@ -14,12 +14,20 @@ pub enum ServiceError {
     NotFound(String),
     #[error("app '{0}' exists")]
     AppExists(AppId),
+    /// A complete sentence that says why the request conflicts with the current state.
+    #[error("{0}")]
+    Conflict(String),
+    /// A complete sentence that says which argument is wrong.
+    #[error("{0}")]
+    Invalid(String),
     /// The apps have running deployments and `force` is not set.
     #[error("locked by deployments {0:?}")]
     Locked(Vec<DeploymentId>),
     /// The app is not at the version that [`super::Edit::Update`] is based on. Nothing was recorded.
     #[error("app '{0}' was changed by another request")]
     VersionConflict(AppId),
+    #[error("cannot promote deployment {0}: {1}")]
+    CannotPromote(DeploymentId, &'static str),
     #[error("{0} deployments are running")]
     TooManyDeployments(usize),
     #[error("idempotency key was used for another request")]

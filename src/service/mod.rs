@@ -7,9 +7,15 @@ mod deployments;
 mod drain;
 mod edits;
 mod error;
+mod flags;
+mod groups;
+mod jobs;
+mod kv;
 mod rebalance;
+mod rollouts;
 mod service_ports;
 mod tasks;
+mod user;
 mod what_if;
 
 use std::collections::BTreeSet;
@@ -17,16 +23,22 @@ use std::sync::{Arc, Mutex};
 
 use crate::domain::{AgentId, AppId, AppVersion, DeploymentId, RunSpec, SpecVersion, Strategy};
 use crate::env::Clock;
-use crate::state::{Applied, Command, InstanceRow, RequestKey};
-use crate::store::StateStore;
+use crate::state::{Applied, Command, InstanceRow, Origin, RequestKey};
+use crate::store::{SessionRenewals, StateStore};
 use crate::what_if::ResilienceReport;
 
 use change_queue::ChangeQueue;
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
+pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
+pub use groups::GroupEdit;
+pub use jobs::{JobError, NewSchedules, ScheduleChange, StartedRun};
+pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
+pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, share_of_current_version};
 pub use tasks::KillMode;
-pub use what_if::{ADDED_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
+pub use user::{as_user, current_user};
+pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 
 /// Deployments that may run at once. Source: Marathon's `max_running_deployments`.
 pub const DEPLOYMENTS_MAX: usize = 100;
@@ -40,6 +52,8 @@ pub struct WriteOptions {
     pub force: bool,
     /// Makes a repeated request return the first result.
     pub request: Option<RequestKey>,
+    /// The request, for the history.
+    pub origin: Option<Arc<Origin>>,
 }
 
 /// A deployment that a request started.
@@ -90,13 +104,15 @@ pub struct ClusterService {
     resilience_report: Mutex<Option<(BTreeSet<AgentId>, Arc<ResilienceReport>)>>,
     /// Placement strategy of apps that do not set one.
     strategy: Strategy,
+    renewals: Arc<SessionRenewals>,
 }
 
 impl ClusterService {
     pub fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, strategy: Strategy) -> Self {
         let simulations = Arc::new(tokio::sync::Semaphore::new(SIMULATIONS_MAX));
         let changes = Arc::new(ChangeQueue::new(Arc::clone(&store), Arc::clone(&clock)));
-        Self { store, clock, changes, simulations, resilience_report: Mutex::default(), strategy }
+        let (resilience_report, renewals) = Default::default();
+        Self { store, clock, changes, simulations, resilience_report, strategy, renewals }
     }
 
     pub fn store(&self) -> &Arc<dyn StateStore> {
@@ -117,6 +133,6 @@ impl ClusterService {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ServiceError> {
-        Ok(self.store.propose(commands, None).await?)
+        Ok(self.store.propose(user::on_behalf_of_user(commands), None).await?)
     }
 }

@@ -34,7 +34,7 @@ impl ClusterService {
     /// Plans moves on the latest state and records them.
     ///
     /// # Errors
-    /// As [`ClusterService::plan_rebalance`], and those of a proposal.
+    /// As [`ClusterService::plan_rebalance`], and any error from proposing the command.
     pub async fn rebalance(
         &self,
         limits: MoveLimits,
@@ -53,7 +53,7 @@ impl ClusterService {
     /// Cancels all moves that are not finished. Returns their number.
     ///
     /// # Errors
-    /// Those of a read and of a proposal.
+    /// Any error from reading the state or proposing the command.
     pub async fn cancel_rebalance(&self) -> Result<usize, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let relocating = view.instances.values().filter(|row| row.is_relocating());

@@ -1,19 +1,41 @@
 //! Assigns service ports where a definition has port 0.
 
-use std::collections::BTreeSet;
-
 use super::{SERVICE_PORTS, ServiceError};
 use crate::domain::{AppId, PortRanges, RunSpec};
 use crate::state::ClusterState;
 
-/// Replaces ports that are 0: first with the app's current ports that `spec` does not request, then with the
-/// lowest free ones. Returns the free ones and adds them to `assigned`, which has those of other apps in the same
-/// request.
+/// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.
+#[derive(Default)]
+pub(super) struct FreePorts {
+    /// Ports that apps in the same request name.
+    requested: PortRanges,
+    /// Computed when the first port is needed.
+    free: Option<PortRanges>,
+    next: u16,
+}
+
+impl FreePorts {
+    pub(super) fn without(requested: impl Iterator<Item = u16>) -> Self {
+        Self { requested: PortRanges::of(requested), ..Self::default() }
+    }
+
+    fn take(&mut self, state: &ClusterState) -> Option<u16> {
+        let unused = || PortRanges::new([SERVICE_PORTS]).minus(state.used_service_ports());
+        let free = self.free.get_or_insert_with(|| unused().minus(&self.requested));
+        let range = free.ranges().iter().find(|(_, last)| *last >= self.next)?;
+        let port = range.0.max(self.next);
+        self.next = port + 1;
+        Some(port)
+    }
+}
+
+/// Replaces ports that are 0: first with the app's current ports that `spec` does not request, then with free ones.
+/// Returns the ports that it took from `free`.
 pub(super) fn assign(
     state: &ClusterState,
     app: &AppId,
     spec: &mut RunSpec,
-    assigned: &mut BTreeSet<u16>,
+    free: &mut FreePorts,
 ) -> Result<Vec<u16>, ServiceError> {
     let requested = spec.service_ports();
     if !requested.contains(&0) {
@@ -23,17 +45,13 @@ pub(super) fn assign(
     let current = state.current(app).map(|current| current.spec.service_ports()).unwrap_or_default();
     let mut reusable =
         current.into_iter().filter(|port| (from..=to).contains(port) && !requested.contains(port));
-    let free = PortRanges::new([SERVICE_PORTS]).minus(state.used_service_ports());
-    let mut free = free.iter().filter(|port| !requested.contains(port));
     let mut new = Vec::new();
     for unset in spec.service_ports_mut().into_iter().filter(|port| **port == 0) {
         if let Some(port) = reusable.next() {
             *unset = port;
             continue;
         }
-        let Some(port) = free.find(|port| assigned.insert(*port)) else {
-            return Err(ServiceError::PortsExhausted { from, to });
-        };
+        let port = free.take(state).ok_or(ServiceError::PortsExhausted { from, to })?;
         new.push(port);
         *unset = port;
     }
@@ -52,7 +70,8 @@ mod tests {
         test_cluster.put(&an_app("/other").exact_ports(others));
         let mut spec = an_app("/a").exact_ports(requested).spec();
         let app = AppId::parse("/a").unwrap();
-        assign(&test_cluster.state, &app, &mut spec, &mut BTreeSet::new()).unwrap();
+        let mut free = FreePorts::without(requested.iter().copied());
+        assign(&test_cluster.state, &app, &mut spec, &mut free).unwrap();
         assert_eq!(spec.service_ports(), expected);
     }
 
@@ -74,11 +93,11 @@ mod tests {
 
     #[test]
     fn assigns_different_ports_to_apps_in_one_request() {
-        let (state, mut assigned) = (ClusterState::default(), BTreeSet::new());
+        let (state, mut free) = (ClusterState::default(), FreePorts::without([10_001].into_iter()));
         let ports = ["/a", "/b"].map(|id| {
             let mut spec = an_app(id).exact_ports(&[0]).spec();
-            assign(&state, &AppId::parse(id).unwrap(), &mut spec, &mut assigned).unwrap()
+            assign(&state, &AppId::parse(id).unwrap(), &mut spec, &mut free).unwrap()
         });
-        assert_eq!(ports, [[10_000], [10_001]]);
+        assert_eq!(ports, [[10_000], [10_002]]);
     }
 }

@@ -11,7 +11,7 @@ use crate::state::{ClusterState, Command};
 pub enum KillMode {
     /// They are launched again.
     Relaunch,
-    /// New instances replace them.
+    /// New instances replace them, with empty persistent volumes.
     Wipe,
     /// They are removed, and their apps scale down.
     Scale,
@@ -21,7 +21,7 @@ impl ClusterService {
     /// Kills tasks. Ignores unknown ids. [`KillMode::Scale`] starts a deployment.
     ///
     /// # Errors
-    /// For [`KillMode::Scale`] every error of [`ClusterService::edit_apps`]; otherwise those of a proposal.
+    /// For [`KillMode::Scale`] every error of [`ClusterService::edit_apps`]; otherwise any error from proposing the command.
     pub async fn kill_tasks(
         &self,
         tasks: Vec<TaskId>,
@@ -29,7 +29,9 @@ impl ClusterService {
         options: WriteOptions,
     ) -> Result<Option<StartedDeployment>, ServiceError> {
         let state = self.store.snapshot();
-        let tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
+        let mut tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
+        tasks.sort();
+        tasks.dedup();
         match kill {
             KillMode::Relaunch => {
                 let reason = "killed by request".to_owned();
@@ -56,8 +58,8 @@ impl ClusterService {
 
 fn instances_by_app(state: &ClusterState, tasks: &[TaskId]) -> BTreeMap<AppId, Vec<InstanceId>> {
     let mut by_app: BTreeMap<AppId, Vec<InstanceId>> = BTreeMap::new();
-    for (row, task) in tasks.iter().filter_map(|id| state.task(id)) {
-        if task.is_live() && row.goal == Goal::Running {
+    for (row, _) in tasks.iter().filter_map(|id| state.task(id)) {
+        if row.occupying_task().is_some() && row.goal == Goal::Running {
             by_app.entry(row.app.clone()).or_default().push(row.id.clone());
         }
     }

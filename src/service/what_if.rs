@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, next_version, plan};
+use super::edits::{InstancesToKill, plan};
+use super::groups::Edits;
 use super::{ClusterService, Edit, ServiceError, find_agent};
 use crate::domain::{
     AgentId, AgentInfo, AppId, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources,
     SpecVersion, Timestamp, Violation,
 };
 use crate::env;
+use crate::planner::next_version;
 use crate::scheduler::IneligibleAgents;
 use crate::state::{ClusterState, Command, StartDeployment};
 use crate::store::View;
@@ -25,7 +27,7 @@ pub const SIMULATIONS_MAX: usize = 2;
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Agents that one simulation may add.
-pub const ADDED_MAX: u32 = 10_000;
+pub const ADDED_AGENTS_MAX: u32 = 10_000;
 
 /// Changes to simulate, all at once.
 #[derive(Default)]
@@ -133,8 +135,8 @@ fn apply_scenario(
 ) -> Result<(), ServiceError> {
     let (state, now) = (simulation.state(), simulation.now());
     let added = scenario.add.iter().fold(0_u32, |sum, added| sum.saturating_add(added.count));
-    if added > ADDED_MAX {
-        let problem = format!("cannot add {added} agents; add at most {ADDED_MAX}");
+    if added > ADDED_AGENTS_MAX {
+        let problem = format!("cannot add {added} agents; add at most {ADDED_AGENTS_MAX}");
         return Err(ServiceError::Violations(vec![Violation::new("/add", problem)]));
     }
     let mut commands = Vec::new();
@@ -146,24 +148,27 @@ fn apply_scenario(
     let drained: Result<Vec<AgentId>, ServiceError> =
         scenario.drain.iter().map(|name| find_agent(state, name)).collect();
     let drained = drained?;
-    let relocated = drained.iter().flat_map(|agent| state.live_instances_on(agent));
-    let instances = relocated.map(|row| (row.id.clone(), "its agent is drained".to_owned())).collect();
-    commands.push(Command::RelocateInstances { instances });
+    commands.extend(drained.iter().map(|agent| Command::DrainAgent { agent: agent.clone(), deadline: None }));
     commands.extend(registrations(state, &scenario.add));
-    simulation.drain(drained);
+    simulation.exclude_agents(drained);
     simulation.record(commands);
     if scenario.edits.is_empty() {
         return Ok(());
     }
-    let planned = plan(simulation.state(), &scenario.edits, &InstancesToKill::new(), version)?;
+    let edits = Edits::of_apps(simulation.state(), scenario.edits.clone());
+    let planned = plan(simulation.state(), &edits, &InstancesToKill::new(), version)?;
     let start = StartDeployment {
         id: DeploymentId::new("what-if"),
         version,
         plan: planned.plan,
         changes: planned.changes,
+        groups: edits.groups,
         assigned_ports: planned.assigned_ports,
         force: scenario.force,
         request: None,
+        is_rollback: false,
+        failed: None,
+        origin: None,
     };
     let applied = simulation.record(vec![Command::StartDeployment(Box::new(start))]);
     applied.refusals.into_iter().next().map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
@@ -184,6 +189,7 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             hostname: id.to_string(),
             id,
             http: String::new(),
+            ip_address: None,
             totals: added.resources.clone(),
             reserved: Reserved::default(),
             attributes: added.attributes.clone(),

@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use super::values::{self, Exposure};
-use super::{Address, AgentFlags, BadSetting, LogSettings, ResourceSettings, machine};
+use super::{Address, AgentFlags, BadSetting, DnsSettings, LogSettings, ResourceSettings, dns, machine};
+use crate::agent::{KEPT_OUTPUT_BYTES, LogTarget};
 use crate::domain::Attributes;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,20 +20,30 @@ pub struct AgentSettings {
     pub resources: ResourceSettings,
     pub attributes: Attributes,
     pub allow: Allow,
+    /// Directory with the secrets of apps, one file each.
+    pub secrets_dir: Option<PathBuf>,
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
     pub docker_socket: PathBuf,
+    /// Bytes for the output of tasks that have ended.
+    pub log_budget: u64,
+    /// Server that gets the output of all tasks.
+    pub log_sink: Option<LogTarget>,
     pub runtime: Runtime,
     /// Address of the service ports; `None` if this host does not serve them.
     pub proxy: Option<IpAddr>,
+    /// `None` if this agent answers no DNS queries.
+    pub dns: Option<DnsSettings>,
+    /// Name server for containers, in addition to those of the machine.
+    pub name_server: Option<IpAddr>,
     /// File with the agent secret; without it connections are not encrypted.
     pub cluster_secret_file: Option<PathBuf>,
-    /// File with users of logs and metrics; without it they need no password.
+    /// File with credentials for logs and metrics; without it these endpoints need no password.
     pub http_credentials: Option<PathBuf>,
     pub log: LogSettings,
 }
 
-/// Container options that can harm the machine and need permission.
+/// Features that can harm the machine and must be enabled with `--allow`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allow {
     pub privileged: bool,
@@ -40,6 +51,8 @@ pub struct Allow {
     pub host_volumes: Vec<PathBuf>,
     /// Raw Docker `parameters`.
     pub parameters: bool,
+    /// Whether clients may run commands inside tasks.
+    pub exec: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,18 +73,29 @@ impl AgentSettings {
         let exposure = Exposure::new(secret, credentials, flags.insecure);
         exposure.check_http(&http)?;
         exposure.check_cluster("--masters", masters.iter())?;
+        let dns = dns::dns(flags.dns, flags.dns_ttl)?;
         let is_local = masters.iter().all(Address::is_loopback);
         Ok(Self {
-            data_dir: flags.data_dir.unwrap_or_else(|| PathBuf::from("/var/lib/platformd/agent")),
+            data_dir: values::data_dir(flags.data_dir, "/var/lib/platformd/agent"),
             http,
-            hostname: flags.hostname.map(hostname).transpose()?,
+            // A local cluster publishes container ports on loopback, but the host name may resolve to another address.
+            hostname: flags
+                .hostname
+                .map(hostname)
+                .transpose()?
+                .or_else(|| is_local.then(|| "localhost".to_owned())),
             resources: machine::resources(flags.resources)?,
             attributes: machine::attributes(flags.attributes)?,
             allow: allow(flags.allow)?,
+            secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket.unwrap_or_else(|| PathBuf::from("/var/run/docker.sock")),
+            log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
+            log_sink: flags.log_sink.map(log_sink).transpose()?,
             runtime: runtime(flags.runtime.as_deref())?,
             proxy: proxy(flags.proxy, if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED })?,
+            name_server: dns::name_server(dns.as_ref(), flags.dns_for_tasks.unwrap_or(false))?,
+            dns,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
             log: values::log(flags.log, flags.log_format.as_deref())?,
@@ -88,6 +112,11 @@ fn hostname(raw: String) -> Result<String, BadSetting> {
             Err(BadSetting::new("--hostname", raw, "expected a host name or an IP address without a port"))
         }
     }
+}
+
+/// The error does not contain the value, which may have a password.
+fn log_sink(url: String) -> Result<LogTarget, BadSetting> {
+    LogTarget::parse(&url).map_err(|problem| BadSetting::new("--log-sink", "...", problem))
 }
 
 pub(super) fn runtime(given: Option<&str>) -> Result<Runtime, BadSetting> {
@@ -109,20 +138,21 @@ pub(super) fn proxy(given: Option<String>, default: Ipv4Addr) -> Result<Option<I
     raw.parse().map(Some).map_err(|_| BadSetting::new("--proxy", raw, expected))
 }
 
-/// Parses `privileged,host-volumes=/srv,parameters`.
-fn allow(given: Option<String>) -> Result<Allow, BadSetting> {
+/// Parses `exec,privileged,host-volumes=/srv,parameters`.
+pub(super) fn allow(given: Option<String>) -> Result<Allow, BadSetting> {
     let mut allow = Allow::default();
     let Some(raw) = given else { return Ok(allow) };
     for item in raw.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         match item.split_once('=') {
             None if item == "privileged" => allow.privileged = true,
             None if item == "parameters" => allow.parameters = true,
+            None if item == "exec" => allow.exec = true,
             Some(("host-volumes", directory)) if directory.starts_with('/') => {
                 allow.host_volumes.push(PathBuf::from(directory));
             }
             _ => {
                 let expected = format!(
-                    "unknown option {item:?}; expected privileged, parameters or host-volumes=/DIRECTORY"
+                    "unknown option {item:?}; expected exec, privileged, parameters or host-volumes=/DIRECTORY"
                 );
                 return Err(BadSetting::new("--allow", raw, expected));
             }

@@ -3,10 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use super::{Address, BadSetting, DevFlags, LogSettings, ResourceSettings, Runtime, agent, machine, values};
+use super::{
+    Address, Allow, BadSetting, DevFlags, DnsSettings, LogSettings, ResourceSettings, Runtime, agent, dns,
+    machine, values,
+};
 use crate::domain::Attributes;
 
-/// All addresses are on loopback, except that of the service ports if requested.
+/// API and cluster addresses are on loopback. Only `--proxy` and `--dns` accept other addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DevSettings {
     /// JSON file with an app or a group to deploy.
@@ -20,8 +23,11 @@ pub struct DevSettings {
     /// 1 to [`AGENTS_MAX`]. `None` means as many as in the data directory, or 1 in a new one.
     pub agents: Option<u16>,
     pub runtime: Runtime,
+    pub allow: Allow,
     /// Address of the service ports; `None` if they are not served.
     pub proxy: Option<IpAddr>,
+    /// `None` if there is no DNS server.
+    pub dns: Option<DnsSettings>,
     /// Resources of each agent. Ports are divided among the agents.
     pub resources: ResourceSettings,
     /// The text of `--resources`.
@@ -67,11 +73,13 @@ impl DevSettings {
             masters: flags.masters,
             agents: flags.agents,
             runtime: agent::runtime(flags.runtime.as_deref())?,
+            allow: Allow { exec: true, ..agent::allow(flags.allow)? },
             proxy: agent::proxy(flags.proxy, Ipv4Addr::LOCALHOST)?,
+            dns: dns::dns(flags.dns, None)?,
             resources_text: flags.resources.clone(),
             resources: machine::resources(flags.resources)?,
             attributes: machine::attributes(flags.attributes)?,
-            data_dir: flags.data_dir.unwrap_or_else(|| PathBuf::from(".platformd")),
+            data_dir: values::data_dir(flags.data_dir, ".platformd"),
             fresh: flags.fresh.unwrap_or(false),
             log: values::log(
                 flags.log.or_else(|| Some(DEFAULT_FILTER.to_owned())),

@@ -51,6 +51,12 @@ pub struct MasterFlags {
     /// Time that an agent may take to reconnect after its connection was closed [default: 60s]
     #[arg(long, env = "PLATFORMD_AGENT_RESTART_GRACE", value_name = "DURATION")]
     pub agent_restart_grace: Option<String>,
+    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+    pub dns: Option<String>,
+    /// How long clients may remember DNS answers, at most 5s [default: 0s]
+    #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
+    pub dns_ttl: Option<String>,
     /// Strategy for apps that do not choose one: spread or binpack [default: spread]
     #[arg(long, env = "PLATFORMD_PLACEMENT_STRATEGY", value_name = "STRATEGY")]
     pub placement_strategy: Option<String>,
@@ -68,7 +74,7 @@ impl MasterFlags {
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, insecure, agent_timeout, agent_restart_grace,
-              placement_strategy, log, log_format);
+              dns, dns_ttl, placement_strategy, log, log_format);
         self
     }
 }
@@ -86,7 +92,8 @@ pub struct AgentFlags {
     /// Listen address for task logs and /metrics [default: 127.0.0.1:5051]
     #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
     pub http: Option<String>,
-    /// Host name or IP address at which clients reach tasks [default: this machine's host name]
+    /// Host name or IP address at which clients reach tasks [default: this machine's host name; localhost if all masters
+    /// are on loopback]
     #[arg(long, env = "PLATFORMD_HOSTNAME", value_name = "NAME")]
     pub hostname: Option<String>,
     /// Resources for tasks, such as 'cpus:4;cpus(db):2;mem:8192;ports:[31000-32000]' [default: measured]
@@ -95,21 +102,40 @@ pub struct AgentFlags {
     /// Attributes for placement constraints, such as 'rack:r1;zone:a'
     #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
     pub attributes: Option<String>,
-    /// Permit container options: privileged,host-volumes=/srv,parameters [default: none]
+    /// Permit exec into tasks, and container options: exec,privileged,host-volumes=/srv,parameters [default: none]
     #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
     pub allow: Option<String>,
+    /// Directory with the secrets that apps may use, one file each
+    #[arg(long, env = "PLATFORMD_SECRETS_DIR", value_name = "DIR")]
+    pub secrets_dir: Option<PathBuf>,
     /// File with registry credentials, as written by 'docker login'
     #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
     pub docker_config: Option<PathBuf>,
     /// Socket of the Docker engine [default: /var/run/docker.sock]
     #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
     pub docker_socket: Option<PathBuf>,
+    /// Disk space in MiB for the output of tasks that have ended [default: 256]
+    #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
+    pub log_budget: Option<u32>,
+    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT or syslog://HOST:PORT
+    #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
+    pub log_sink: Option<String>,
     /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
     #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
     pub runtime: Option<String>,
     /// Address on which service ports answer, or 'off' [default: 0.0.0.0; 127.0.0.1 if all masters are on loopback]
     #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
     pub proxy: Option<String>,
+    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+    pub dns: Option<String>,
+    /// How long clients may remember DNS answers, at most 5s [default: 0s]
+    #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
+    pub dns_ttl: Option<String>,
+    /// Let containers resolve names of apps; needs --dns ADDRESS:53 with an address that they can reach
+    #[arg(long, env = "PLATFORMD_DNS_FOR_TASKS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub dns_for_tasks: Option<bool>,
     /// File with the agent secret from 'platformd secret agent'; required beyond loopback
     #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
@@ -132,8 +158,8 @@ impl AgentFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, docker_config,
-              docker_socket, runtime, proxy, cluster_secret_file, http_credentials, insecure, log, log_format);
+        fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, secrets_dir, docker_config,
+              docker_socket, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, insecure, log, log_format);
         self
     }
 }
@@ -166,9 +192,15 @@ pub struct DevFlags {
     /// Attributes of each agent for placement constraints, such as 'rack:r1;zone:a'
     #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
     pub attributes: Option<String>,
+    /// Permit container options: privileged,host-volumes=/srv,parameters
+    #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
+    pub allow: Option<String>,
     /// Address on which service ports answer, or 'off' [default: 127.0.0.1]
     #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
     pub proxy: Option<String>,
+    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+    pub dns: Option<String>,
     /// Directory for all state [default: ./.platformd]
     #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -188,8 +220,8 @@ impl DevFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: file, http, cluster, masters, agents, runtime, resources, attributes, proxy, data_dir,
-              fresh, log, log_format);
+        fill!(self from file: file, http, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
+              dns, data_dir, fresh, log, log_format);
         self
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn resources(given: Option<String>) -> Result<ResourceSettings, BadSe
     Ok(settings)
 }
 
-/// Splits `cpus(db)` into resource and role; without a role it is `*`.
+/// Splits `cpus(db)` into resource and role; the default role is `*`.
 fn split_role(key: &str) -> Result<(&str, &str), String> {
     let Some((name, rest)) = key.split_once('(') else { return Ok((key, ANY_ROLE)) };
     let invalid = || format!("invalid resource {:?}; expected cpus or cpus(ROLE)", quoted(key));

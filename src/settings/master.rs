@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::values::{self, Exposure};
-use super::{Address, BadSetting, LogSettings, MasterFlags};
+use super::{Address, BadSetting, DnsSettings, LogSettings, MasterFlags, dns};
 use crate::domain::Strategy;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct MasterSettings {
     pub agent_timeout: Duration,
     /// Time that an agent may take to reconnect after its connection was closed.
     pub agent_restart_grace: Duration,
+    /// `None` if this master answers no DNS queries.
+    pub dns: Option<DnsSettings>,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
     pub placement_strategy: Strategy,
     pub log: LogSettings,
@@ -85,6 +87,7 @@ impl MasterSettings {
                 AGENT_RESTART_GRACE,
                 grace_bounds,
             )?,
+            dns: dns::dns(flags.dns, flags.dns_ttl)?,
             placement_strategy: strategy(flags.placement_strategy.as_deref())?,
             log: values::log(flags.log, flags.log_format.as_deref())?,
         })

@@ -6,6 +6,7 @@
 mod address;
 mod agent;
 mod dev;
+mod dns;
 mod file;
 mod flags;
 mod machine;
@@ -15,6 +16,7 @@ mod values;
 pub use address::Address;
 pub use agent::{AgentSettings, Allow, Runtime};
 pub use dev::{AGENTS_MAX, DevSettings};
+pub use dns::DnsSettings;
 pub use file::SettingsFile;
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
 pub use machine::{ResourceSettings, shadowed_attributes};

@@ -31,6 +31,14 @@ fn defaults_stay_on_loopback() {
 }
 
 #[test]
+fn makes_data_directory_of_agents_absolute() {
+    let expected = std::env::current_dir().unwrap().join("ag4");
+    assert_eq!(agent(|flags| flags.data_dir = Some("ag4".into())).unwrap().data_dir, expected);
+    let dev = DevSettings::from_flags(DevFlags::default()).unwrap();
+    assert_eq!(dev.data_dir, expected.with_file_name(".platformd"));
+}
+
+#[test]
 fn defaults_to_spread_placement_strategy() {
     let strategy = |raw: Option<&str>| {
         master(|flags| flags.placement_strategy = raw.map(str::to_owned))
@@ -105,6 +113,45 @@ fn serves_service_ports_on_loopback_for_local_clusters() {
 }
 
 #[test]
+fn answers_dns_queries_on_loopback_unless_told_otherwise() {
+    let dns = |dns: Option<&str>, ttl: Option<&str>| {
+        let settings =
+            master(|flags| (flags.dns, flags.dns_ttl) = (dns.map(Into::into), ttl.map(Into::into)));
+        settings.map(|settings| {
+            settings.dns.map(|dns| (dns.address.to_string(), dns.is_default, dns.ttl.as_secs()))
+        })
+    };
+    assert_eq!(dns(None, None), Ok(Some(("127.0.0.1:8600".to_owned(), true, 0))));
+    assert_eq!(dns(Some("10.0.0.7"), None), Ok(Some(("10.0.0.7:8600".to_owned(), false, 0))));
+    assert_eq!(dns(Some("[::1]:53"), Some("5s")), Ok(Some(("[::1]:53".to_owned(), false, 5))));
+    assert_eq!(dns(Some("off"), None), Ok(None));
+    check_error(dns(Some("localhost"), None), &["--dns", "IP address"]);
+}
+
+#[test]
+fn clients_remember_names_for_up_to_five_seconds_if_a_flag_says_so() {
+    let ttl = |given: Option<&str>| {
+        let settings = master(|flags| flags.dns_ttl = given.map(Into::into));
+        settings.map(|settings| settings.dns.unwrap().ttl.as_secs())
+    };
+    assert_eq!([ttl(None), ttl(Some("5s"))], [Ok(0), Ok(5)]);
+    check_error(ttl(Some("6s")), &["--dns-ttl", "5 s"]);
+}
+
+#[test]
+fn containers_need_dns_on_port_53_of_a_reachable_address() {
+    let name_server = |dns: &str| {
+        let settings = agent(|flags| (flags.dns, flags.dns_for_tasks) = (Some(dns.into()), Some(true)));
+        settings.map(|settings| settings.name_server.map(|address| address.to_string()))
+    };
+    assert_eq!(name_server("172.17.0.1:53"), Ok(Some("172.17.0.1".to_owned())));
+    for invalid in ["172.17.0.1", "127.0.0.1:53", "0.0.0.0:53", "off"] {
+        check_error(name_server(invalid), &["--dns", invalid, "--dns-for-tasks", "172.17.0.1:53"]);
+    }
+    assert_eq!(agent(|_| {}).unwrap().name_server, None);
+}
+
+#[test]
 fn requires_advertised_address_for_wildcard_bind() {
     let wildcard = |flags: &mut MasterFlags| {
         flags.http = Some("0.0.0.0:8080".into());
@@ -140,7 +187,7 @@ fn parses_mesos_resource_and_attribute_syntax() {
     assert_eq!(settings.resources.ports.unwrap().count(), 11);
     assert_eq!(settings.attributes.get("jdk").unwrap().to_string(), "[6-7]");
     assert_eq!(settings.allow.host_volumes, [std::path::PathBuf::from("/srv")]);
-    assert!(settings.allow.privileged && !settings.allow.parameters);
+    assert!(settings.allow.privileged && !settings.allow.parameters && !settings.allow.exec);
 }
 
 #[test]
@@ -196,6 +243,12 @@ fn names_invalid_agent_flag_in_error() {
     check_error(agent(|flags| flags.hostname = Some("a:80:b".into())), &["--hostname"]);
     check_error(agent(|flags| flags.log_format = Some("xml".into())), &["--log-format", "json"]);
     check_error(agent(|flags| flags.log = Some("info,=[".into())), &["--log", "expected"]);
+}
+
+#[test]
+fn names_agent_localhost_if_masters_are_on_loopback() {
+    assert_eq!(agent(|_| {}).unwrap().hostname.as_deref(), Some("localhost"));
+    assert_eq!(agent(|flags| flags.hostname = Some("a".into())).unwrap().hostname.as_deref(), Some("a"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Parses values that several commands share: addresses, durations and logging. Rejects addresses that
 //! would give other machines access without authentication.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{Address, BadSetting};
@@ -28,6 +28,12 @@ pub(super) fn log(filter: Option<String>, format: Option<&str>) -> Result<LogSet
         Some(other) => return Err(BadSetting::new("--log-format", other, "expected 'text' or 'json'")),
     };
     Ok(LogSettings { filter, format })
+}
+
+/// The absolute path of a data directory. Links and mounts in it must not depend on the working directory.
+pub(super) fn data_dir(given: Option<PathBuf>, default: &str) -> PathBuf {
+    let path = given.unwrap_or_else(|| PathBuf::from(default));
+    std::path::absolute(&path).unwrap_or(path)
 }
 
 pub(super) fn address(
@@ -88,7 +94,7 @@ pub(super) fn duration(
 /// Reads `500ms`, `10s`, `2m`, `1h`, `1d` or a sum such as `1h30m`.
 ///
 /// # Errors
-/// What was expected.
+/// A description of the expected format.
 pub fn parse_duration(raw: &str) -> Result<Duration, &'static str> {
     let (mut total, mut rest) = (Some(0_u64), raw);
     loop {

@@ -2,14 +2,24 @@
 //!
 //! Only `apply` writes it. Cloning is cheap and gives a snapshot.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::failures::DeploymentFailures;
+use super::groups::GroupVersionRow;
+use super::history::History;
 use super::index::{Index, ServicePorts};
-use super::rows::{AgentRow, AppRow, DeploymentRow, DrainRow, InstanceRow, RequestRow, TaskRow};
+use super::jobs::{JobHistory, JobRow, RunRow};
+use super::kv::KvStore;
+use super::rows::{
+    AgentAvailability, AgentRow, AppRow, DeploymentRow, DrainRow, EndedDeployment, InstanceRow, LaunchDelay,
+    RequestRow, TaskRow,
+};
 use super::table::Table;
 use crate::domain::{
-    AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, InstanceId, PortRanges, SpecVersion, TaskId,
-    Timestamp,
+    Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
+    PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -26,6 +36,9 @@ pub struct ClusterState {
     pub cluster: Option<ClusterId>,
     /// Raised when the cluster is recovered from a backup.
     pub epoch: u64,
+    /// Term of the latest recorded leader.
+    #[serde(default)]
+    pub leader_term: u64,
     /// Latest version of any app.
     pub last_version: SpecVersion,
     pub agents: Table<AgentId, AgentRow>,
@@ -35,12 +48,36 @@ pub struct ClusterState {
     pub apps: Table<AppId, AppRow>,
     /// Current and past versions of apps.
     pub versions: Table<(AppId, SpecVersion), AppVersion>,
+    /// Groups that are empty, have settings, or were created as groups. Others exist only through their apps.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub groups: Table<String, GroupSettings>,
+    /// How the latest changes altered apps and groups, by the version that they gave to all groups.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub group_versions: Table<SpecVersion, GroupVersionRow>,
     /// Includes expunged instances.
     pub instances: Table<InstanceId, InstanceRow>,
     /// Running deployments.
     pub deployments: Table<DeploymentId, DeploymentRow>,
+    /// The latest deployments that have ended, by the log index of their end.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub ended_deployments: Table<(u64, DeploymentId), EndedDeployment>,
+    /// By deployment, including ended ones (`RecordStatuses`, `RecordEvidence`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub failures: Table<DeploymentId, DeploymentFailures>,
     /// By idempotency key.
     pub requests: Table<String, RequestRow>,
+    /// The latest events.
+    pub history: History,
+    /// The key/value store (`ChangeKeys`, `CreateSession`, `EndSessions`).
+    #[serde(skip_serializing_if = "KvStore::is_empty")]
+    pub kv: KvStore,
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub jobs: Table<JobId, JobRow>,
+    /// Runs that have not ended, by the owner of their instances.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub runs: Table<AppId, RunRow>,
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub job_histories: Table<JobId, JobHistory>,
     /// Live instances by agent, derived from `instances`.
     #[serde(skip)]
     pub(super) by_agent: Index<AgentId, InstanceId>,
@@ -102,6 +139,7 @@ impl ClusterState {
         self.by_agent = Index::of(live);
         self.service_ports = ServicePorts::of(self.all_service_ports());
         self.agents_changed_at = DerivedIndex(self.index);
+        self.history.starts_at(self.index);
         self.proxies = self.agents.values().filter(|row| row.has_reachable_proxy()).count();
         self
     }
@@ -146,6 +184,21 @@ impl ClusterState {
         self.versions.get(&(app.clone(), row.version)).map(|version| &**version)
     }
 
+    /// The current version of an app or of a run of a job.
+    pub fn version_to_launch(&self, owner: &AppId) -> Option<SpecVersion> {
+        let app = self.apps.get(owner).map(|row| row.version);
+        app.or_else(|| self.runs.get(owner).map(|row| row.version))
+    }
+
+    /// The backoff before the next launch of an instance with this version. A new configuration that fails does not delay
+    /// the instances that it replaces.
+    pub fn launch_delay(&self, owner: &AppId, version: SpecVersion) -> Option<LaunchDelay> {
+        let Some(row) = self.apps.get(owner) else { return self.runs.get(owner)?.delay };
+        row.delay.or(row.old_delay)?;
+        let is_old = self.current(owner).is_some_and(|current| version < current.last_config_change);
+        if is_old { row.old_delay } else { row.delay }
+    }
+
     /// Version of its app that an instance runs.
     pub fn app_version_of(&self, instance: &InstanceRow) -> Option<&AppVersion> {
         self.versions.get(&(instance.app.clone(), instance.version)).map(|version| &**version)
@@ -161,32 +214,101 @@ impl ClusterState {
         self.app_version_of(instance).is_some_and(|content| !content.spec.routed_ports().is_empty())
     }
 
+    /// The address on which a running task without health checks must accept connections to become ready. `None` once the
+    /// task is ready.
+    pub fn unready_address(&self, instance: &InstanceRow) -> Option<String> {
+        let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
+        let task = instance.task.as_ref().filter(is_running).filter(|task| !task.status.ready)?;
+        let spec = &self.app_version_of(instance)?.spec;
+        let port = task.ports.get(spec.routed_ports().first()?.host_port_index)?;
+        spec.health_checks.is_empty().then(|| format!("{}:{port}", task.hostname))
+    }
+
     /// Whether an instance is desired, running, reachable and healthy.
     pub fn serves(&self, instance: &InstanceRow) -> bool {
         instance.goal == Goal::Running && instance.is_serving(self.health_check_count(instance))
     }
 
-    /// Tells which instances count as capacity when others stop. If a proxy forwards requests to instances of the app,
-    /// only those that are ready for them.
+    /// The `last_config_change` of the version that an instance runs. Identifies its configuration.
+    pub fn config_of(&self, instance: &InstanceRow) -> Option<SpecVersion> {
+        self.app_version_of(instance).map(|content| content.last_config_change)
+    }
+
+    /// Whether an instance gets requests when it is ready. During an upgrade, only some versions do.
+    pub fn has_traffic(&self, instance: &InstanceRow) -> bool {
+        let rollout = self.apps.get(&instance.app).and_then(|row| row.rollout.as_ref());
+        rollout.is_none_or(|rollout| {
+            self.config_of(instance).is_some_and(|config| rollout.traffic.includes(config))
+        })
+    }
+
+    /// Tells which instances count as capacity when others stop: those that [can serve](Self::can_serve) and get
+    /// requests.
     pub fn capacity_of<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
+        let can_serve = self.can_serve(app);
+        move |instance| can_serve(instance) && self.has_traffic(instance)
+    }
+
+    /// Tells which instances could serve requests now. If a proxy forwards requests to instances of the app, an instance
+    /// must also be ready.
+    pub fn can_serve<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
         let mut instances = self.app_instances(app);
         let ready = instances.find(|row| self.has_proxies() && row.is_ready());
         let gets_requests = ready.is_some_and(|row| self.has_routed_ports(row));
         move |instance| self.serves(instance) && (!gets_requests || instance.is_ready())
     }
 
-    /// Whether an instance that was no longer needed still drains, and runs the current configuration of its app on
-    /// an agent that is not draining.
+    /// Whether a user has paused the upgrade of an app.
+    pub fn is_paused(&self, app: &AppId) -> bool {
+        let rollout = self.apps.get(app).and_then(|row| row.rollout.as_ref());
+        rollout.is_some_and(|rollout| rollout.paused.is_some())
+    }
+
+    /// Whether a lost instance gets a replacement of the same version, because the upgrade of its app relies on it or is
+    /// paused.
+    pub fn is_kept_by_upgrade(&self, instance: &InstanceRow) -> bool {
+        let rollout = self.apps.get(&instance.app).and_then(|row| row.rollout.as_ref());
+        let Some((rollout, current)) = rollout.zip(self.current(&instance.app)) else { return false };
+        let is_old = self.is_outdated(instance);
+        let is_kept = match rollout.phase {
+            _ if rollout.paused.is_some() => true,
+            RolloutPhase::Starting => is_old && current.spec.upgrade.is_blue_green(),
+            RolloutPhase::Canary => is_old,
+            RolloutPhase::Baking | RolloutPhase::Replacing => false,
+        };
+        is_kept && (!is_old || self.has_traffic(instance)) && !self.is_resident(instance)
+    }
+
+    /// Whether the version that an instance runs has persistent volumes.
+    pub fn is_resident(&self, instance: &InstanceRow) -> bool {
+        self.app_version_of(instance).is_some_and(|content| content.spec.is_resident())
+    }
+
+    /// True for a draining instance that can stay and runs the current configuration of its app, and for a detached instance
+    /// whose volumes can be used again.
     pub fn can_return_to_service(&self, instance: &InstanceRow) -> bool {
+        (self.can_stay(instance) && !self.is_outdated(instance)) || self.can_attach(instance)
+    }
+
+    fn can_attach(&self, instance: &InstanceRow) -> bool {
+        let has_agent = |task: &TaskRow| {
+            let agent = self.agents.get(&task.agent);
+            agent.is_some_and(|agent| agent.takes_tasks()) && !self.drains.contains(&task.agent)
+        };
+        instance.is_detached()
+            && instance.task.as_ref().is_some_and(has_agent)
+            && self.current(&instance.app).is_some_and(|content| content.spec.is_resident())
+    }
+
+    /// Whether the drain of a decommissioned instance can still be cancelled. Its agent must be reachable and not draining.
+    pub fn can_stay(&self, instance: &InstanceRow) -> bool {
         let can_return = |task: &TaskRow| {
             task.is_live()
                 && task.unreachable_since.is_none()
                 && task.drain.as_ref().is_some_and(|drain| !drain.is_final)
                 && !self.drains.contains(&task.agent)
         };
-        instance.goal == Goal::Decommissioned
-            && instance.task.as_ref().is_some_and(can_return)
-            && !self.is_outdated(instance)
+        instance.goal == Goal::Decommissioned && instance.task.as_ref().is_some_and(can_return)
     }
 
     /// All instances of an app, including expunged ones, in id order.
@@ -203,9 +325,24 @@ impl ClusterState {
         self.by_agent.get(agent).iter().filter_map(|id| self.instances.get(id).map(|row| &**row))
     }
 
-    /// Whether an agent is draining and has no live task.
+    /// Instances with a live task or persistent volumes on `agent`. Visits all instances.
+    pub fn instances_occupying<'a>(&'a self, agent: &'a AgentId) -> impl Iterator<Item = &'a InstanceRow> {
+        let is_there = |row: &&InstanceRow| row.occupying_task().is_some_and(|task| task.agent == *agent);
+        self.instances.values().map(|row| &**row).filter(is_there)
+    }
+
+    /// Instances that must leave `agent` before it counts as drained, in id order: all live instances, except expunged ones
+    /// on an unreachable agent. Such an agent may never return, and stops their tasks if it does.
+    pub fn instances_to_drain<'a>(&'a self, agent: &'a AgentId) -> impl Iterator<Item = &'a InstanceRow> {
+        let row = self.agents.get(agent);
+        let is_unreachable =
+            row.is_some_and(|row| matches!(row.availability, AgentAvailability::Unreachable { .. }));
+        self.live_instances_on(agent).filter(move |row| !(is_unreachable && row.expunged))
+    }
+
+    /// Whether an agent is draining and no instance has to leave it.
     pub fn is_drained(&self, agent: &AgentId) -> bool {
-        self.drains.contains(agent) && self.by_agent.get(agent).is_empty()
+        self.drains.contains(agent) && self.instances_to_drain(agent).next().is_none()
     }
 
     /// The task with this id, if it is the latest of its instance.
@@ -224,19 +361,50 @@ impl ClusterState {
     /// Whether an instance was created before the latest configuration change of its app. Scaling does not
     /// count as one.
     pub fn is_outdated(&self, instance: &InstanceRow) -> bool {
-        self.current(&instance.app).is_none_or(|current| instance.version < current.last_config_change)
+        match self.current(&instance.app) {
+            Some(current) => instance.version < current.last_config_change,
+            None => !instance.app.is_run(),
+        }
     }
 
-    /// Stored versions of an app, oldest first.
+    /// Apps of which the definition, an instance or a deployment changed since `old`. Cheap if `old` is an earlier clone.
+    pub fn apps_changed_since(&self, old: &Self) -> BTreeSet<AppId> {
+        let mut changed: BTreeSet<AppId> = self.apps.keys_changed_since(&old.apps).into_iter().collect();
+        changed.extend(self.versions.keys_changed_since(&old.versions).into_iter().map(|(app, _)| app));
+        let instances = self.instances.changes_since(&old.instances);
+        let mut apps: Vec<&AppId> =
+            instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app)).collect();
+        apps.dedup(); // Instances are sorted by app.
+        changed.extend(apps.into_iter().cloned());
+        for change in self.deployments.changes_since(&old.deployments) {
+            let rows = change.before.into_iter().chain(change.after);
+            changed.extend(rows.flat_map(|row| row.plan.affected_apps()));
+        }
+        changed
+    }
+
+    /// Whether the latest version is that of a pod. The app may have been removed.
+    pub fn is_pod(&self, app: &AppId) -> bool {
+        let latest = self.current(app).or_else(|| self.app_versions(app).last().map(|(_, content)| content));
+        latest.is_some_and(|content| content.spec.pod.is_some())
+    }
+
+    /// Stored versions of an app, oldest first. Omits versions of an earlier app with the same id.
     pub fn app_versions<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = (SpecVersion, &'a AppVersion)> {
-        let rows = self.versions.range_from(&(app.clone(), SpecVersion::default()));
+        let created = self.apps.get(app).and_then(|row| row.created).unwrap_or_default();
+        let rows = self.versions.range_from(&(app.clone(), created));
         let own = rows.take_while(move |((owner, _), _)| owner == app);
         own.map(|((_, version), content)| (*version, &**content))
     }
 }
 
 impl DeploymentRow {
+    pub fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.plan.steps.iter().flat_map(|step| &step.actions)
+    }
+
     pub fn touches(&self, app: &AppId) -> bool {
-        self.plan.steps.iter().flat_map(|step| &step.actions).any(|action| action.app == *app)
+        let has_app = |step: &Step| step.actions.binary_search_by(|action| action.app.cmp(app)).is_ok();
+        self.plan.steps.iter().any(has_app)
     }
 }

@@ -3,12 +3,17 @@
 //! Commands are stored in the log. A variant may gain fields with defaults; a changed meaning needs a new
 //! variant.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Goal, InstanceId, Plan,
-    PortRanges, Reserved, Resources, SpecVersion, TaskId, TaskStatus, Timestamp,
+    AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Evidence, Goal,
+    GroupSettings, InstanceId, JobDefinition, JobId, Plan, PortRanges, Reserved, Resources, RolloutPhase,
+    RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp, Traffic,
 };
+use crate::state::{KvOperation, Origin, Session};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -21,11 +26,19 @@ pub struct LogEntry {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// Gives a new cluster its identity. Proposed by `controllers::manager`; ignored if there is one.
+    /// Gives a new cluster its identity. Proposed by `controllers::manager`; ignored if the cluster has an id.
     InitializeCluster {
         cluster: ClusterId,
         /// Raised when a cluster is recovered from a backup.
         epoch: u64,
+    },
+    /// Names the API user who asked for the commands after this one, for the history. Proposed by `service`.
+    OnBehalfOf { user: Arc<str> },
+    /// Records in the history that a master became the leader. Proposed by `controllers::manager`.
+    RecordLeader {
+        /// Advertised address of its API.
+        master: String,
+        term: u64,
     },
     /// Registers an agent, or records that it returned or changed. Proposed by
     /// `dispatcher::registration`. Refused for an earlier run of the agent, and for an agent with
@@ -61,6 +74,9 @@ pub enum Command {
     /// Ends a drain and cancels the relocations that are not finished. Proposed by `service`. Refused
     /// when the agent is unknown.
     ActivateAgent { agent: AgentId },
+    /// Removes an agent that is gone for good. Proposed by `service`. Refused when the agent is unknown, reachable, or has
+    /// tasks or volumes.
+    RemoveAgent { agent: AgentId },
     /// Starts a deployment and makes the new versions of its apps current. Proposed by `service`.
     /// Refused when an app changed since planning, a service port was taken, or an app is locked by
     /// another deployment and `force` is off.
@@ -72,13 +88,24 @@ pub enum Command {
         /// Position of the step.
         step: u32,
     },
+    /// Moves the upgrade of an app to another phase, and its traffic to other versions. Proposed by
+    /// `controllers::deployments` and `service`. Refused when it is paused or in another phase, or too few instances would
+    /// serve.
+    AdvanceRollout(Box<AdvanceRollout>),
+    /// Pauses the current upgrades of a deployment. Proposed by `service`. Refused when there are none.
+    PauseUpgrade { deployment: DeploymentId },
+    /// Ends a pause. Proposed by `service`. Refused when the deployment has no upgrades now.
+    ResumeUpgrade { deployment: DeploymentId },
     /// Ends a deployment without undoing it. Proposed by `service`.
     CancelDeployment { deployment: DeploymentId },
     /// Creates pending instances. Proposed by `controllers`. Refused when `version` is not the app's
-    /// current one.
+    /// current one, or its upgrade is paused and the app would have more instances than desired.
     CreateInstances { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
-    /// Sets the desired state of instances. Instances to which a proxy sends requests drain before they stop. Proposed
-    /// by `service`. Ignores unknown instances.
+    /// Records the number of agents on which an app runs, if it runs on every agent. Proposed by `controllers`. Refused when
+    /// `version` is not the app's current one.
+    SetInstances { app: AppId, version: SpecVersion, instances: u32 },
+    /// Sets the desired state of instances, and gives up their persistent volumes. Instances to which a proxy sends requests
+    /// drain before they stop. Proposed by `service`. Ignores unknown instances.
     SetGoal {
         instances: Vec<InstanceId>,
         /// A decommissioned instance keeps this goal.
@@ -86,7 +113,8 @@ pub enum Command {
         reason: String,
     },
     /// Stops and removes instances of one app. Instances to which a proxy sends requests drain first. Proposed by
-    /// `controllers`. Refused when the app has another version.
+    /// `controllers`. Refused when the app has another version. Also refused while its upgrade is paused, unless
+    /// `keep_serving` is `None`.
     Decommission {
         app: AppId,
         /// Version that the planner saw; `None` if the app is removed.
@@ -98,8 +126,8 @@ pub enum Command {
         keep_serving: Option<u32>,
         reason: String,
     },
-    /// Stops tasks to which no proxy sends requests any more, each with the log index at which its drain began.
-    /// Proposed by `controllers::drains`. Ignores tasks that no longer drain since that index.
+    /// Stops tasks to which no proxy sends requests any more, each with the log index at which its drain began. Proposed by
+    /// `controllers::drains`. Ignores tasks that are not draining, or whose drain began at another index.
     StopDrained { tasks: Vec<(TaskId, u64)> },
     /// Cancels the drain of instances that are needed again. Proposed by `controllers`. Ignores instances that have
     /// stopped, or run an outdated version.
@@ -107,6 +135,9 @@ pub enum Command {
     /// Stops tasks; their instances are launched again. Tasks to which a proxy sends requests drain first. Proposed by
     /// `service` and `controllers`.
     StopTasks { tasks: Vec<TaskId>, reason: String },
+    /// Stops tasks that fail their health checks; their instances are launched again. Proposed by
+    /// `controllers::instances`. Ignores tasks that have recovered.
+    ReplaceUnhealthy { tasks: Vec<TaskId> },
     /// Launches pending instances. Proposed by `controllers::scheduling`. A placement is refused when
     /// its instance is no longer pending, or its agent has too few free resources or is draining.
     LaunchTasks {
@@ -122,9 +153,18 @@ pub enum Command {
         /// Oldest first.
         statuses: Vec<(TaskId, TaskStatus)>,
     },
+    /// Adds the last output of a failed task and its responses to health checks. Proposed by `dispatcher`. Ignored
+    /// when the failure is no longer kept.
+    RecordEvidence { agent: AgentId, task: TaskId, evidence: Evidence },
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
     MarkInactive { instances: Vec<InstanceId> },
+    /// Replaces unreachable instances that an upgrade still relies on by new ones of the same version. Proposed by
+    /// `controllers::instances`. Ignores instances that are reachable, inactive, or no longer needed.
+    ReplaceLost {
+        /// Lost instances with their replacements.
+        instances: Vec<(InstanceId, InstanceId)>,
+    },
     /// Hides unreachable instances from the API. Proposed by `controllers::instances`. Ignores reachable
     /// instances.
     Expunge { instances: Vec<InstanceId> },
@@ -142,6 +182,73 @@ pub enum Command {
     /// Deletes old idempotency keys and unused versions of apps. Proposed by
     /// `controllers::garbage_collector`.
     CollectGarbage { requests_before: Timestamp },
+    /// Carries out all operations on the key/value store, or none. Proposed by `service`. Refused when one fails.
+    ChangeKeys { operations: Vec<KvOperation> },
+    /// Creates a session that can hold locks. Proposed by `service`.
+    CreateSession(Box<Session>),
+    /// Ends sessions, and releases or deletes the keys that they hold. Proposed by `service` and
+    /// `controllers::sessions`. Ignores unknown sessions.
+    EndSessions { sessions: Vec<String> },
+    /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
+    PutJob(Box<PutJob>),
+    /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time has been dealt
+    /// with, or its dependencies have not finished. `ConcurrencyPolicy::Forbid` may skip the run.
+    StartRun(Box<StartRun>),
+    /// Ends a run as failed, and stops its task. Proposed by `controllers::jobs` and `service`. Refused when the run has
+    /// ended.
+    StopRun {
+        run: AppId,
+        reason: String,
+        /// If set, the command is ignored once a task of the run has started.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        unless_started: bool,
+    },
+    /// Counts the task of a run on an unreachable agent as failed. Proposed by `controllers::jobs`. Ignored when the agent
+    /// has returned.
+    ReplaceLostRunTask {
+        instance: InstanceId,
+        /// Runs the next task, if the run retries.
+        replacement: InstanceId,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutJob {
+    pub job: JobId,
+    /// `changed_at` of the job that the client's change is based on; `None` if it did not exist.
+    #[serde(default)]
+    pub expected: Option<u64>,
+    /// `None` deletes the job and stops its runs.
+    #[serde(default)]
+    pub content: Option<JobContent>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobContent {
+    pub definition: Arc<JobDefinition>,
+    #[serde(default)]
+    pub schedules: Vec<Arc<Schedule>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartRun {
+    pub job: JobId,
+    pub run: RunId,
+    pub instance: InstanceId,
+    pub cause: RunCause,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<RequestKey>,
+    /// All runs of a job that runs on every agent. The first one has the ids `run` and `instance`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pinned: Vec<PinnedRun>,
+}
+
+/// A run that can only be placed on one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinnedRun {
+    pub run: RunId,
+    pub instance: InstanceId,
+    pub host: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -152,6 +259,8 @@ pub struct StartDeployment {
     pub plan: Plan,
     /// One entry per changed app.
     pub changes: Vec<AppChange>,
+    #[serde(default, skip_serializing_if = "GroupChanges::is_empty")]
+    pub groups: GroupChanges,
     /// Service ports that platformd chose. The deployment is refused if another app has one of them.
     #[serde(default)]
     pub assigned_ports: Vec<u16>,
@@ -159,6 +268,29 @@ pub struct StartDeployment {
     pub force: bool,
     #[serde(default)]
     pub request: Option<RequestKey>,
+    /// Whether it restores an earlier version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
+    /// The deployment that it rolls back, and why that has failed. Refused if that deployment no longer runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<(DeploymentId, String)>,
+    /// The API request, for the history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Arc<Origin>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceRollout {
+    pub deployment: DeploymentId,
+    pub app: AppId,
+    pub from: RolloutPhase,
+    pub to: RolloutPhase,
+    pub traffic: Traffic,
+    /// Refused if the number of serving instances would decrease to below this value.
+    pub keep_serving: u32,
+    /// Why the upgrade does not run as configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -170,7 +302,13 @@ pub struct AppChange {
     /// `None` removes the app.
     #[serde(default)]
     pub content: Option<Box<AppVersion>>,
+    /// `last_config_change` of an earlier version with the same configuration. Instances that run it are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub same_as: Option<SpecVersion>,
 }
+
+/// New settings of groups by path, or `None` to remove a group.
+pub type GroupChanges = BTreeMap<String, Option<GroupSettings>>;
 
 /// Identifies a request, so that a repeated one is not carried out twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,30 +339,47 @@ impl Command {
     pub fn name(&self) -> &'static str {
         match self {
             Self::InitializeCluster { .. } => "initialize_cluster",
+            Self::OnBehalfOf { .. } => "on_behalf_of",
+            Self::RecordLeader { .. } => "record_leader",
             Self::RegisterAgent { .. } => "register_agent",
             Self::SetHeldPorts { .. } => "set_held_ports",
             Self::SetAgentConditions { .. } => "set_agent_conditions",
             Self::MarkAgentUnreachable { .. } => "mark_agent_unreachable",
             Self::DrainAgent { .. } => "drain_agent",
+            Self::RemoveAgent { .. } => "remove_agent",
             Self::ActivateAgent { .. } => "activate_agent",
             Self::StartDeployment(_) => "start_deployment",
             Self::FinishStep { .. } => "finish_step",
+            Self::AdvanceRollout(_) => "advance_rollout",
+            Self::PauseUpgrade { .. } => "pause_upgrade",
+            Self::ResumeUpgrade { .. } => "resume_upgrade",
             Self::CancelDeployment { .. } => "cancel_deployment",
             Self::CreateInstances { .. } => "create_instances",
+            Self::SetInstances { .. } => "set_instances",
             Self::SetGoal { .. } => "set_goal",
             Self::Decommission { .. } => "decommission",
             Self::StopDrained { .. } => "stop_drained",
             Self::ReturnToService { .. } => "return_to_service",
             Self::StopTasks { .. } => "stop_tasks",
+            Self::ReplaceUnhealthy { .. } => "replace_unhealthy",
             Self::LaunchTasks { .. } => "launch_tasks",
             Self::RecordStatuses { .. } => "record_statuses",
+            Self::RecordEvidence { .. } => "record_evidence",
             Self::MarkInactive { .. } => "mark_inactive",
+            Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",
             Self::RestoreInstances { .. } => "restore_instances",
             Self::RelocateInstances { .. } => "relocate_instances",
             Self::CancelRelocation { .. } => "cancel_relocation",
             Self::ResetDelay { .. } => "reset_delay",
             Self::CollectGarbage { .. } => "collect_garbage",
+            Self::ChangeKeys { .. } => "change_keys",
+            Self::CreateSession(_) => "create_session",
+            Self::EndSessions { .. } => "end_sessions",
+            Self::PutJob(_) => "put_job",
+            Self::StartRun(_) => "start_run",
+            Self::StopRun { .. } => "stop_run",
+            Self::ReplaceLostRunTask { .. } => "replace_lost_run_task",
         }
     }
 }

@@ -1,36 +1,278 @@
-//! Events: what a log entry changed. For logs and tests; controllers do not depend on them.
+//! Events: what a log entry changed, with everything that readers of the history need later.
+//!
+//! Controllers do not depend on them. `apply` creates thousands per second, so they share ids and are not encoded
+//! before somebody reads them.
 
-use crate::domain::{AgentId, AppId, DeploymentId, InstanceId, TaskId, TaskState};
+use std::sync::Arc;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+use serde::{Deserialize, Serialize};
+
+use crate::domain::{
+    AgentConditions, AgentId, AppId, DeploymentId, InstanceId, JobId, Plan, RolloutPhase, RunId, SpecVersion,
+    TaskId, TaskState, Timestamp,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     ClusterInitialized,
-    /// Also when an agent returned or changed.
-    AgentRegistered(AgentId),
-    AgentUnreachable(AgentId),
-    HeldPortsChanged(AgentId),
-    AgentConditionsChanged(AgentId),
-    /// A drain started, ended or got another deadline.
-    AgentDrainChanged(AgentId),
-    DeploymentStarted(DeploymentId),
-    StepFinished(DeploymentId),
-    DeploymentFinished(DeploymentId),
-    DeploymentCancelled(DeploymentId),
-    /// An app was created, updated or removed.
-    AppChanged(AppId),
-    InstancesCreated(AppId),
-    /// The goal, the relocation or the visibility of an instance changed.
-    InstanceChanged(InstanceId),
-    TaskLaunched(TaskId),
-    /// It stops now, or after a drain.
-    TaskStopRequested(TaskId),
-    TaskStatusChanged {
-        task: TaskId,
-        from: TaskState,
-        to: TaskState,
+    LeaderElected {
+        /// Advertised address of its API.
+        master: String,
+        term: u64,
     },
-    InstanceRemoved(InstanceId),
-    /// An unreachable instance was marked inactive or expunged.
-    InstanceMarkedInactive(InstanceId),
-    DelayReset(AppId),
+    Agent(Arc<AgentEvent>),
+    App(Arc<AppEvent>),
+    Deployment(Arc<DeploymentEvent>),
+    Instance(Arc<InstanceEvent>),
+    Job(Arc<JobEvent>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobEvent {
+    pub job: JobId,
+    pub change: JobChange,
+    /// API user who asked for the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobChange {
+    Created,
+    Updated,
+    Deleted,
+    RunStarted {
+        run: RunId,
+    },
+    /// No run started at a scheduled time.
+    RunSkipped {
+        due: Timestamp,
+        reason: String,
+    },
+    RunEnded {
+        run: RunId,
+        /// Why it failed; `None` if it succeeded.
+        failure: Option<String>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentEvent {
+    pub agent: AgentId,
+    pub host: String,
+    pub change: AgentChange,
+    /// API user who asked for the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AgentChange {
+    /// Registered for the first time.
+    Joined,
+    /// Registered again, for example after a restart.
+    Registered,
+    Unreachable,
+    HeldPortsChanged,
+    ConditionsChanged(AgentConditions),
+    /// A drain started or got another deadline.
+    Draining {
+        deadline: Option<Timestamp>,
+    },
+    Activated,
+    /// Deleted by a user, because it does not return.
+    Removed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppEvent {
+    pub app: AppId,
+    pub change: AppEventKind,
+    /// Version of the app after the change, or the version in which it was removed.
+    #[serde(default)]
+    pub version: SpecVersion,
+    /// API user who asked for the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Arc<Origin>>,
+    /// Why the version before failed, if this one is an automatic rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Arc<str>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppEventKind {
+    Created,
+    Updated,
+    Scaled { from: u32, to: u32 },
+    Restarted,
+    Removed,
+    DelayReset,
+}
+
+/// The API request that led to a change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Origin {
+    /// `None` if the API requires no credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+    pub client_ip: String,
+    /// Path of a request that created or updated a single app, or created, updated or deleted a pod. Marathon reports only these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_uri: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentEvent {
+    pub deployment: DeploymentId,
+    pub version: SpecVersion,
+    pub change: DeploymentChange,
+    /// Apps of the step, or of the whole deployment.
+    pub apps: Vec<AppId>,
+    /// API user who asked for the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+    #[serde(skip)]
+    pub plan: LivePlan,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentChange {
+    /// Its first step began, unless the plan is empty.
+    Started,
+    /// The next step began, if there is one. Contains the position of the finished step.
+    StepFinished(u32),
+    Finished,
+    Cancelled,
+    /// It is rolled back.
+    Failed {
+        reason: String,
+    },
+    /// An upgrade entered another phase.
+    PhaseBegan(RolloutPhase),
+    /// A user stopped its upgrades for a while.
+    Paused,
+    Resumed,
+}
+
+/// The whole plan, for Marathon's events. It is not stored, because only live streams contain those events.
+#[derive(Clone, Debug, Default)]
+pub struct LivePlan(pub Arc<Plan>);
+
+impl PartialEq for LivePlan {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for LivePlan {}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceEvent {
+    pub instance: InstanceId,
+    pub app: AppId,
+    pub version: SpecVersion,
+    pub change: InstanceChange,
+    /// The latest task, if it was ever placed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskLocation>,
+    /// API user who asked for the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<Arc<str>>,
+}
+
+/// Where a task runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskLocation {
+    pub id: TaskId,
+    pub agent: AgentId,
+    pub host: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u16>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ip_addresses: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InstanceChange {
+    Created,
+    /// Placed on an agent.
+    Launched,
+    /// The agent reported another state. A requested stop is reported as `Stopping` instead of `TaskState::Killing`.
+    State {
+        state: TaskState,
+        message: String,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        out_of_memory: bool,
+        /// The task ended before it ran.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        not_started: bool,
+    },
+    /// A health check failed.
+    CheckFailed {
+        /// Index of the check in the app definition.
+        check: u32,
+        cause: String,
+    },
+    Healthy,
+    Unhealthy {
+        cause: String,
+    },
+    /// Its task was asked to stop. The agent stops it after this event, or after a drain.
+    Stopping {
+        reason: String,
+    },
+    /// Its task was asked to stop because it fails its health checks.
+    StoppingUnhealthy {
+        reason: String,
+    },
+    /// No proxy sends it requests any more, so the agent stops its task now.
+    Drained,
+    /// It is needed again, and its task does not stop.
+    ReturnedToService,
+    Relocating {
+        reason: String,
+    },
+    RelocationCancelled,
+    /// Its agent is unreachable.
+    Unreachable,
+    /// Its agent is reachable again.
+    Reachable,
+    /// Unreachable for so long that it is replaced.
+    Inactive,
+    /// It is counted again, since its agent returned.
+    Restored,
+    GoalChanged,
+    Removed,
+}
+
+impl Event {
+    /// Whether the history keeps the event long and in snapshots: changes by users, deployments, problems. Routine instance
+    /// events are kept separately, so that they do not displace notable ones.
+    pub fn is_notable(&self) -> bool {
+        match self {
+            Self::Instance(event) => event.change.is_problem(),
+            Self::Agent(event) => event.change != AgentChange::HeldPortsChanged,
+            Self::Job(event) => !matches!(
+                event.change,
+                JobChange::RunStarted { .. } | JobChange::RunEnded { failure: None, .. }
+            ),
+            _ => true,
+        }
+    }
+}
+
+impl InstanceChange {
+    /// Whether it reports that an instance does not work.
+    pub fn is_problem(&self) -> bool {
+        match self {
+            Self::State { state, .. } => {
+                state.is_terminal() && !matches!(state, TaskState::Finished | TaskState::Killed)
+            }
+            Self::Unhealthy { .. } | Self::StoppingUnhealthy { .. } | Self::Unreachable => true,
+            _ => false,
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Indexes that are derived from the tables, and therefore not stored.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use super::table::Table;
@@ -8,7 +9,7 @@ use crate::domain::{AppId, PortRanges};
 /// Several values per key, in order. Each key has a row of its own, so that a change copies the values of one
 /// key only. Keys without values have no row.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Index<K: Ord + Clone, V> {
+pub struct Index<K: Ord + Clone, V> {
     rows: Table<K, Vec<V>>,
 }
 
@@ -35,7 +36,10 @@ impl<K: Ord + Clone, V: Ord + Clone> Index<K, V> {
     }
 
     /// In order.
-    pub(super) fn get(&self, key: &K) -> &[V] {
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> &[V]
+    where
+        K: Borrow<Q>,
+    {
         self.rows.get(key).map_or(&[], |values| values.as_slice())
     }
 
@@ -48,7 +52,7 @@ impl<K: Ord + Clone, V: Ord + Clone> Index<K, V> {
         self.rows.values().map(|values| values.len()).sum()
     }
 
-    pub(super) fn insert(&mut self, key: &K, value: V) {
+    pub fn insert(&mut self, key: &K, value: V) {
         let Some(values) = self.rows.get_mut(key) else {
             self.rows.insert(key.clone(), vec![value]);
             return;
@@ -58,7 +62,7 @@ impl<K: Ord + Clone, V: Ord + Clone> Index<K, V> {
         }
     }
 
-    pub(super) fn remove(&mut self, key: &K, value: &V) {
+    pub fn remove(&mut self, key: &K, value: &V) {
         let Some(values) = self.rows.get_mut(key) else { return };
         if let Ok(at) = values.binary_search(value) {
             values.remove(at);

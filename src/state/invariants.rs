@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::index::ServicePorts;
-use super::{ClusterState, TaskRow};
+use super::{ClusterState, RunRow, TaskRow};
 use crate::domain::{AgentId, Goal, InstanceId, Reserved, Resources, role};
 
 /// Describes every broken invariant.
@@ -12,14 +12,16 @@ pub fn broken_invariants(state: &ClusterState) -> Vec<String> {
     check_usage(state, &mut broken);
     check_indexes(state, &mut broken);
     check_references(state, &mut broken);
+    broken.extend(state.kv.broken_invariants());
+    check_runs(state, &mut broken);
     broken
 }
 
-/// Used resources of an agent are the sum of its live tasks, and no two tasks share a port.
+/// Used resources of an agent are the sum of its live tasks and of instances with volumes, and no two tasks share a port.
 fn check_usage(state: &ClusterState, broken: &mut Vec<String>) {
     let mut sums: BTreeMap<&AgentId, (Resources, Reserved)> = BTreeMap::new();
     for row in state.instances.values() {
-        let Some(task) = row.task.as_ref().filter(|task| task.is_live()) else { continue };
+        let Some(task) = row.occupying_task() else { continue };
         let (sum, reserved_part) = sums.entry(&task.agent).or_default();
         let ports_before = sum.ports.count();
         *sum = sum.plus(&task.resources);
@@ -64,13 +66,47 @@ fn check_indexes(state: &ClusterState, broken: &mut Vec<String>) {
     }
 }
 
+/// Every run that has not ended has an instance, and its job counts it. No scheduled time has two runs for one host.
+fn check_runs(state: &ClusterState, broken: &mut Vec<String>) {
+    for run in state.runs.values() {
+        let desired = state.app_instances(&run.owner).filter(|row| row.goal == Goal::Running).count();
+        if desired > 1 || state.app_instances(&run.owner).next().is_none() {
+            broken.push(format!("run {} has {desired} instances", run.owner));
+        }
+    }
+    for job in state.jobs.values() {
+        let active = state.active_runs(&job.id).count();
+        let history = state.job_histories.get(&job.id);
+        let ended = history.iter().flat_map(|history| history.runs()).map(|run| (&run.cause, &run.host));
+        let causes = state.active_runs(&job.id).map(|run| (&run.cause, &run.host)).chain(ended);
+        let mut scheduled: Vec<_> =
+            causes.filter_map(|(cause, host)| Some((cause.scheduled_time()?, host))).collect();
+        scheduled.sort_unstable();
+        if let Some([((_, due), _), ..]) = scheduled.windows(2).find(|pair| pair.first() == pair.last()) {
+            broken.push(format!("job {} has two runs for {due}", job.id));
+        }
+        if usize::try_from(job.summary.active).ok() != Some(active) {
+            broken.push(format!("job {} counts {} runs, not {active}", job.id, job.summary.active));
+        }
+    }
+    let is_known = |run: &&std::sync::Arc<RunRow>| state.jobs.contains(&run.job);
+    let unknown = state.runs.values().filter(|run| !is_known(run));
+    broken.extend(unknown.map(|run| format!("the job of run {} is missing", run.owner)));
+}
+
 fn check_references(state: &ClusterState, broken: &mut Vec<String>) {
+    for ((app, version), content) in state.versions.iter() {
+        let mut files = content.spec.file_keys().map(|(_, file)| file);
+        if let Some(file) = files.find(|file| state.kv.file(file).is_none()) {
+            broken.push(format!("{app} lacks the value of key {} in version {version}", file.key));
+        }
+    }
     for (agent, _) in state.drains.iter() {
         if !state.agents.contains(agent) {
             broken.push(format!("unknown agent {agent} is draining"));
         }
         let desired = state.live_instances_on(agent).filter(|row| row.goal == Goal::Running);
-        let staying = desired.filter(|row| !row.is_relocating());
+        let staying = desired.filter(|row| !row.is_relocating() && !state.is_resident(row));
         broken.extend(staying.map(|row| format!("instance {} stays on draining agent {agent}", row.id)));
     }
     for row in state.apps.values().filter(|row| state.current(&row.id).is_none()) {

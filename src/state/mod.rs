@@ -8,8 +8,14 @@ pub mod codec;
 pub mod command;
 pub mod digest;
 pub mod event;
+mod failures;
+mod groups;
+pub mod history;
 mod index;
+mod instance_state;
 pub mod invariants;
+pub mod jobs;
+pub mod kv;
 pub mod packed;
 pub mod refusal;
 pub mod rows;
@@ -17,11 +23,23 @@ pub mod table;
 
 pub use apply::{Applied, apply};
 pub use cluster_state::ClusterState;
-pub use command::{AppChange, Command, LogEntry, Placement, RequestKey, StartDeployment};
-pub use event::Event;
+pub use command::{
+    AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LogEntry, PinnedRun, Placement, PutJob,
+    RequestKey, StartDeployment, StartRun,
+};
+pub use event::{Event, Origin};
+pub use failures::{DeploymentFailures, FailedTask};
+pub use groups::{EarlierGroups, GroupChangeRecord, GroupVersionRow};
+pub use history::{EventId, History, PastEvent};
+pub use index::Index;
+pub use instance_state::InstanceState;
+pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, ScheduleRow};
+pub use kv::{
+    KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
+};
 pub use refusal::Refusal;
 pub use rows::{
-    AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentRow, DrainRow, InstanceRow, LaunchDelay,
-    RequestRow, TaskDrain, TaskFailure, TaskRow,
+    AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,
+    EndedDeployment, InstanceRow, LaunchDelay, RequestRow, TaskDrain, TaskFailure, TaskRow,
 };
 pub use table::Table;

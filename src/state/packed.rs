@@ -34,7 +34,7 @@ struct Chunk {
     other_rows: Vec<InstanceRow>,
 }
 
-/// An instance with goal `Running` that is neither expunged nor relocating.
+/// An instance with goal `Running` that is neither expunged nor relocating, and has no volumes.
 #[derive(Serialize, Deserialize)]
 struct CompactInstance {
     /// Position in [`Chunk::definitions`].
@@ -130,10 +130,20 @@ fn compact(
     agents: &BTreeMap<&AgentId, (u32, &str)>,
     row: &InstanceRow,
 ) -> Option<CompactInstance> {
-    let InstanceRow { id, app, version, goal, created_at, pending_since, task, expunged, relocation_reason } =
-        row;
+    let InstanceRow {
+        id,
+        app,
+        version,
+        goal,
+        created_at,
+        pending_since,
+        task,
+        expunged,
+        relocation_reason,
+        has_volumes,
+    } = row;
     let uuid = id.uuid(app)?;
-    if *goal != Goal::Running || *expunged || relocation_reason.is_some() {
+    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes {
         return None;
     }
     let task = match task {
@@ -176,7 +186,7 @@ fn compact_task(
         unreachable_since,
         inactive,
     } = task;
-    let TaskStatus { state, at, message, exit, health, ip_addresses, ready } = status;
+    let TaskStatus { state, at, message, exit, health, readiness, ip_addresses, ready } = status;
     let (agent, current_hostname) = *agents.get(agent)?;
     let is_typical = reserved_part.is_empty()
         && stop.is_none()
@@ -184,6 +194,7 @@ fn compact_task(
         && unreachable_since.is_none()
         && !inactive
         && exit.is_none()
+        && readiness.is_none()
         && *ready == ready_at.is_some()
         && current_hostname == hostname
         && id.is_attempt(instance, *attempt)
@@ -326,6 +337,7 @@ impl Unpacker {
             task,
             expunged: false,
             relocation_reason: None,
+            has_volumes: false,
         })
     }
 

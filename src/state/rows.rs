@@ -9,8 +9,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, AppId, DeploymentId, Goal, InstanceId, Plan, PortRanges, Reserved,
-    ResourcePools, Resources, SpecVersion, TaskId, TaskState, TaskStatus, Timestamp,
+    AgentConditions, AgentId, AgentInfo, AppId, DeploymentId, Goal, HealthResult, InstanceId, Plan,
+    PortRanges, Reserved, ResourcePools, Resources, Rollout, RunId, SpecVersion, TaskId, TaskState,
+    TaskStatus, Timestamp, role,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,15 +31,45 @@ pub struct AgentRow {
     /// Problems such as a full disk (`SetAgentConditions`).
     #[serde(default, skip_serializing_if = "AgentConditions::is_empty")]
     pub conditions: AgentConditions,
-    /// Sum over live tasks (`LaunchTasks`, `RecordStatuses`).
+    /// Sum over live tasks, and what is kept for instances with volumes (`LaunchTasks`, `RecordStatuses`).
     #[serde(default)]
     pub used: Resources,
+    /// Host ports of the latest ended tasks, oldest first (`RecordStatuses`). Other tasks get them last, because proxies and
+    /// clients may still send requests there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub freed_ports: Vec<u16>,
     /// Part of `used` that comes from reservations (`LaunchTasks`, `RecordStatuses`).
     #[serde(default, skip_serializing_if = "Reserved::is_empty")]
     pub reserved_part: Reserved,
 }
 
+/// Maximum number of ports in [`AgentRow::freed_ports`].
+const FREED_PORTS_MAX: usize = 64;
+
 impl AgentRow {
+    /// Records the ports of an ended task.
+    pub(super) fn free_ports(&mut self, ports: &[u16]) {
+        if ports.is_empty() {
+            return;
+        }
+        self.freed_ports.retain(|port| !ports.contains(port));
+        self.freed_ports.extend(ports);
+        let surplus = self.freed_ports.len().saturating_sub(FREED_PORTS_MAX);
+        self.freed_ports.drain(..surplus);
+    }
+
+    /// Adds the resources of a task.
+    pub fn occupy(&mut self, task: &TaskRow) {
+        self.used = self.used.plus(&task.resources);
+        role::add(&mut self.reserved_part, &task.reserved_part);
+    }
+
+    /// Subtracts the resources of a task.
+    pub fn release(&mut self, task: &TaskRow) {
+        self.used = self.used.minus(&task.resources);
+        role::subtract(&mut self.reserved_part, &task.reserved_part);
+    }
+
     /// Whether the agent is reachable and can start tasks. Does not include draining.
     pub fn takes_tasks(&self) -> bool {
         self.availability == AgentAvailability::Registered && self.conditions.disk_pressure.is_none()
@@ -111,12 +142,25 @@ pub struct AppRow {
     /// First version. `None` if an earlier version of platformd created the app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<SpecVersion>,
+    /// The latest deployment that changed it (`StartDeployment`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<DeploymentId>,
     /// Backoff before the next launch (`RecordStatuses`, `ResetDelay`).
     #[serde(default)]
     pub delay: Option<LaunchDelay>,
+    /// The same for instances of earlier configurations, which an upgrade has not replaced yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_delay: Option<LaunchDelay>,
     /// From `RecordStatuses`.
     #[serde(default)]
     pub last_failure: Option<TaskFailure>,
+    /// The current upgrade (`StartDeployment`, `FinishStep`, `AdvanceRollout`). It outlives its deployment if a replacing
+    /// deployment upgrades the app in a later step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Rollout>,
+    /// The latest version whose deployment succeeded (`FinishStep`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_good: Option<SpecVersion>,
 }
 
 /// Backoff of one app after failures.
@@ -168,6 +212,11 @@ pub struct InstanceRow {
     /// runs until the replacement serves. Cleared when its task ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relocation_reason: Option<String>,
+    /// Whether the agent of its latest task has the data of its persistent volumes (`RecordStatuses`). The instance runs
+    /// only there. Between its tasks, the agent keeps the resources allocated; after a scale-down, it keeps only the disk
+    /// space.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_volumes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -234,6 +283,21 @@ impl InstanceRow {
         self.task.as_ref().is_some_and(TaskRow::is_live)
     }
 
+    /// The task whose resources are in use on its agent: a live one, or the latest one of an instance with volumes.
+    pub fn occupying_task(&self) -> Option<&TaskRow> {
+        self.task.as_ref().filter(|task| task.is_live() || self.has_volumes)
+    }
+
+    /// The latest task of a pending instance that has to return to the agent with its volumes.
+    pub fn returning_task(&self) -> Option<&TaskRow> {
+        self.task.as_ref().filter(|_| self.has_volumes && self.is_pending())
+    }
+
+    /// Whether only its volumes are left, because the app was scaled down.
+    pub fn is_detached(&self) -> bool {
+        self.has_volumes && self.goal == Goal::Decommissioned && !self.is_live()
+    }
+
     /// Whether it runs only until its replacement on another agent serves.
     pub fn is_relocating(&self) -> bool {
         self.relocation_reason.is_some() && self.is_live()
@@ -259,19 +323,26 @@ impl InstanceRow {
         self.may_take_traffic() && self.task.as_ref().is_some_and(is_ready)
     }
 
-    /// Whether its task runs, is reachable, was not asked to stop, and has passed all of its
+    /// Whether its task runs, is reachable, was not asked to stop, and has passed its readiness check and all of its
     /// `checks` health checks.
     pub fn is_serving(&self, checks: usize) -> bool {
         self.task.as_ref().is_some_and(|task| {
             task.status.state == TaskState::Running
                 && task.unreachable_since.is_none()
                 && !task.is_stopping()
+                && task.status.readiness.as_ref().is_none_or(|result| result.is_ready)
                 && (checks == 0 || (task.status.health.len() >= checks && task.is_healthy() == Some(true)))
         })
     }
 }
 
 impl TaskRow {
+    /// Gives up the ports, but not the other resources.
+    pub(super) fn drop_ports(&mut self) {
+        let parts = self.reserved_part.values_mut().chain([&mut self.resources]);
+        parts.for_each(|part| part.ports = PortRanges::default());
+    }
+
     pub fn is_live(&self) -> bool {
         !self.status.state.is_terminal()
     }
@@ -279,6 +350,12 @@ impl TaskRow {
     /// Whether it was asked to stop, at once or after a drain.
     pub fn is_stopping(&self) -> bool {
         self.stop.is_some() || self.drain.is_some()
+    }
+
+    /// The health check for which the task has to be replaced, if any.
+    pub fn failed_check(&self) -> Option<&HealthResult> {
+        let is_running = self.status.state == TaskState::Running || !self.is_live();
+        self.status.health.iter().find(|result| is_running && result.must_replace)
     }
 
     /// Whether all health checks pass; `None` before the first result.
@@ -293,10 +370,37 @@ pub struct DeploymentRow {
     pub id: DeploymentId,
     /// Version that the changed apps got.
     pub version: SpecVersion,
-    pub plan: Plan,
+    /// Shared with the events of the deployment.
+    pub plan: Arc<Plan>,
     /// Finished steps; also the position of the current step.
     pub steps_done: u32,
     pub changes: Vec<AppChangeRecord>,
+    #[serde(default)]
+    pub started_at: Timestamp,
+    /// Whether it restores an earlier version. Such a deployment is not rolled back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
+}
+
+/// One of the latest deployments that have ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedDeployment {
+    pub deployment: DeploymentRow,
+    pub at: Timestamp,
+    pub outcome: DeploymentOutcome,
+    /// Deployment that replaced it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<DeploymentId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentOutcome {
+    Succeeded,
+    /// By a user, or by a later change of the same apps.
+    Cancelled,
+    Failed {
+        reason: String,
+    },
 }
 
 /// How a deployment changed the version of one app.
@@ -316,6 +420,9 @@ pub struct AppChangeRecord {
 pub struct RequestRow {
     /// Digest of method, path and body; a different request with the same key is refused.
     pub digest: String,
+    /// The run that the request started. If set, `deployment` is an empty id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunId>,
     pub deployment: DeploymentId,
     /// Version that the changed apps got.
     pub version: SpecVersion,

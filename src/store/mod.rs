@@ -3,6 +3,7 @@
 //! `raft::store` implements it for masters, [`in_memory`] for tests.
 
 pub mod in_memory;
+mod session_renewals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::state::{Applied, ClusterState, Command};
+
+pub use session_renewals::SessionRenewals;
 
 pub type View = Arc<ClusterState>;
 

@@ -1,6 +1,6 @@
 //! Table of all metrics. `docs/metrics.md` contains the same table; a test compares them.
 //!
-//! Labels must have few values, and none that clients can choose.
+//! Labels must have few values, and none that clients can choose. The exception is `app`, whose values are limited.
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Metric {
@@ -130,7 +130,7 @@ metrics! {
     API_ACTIVE = "platformd_api_requests_active" Gauge Count Master [] "API requests in progress";
 
     AGENTS = "platformd_agents" Gauge Count Master ["status"]
-        "Agents by status: ready, silent, disconnected, unreachable; or draining, drained, whatever their connection";
+        "Agents by status: ready, silent, disconnected, unreachable, draining, drained; the last two take precedence";
     CAPACITY = "platformd_resource_capacity" Gauge Count Master ["resource"]
         "Resources of all available agents: cpus, mem and disk in MiB, gpus, ports";
     USED = "platformd_resource_used" Gauge Count Master ["resource"]
@@ -145,6 +145,12 @@ metrics! {
     QUEUE_REPLACEMENTS = "platformd_queue_replacements" Gauge Count Master []
         "Pending replacements of instances that still run, during an upgrade or drain";
     QUEUE_APPS = "platformd_queue_apps" Gauge Count Master [] "Apps with pending instances or replacements";
+    APP_INSTANCES = "platformd_app_instances" Gauge Count Master ["app", "state"]
+        "Instances by state: healthy, starting, unhealthy, unreachable, pending, stopping; apps beyond 200 as `other`";
+    APP_FAILURES = "platformd_app_task_failures_total" Counter Count Master ["app", "cause"]
+        "Failed tasks by cause: exit, out_of_memory, health, start, lost";
+    APP_DEPLOYMENTS = "platformd_app_deployments_total" Counter Count Master ["app", "result"]
+        "Ended deployments by result: finished, failed, cancelled";
     CYCLES = "platformd_scheduling_cycles_total" Counter Count Master [] "Completed scheduling cycles";
     PLACEMENTS = "platformd_placements_total" Counter Count Master [] "Instances placed";
     CYCLE_DURATION = "platformd_scheduling_cycle_duration_seconds" Histogram Seconds Master []
@@ -160,6 +166,18 @@ metrics! {
         "1 while this agent accepts no new tasks because its disk is full or nearly full, else 0";
     CLOSED_SERVICE_PORTS = "platformd_agent_closed_service_ports" Gauge Count Agent []
         "Service ports on which the traffic proxy of this host does not listen";
+    LOG_SINK_LINES = "platformd_log_sink_lines_total" Counter Count Agent []
+        "Lines of task output that the log sink has accepted";
+    LOG_SINK_LOST = "platformd_log_sink_lost_lines_total" Counter Count Agent []
+        "Lines of task output that were lost because the log sink was slow, unavailable or rejected them";
+    PROXY_REQUESTS = "platformd_proxy_requests_total" Counter Count Agent ["service_port", "result"]
+        "Requests to the traffic proxy of this host, by result: a status class such as 2xx, connected (TCP mode), or failed (no instance responded)";
+    PROXY_OPEN = "platformd_proxy_requests_open" Gauge Count Agent ["service_port"]
+        "Requests, or connections in TCP mode, that the traffic proxy is forwarding";
+    PROXY_RETRIES = "platformd_proxy_retries_total" Counter Count Agent ["service_port"]
+        "Requests and connections that the traffic proxy sent to another instance or over another connection";
+    PROXY_DURATION = "platformd_proxy_response_duration_seconds" Histogram Seconds Agent []
+        "Time until the instance responded to a request of the traffic proxy";
     RUNTIME_OPERATIONS = "platformd_runtime_operations_total" Counter Count Agent ["driver", "operation"]
         "Task driver operations";
     RUNTIME_ERRORS = "platformd_runtime_errors_total" Counter Count Agent ["driver", "operation"]

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::domain::{
-    Affinity, AgentId, AgentInfo, AppId, AppVersion, AttributePreference, AttributeValue, Backoff,
-    Constraint, Container, DeploymentId, DockerImage, HealthCheck, HealthProtocol, Incarnation,
-    KillSelection, LaunchContainer, Millionths, Network, Operator, PortDefinition, PortMapping, PortRanges,
-    Preferences, Resources, RunSpec, Scalar, SpecChange, SpecVersion, Spread, Target, Timestamp,
-    UnreachableStrategy, UpgradeStrategy, ValueMatch,
+    Affinity, AgentId, AgentInfo, AppId, AttributePreference, AttributeValue, Backoff, Constraint, Container,
+    ContainerKind, ContainerSpec, DeploymentId, DockerImage, HealthCheck, HealthProtocol, Incarnation,
+    KillSelection, LaunchContainer, Millionths, Network, Operator, PodSpec, PortDefinition, PortMapping,
+    PortRanges, Preferences, Residency, Resources, RolloutOptions, RunSpec, Scalar, SpecVersion, Spread,
+    Target, TaskLostBehavior, Timestamp, UnreachableStrategy, UpgradeStrategy, ValueMatch, Volume,
 };
-use crate::planner::plan_deployment;
-use crate::state::{AppChange, ClusterState, Command, StartDeployment};
+use crate::planner::{SpecSource, change_app, fit_to_agents, plan_deployment, replaces_instances};
+use crate::state::{AppChange, ClusterState, Command, GroupChanges, StartDeployment};
 
 /// An app with one instance that runs `sleep`: 0.1 CPUs, 32 MiB, no ports, no health checks.
 pub fn an_app(id: &str) -> AppBuilder {
@@ -70,6 +70,24 @@ impl AppBuilder {
         self.with(|spec| spec.constraints.push(constraint))
     }
 
+    pub fn label(self, name: &str, value: &str) -> Self {
+        self.with(|spec| drop(spec.labels.insert(name.to_owned(), value.to_owned())))
+    }
+
+    /// Names one of the ports of the host network.
+    pub fn port_name(self, index: usize, name: &str) -> Self {
+        self.with(|spec| {
+            if let Some(port) = spec.port_definitions.get_mut(index) {
+                port.name = Some(name.to_owned());
+            }
+        })
+    }
+
+    /// Runs one instance on every agent.
+    pub fn every_agent(self) -> Self {
+        self.with(|spec| spec.placement.get_or_insert_default().every_agent = true)
+    }
+
     /// Replaces all preferences.
     pub fn preferences(self, preferences: Preferences) -> Self {
         self.with(|spec| spec.placement = Some(preferences))
@@ -108,7 +126,7 @@ impl AppBuilder {
     }
 
     /// Adds a TCP health check.
-    pub fn check(self) -> Self {
+    pub fn health_check(self) -> Self {
         let check = HealthCheck {
             protocol: HealthProtocol::Tcp,
             path: None,
@@ -160,6 +178,38 @@ impl AppBuilder {
         })
     }
 
+    /// Makes it a pod with these containers.
+    pub fn pod(self, containers: &[(&str, Self)]) -> Self {
+        let container = |(name, app): &(&str, Self)| ContainerSpec {
+            name: (*name).to_owned(),
+            spec: app.spec.clone(),
+            ..ContainerSpec::default()
+        };
+        let pod = PodSpec { containers: containers.iter().map(container).collect(), ..PodSpec::default() };
+        self.with(|spec| *spec = RunSpec::of_pod(spec.clone(), pod))
+    }
+
+    /// Adds a persistent volume, with the defaults of apps that have one. `size` is in MiB.
+    pub fn volume(self, size: f64) -> Self {
+        self.upgrade(0.5, 0.0).never_replace().with(|spec| {
+            let volume = Volume {
+                container_path: "data".to_owned(),
+                persistent: Some(Scalar::from_f64(size).unwrap()),
+                ..Volume::default()
+            };
+            let container = spec.container.get_or_insert_default();
+            container.kind = ContainerKind::Mesos;
+            container.volumes.push(volume);
+            spec.residency = Some(Residency::default());
+        })
+    }
+
+    /// Relaunches instances with persistent volumes elsewhere, if their agent is lost for this time.
+    pub fn relaunch_after(self, relaunch_timeout: Duration) -> Self {
+        let on_task_lost = TaskLostBehavior::RelaunchAfterTimeout;
+        self.with(|spec| spec.residency = Some(Residency { on_task_lost, relaunch_timeout }))
+    }
+
     /// Adds a dependency on an app or group.
     pub fn after(self, id: &str) -> Self {
         self.with(|spec| {
@@ -172,8 +222,14 @@ impl AppBuilder {
             spec.upgrade = UpgradeStrategy {
                 minimum_health_capacity: Millionths::from_f64(minimum_health).unwrap(),
                 maximum_over_capacity: Millionths::from_f64(over_capacity).unwrap(),
+                options: spec.upgrade.options,
             };
         })
+    }
+
+    /// Sets the fields of `upgradeStrategy` that Marathon does not have.
+    pub fn rollout(self, options: RolloutOptions) -> Self {
+        self.with(|spec| spec.upgrade.options = options)
     }
 
     pub fn unreachable_after(self, inactive: Duration, expunge: Duration) -> Self {
@@ -223,29 +279,33 @@ impl AppBuilder {
 
 fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSpec>)]) -> Command {
     let version = SpecVersion(state.now.max(state.last_version.0.plus(Duration::from_millis(1))));
-    let target =
-        |(app, spec): &(AppId, Option<RunSpec>)| (app.clone(), spec.clone().map(|spec| (spec, false)));
-    let plan = plan_deployment(state, &targets.iter().map(target).collect::<Vec<_>>()).unwrap();
-    let change = |(app, spec): &(AppId, Option<RunSpec>)| {
-        let current = state.current(app);
-        let content = spec.clone().map(|spec| {
-            let replaces = current.is_none_or(|old| spec.diff(&old.spec) == SpecChange::Replace);
-            let last_config_change =
-                if replaces { version } else { current.map_or(version, |old| old.last_config_change) };
-            Box::new(AppVersion { app: app.clone(), spec, last_scaling: version, last_config_change })
-        });
-        let expected = state.apps.get(app).map(|row| row.version);
-        AppChange { app: app.clone(), expected, content }
-    };
-    let changes = targets.iter().map(change).collect();
+    let (mut changes, mut planned) = (Vec::new(), Vec::new());
+    for (app, spec) in targets {
+        let Some(spec) = spec else {
+            let expected = state.apps.get(app).map(|row| row.version);
+            changes.push(AppChange { app: app.clone(), expected, content: None, same_as: None });
+            planned.push((app.clone(), None));
+            continue;
+        };
+        let mut spec = spec.clone();
+        fit_to_agents(state, &mut spec);
+        let change = change_app(state, app, spec.clone(), version, SpecSource::Edited);
+        let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
+        changes.extend(change);
+        planned.push((app.clone(), Some((spec, is_replaced))));
+    }
     let start = StartDeployment {
         id,
         version,
-        plan,
+        plan: plan_deployment(state, &planned, &GroupChanges::new()).unwrap(),
         changes,
+        groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
         request: None,
+        is_rollback: false,
+        failed: None,
+        origin: None,
     };
     Command::StartDeployment(Box::new(start))
 }
@@ -258,8 +318,10 @@ pub fn a_container(image: &str) -> LaunchContainer {
         privileged: false,
         parameters: Vec::new(),
         host_network: false,
+        network: None,
         volumes: Vec::new(),
         tty: false,
+        pull_secret: None,
     }
 }
 
@@ -282,6 +344,7 @@ pub fn an_agent(id: &str) -> AgentBuilder {
         id: AgentId::new(id),
         hostname: format!("{id}.local"),
         http: String::new(),
+        ip_address: None,
         totals,
         reserved: Default::default(),
         attributes: crate::domain::Attributes::new(),
@@ -298,6 +361,11 @@ pub struct AgentBuilder(AgentInfo);
 impl AgentBuilder {
     pub fn hostname(mut self, name: &str) -> Self {
         name.clone_into(&mut self.0.hostname);
+        self
+    }
+
+    pub fn address(mut self, address: &str) -> Self {
+        self.0.ip_address = Some(address.to_owned());
         self
     }
 

@@ -36,10 +36,22 @@ impl TestImage {
             return Some(image);
         }
         let name = format!("platformd-test-{}:{version}", std::process::id());
-        build(&name, version);
+        build(&name, version, None);
         let image = Arc::new(Self { name });
         images.insert(version.to_owned(), Arc::downgrade(&image));
         Some(image)
+    }
+
+    /// An image that also contains `program`, in `/bin`. Returns `None` without a Docker engine.
+    ///
+    /// # Panics
+    /// As [`TestImage::shared`].
+    pub fn with_program(version: &str, program: &Path) -> Option<Self> {
+        let name = format!("platformd-test-{}:{version}", std::process::id());
+        has_docker().then(|| {
+            build(&name, version, Some(program));
+            Self { name }
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -49,7 +61,7 @@ impl TestImage {
 
 impl Drop for TestImage {
     fn drop(&mut self) {
-        // Excludes builds of images.
+        // The lock keeps `shared` from building an image during the removal.
         let _images = IMAGES.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = docker(&["rmi", "--force", &self.name]);
     }
@@ -90,14 +102,14 @@ pub fn remove_containers_of(agent: &str) {
     }
 }
 
-fn build(name: &str, version: &str) {
+fn build(name: &str, version: &str, program: Option<&Path>) {
     let root = std::env::temp_dir().join(format!("{}-root", name.replace(':', "-")));
-    let outcome = fill(&root, version).and_then(|()| import(&root, name));
+    let outcome = fill(&root, version, program).and_then(|()| import(&root, name));
     let _ = std::fs::remove_dir_all(&root);
     assert_eq!(outcome, Ok(()), "test image {name}");
 }
 
-fn fill(root: &Path, version: &str) -> Result<(), String> {
+fn fill(root: &Path, version: &str, program: Option<&Path>) -> Result<(), String> {
     for dir in ["bin", "tmp", "dev", "proc", "etc"] {
         std::fs::create_dir_all(root.join(dir)).map_err(|error| error.to_string())?;
     }
@@ -108,9 +120,9 @@ fn fill(root: &Path, version: &str) -> Result<(), String> {
         Command::new("cc").args(["-static", "-Os", "-o"]).arg(root.join("probe")).arg(&source).output();
     output_text(&compiled.map_err(|error| format!("cc: {error}"))?)?;
     std::fs::remove_file(source).map_err(|error| error.to_string())?;
-    for program in PROGRAMS {
-        let file = Path::new(program).file_name().unwrap_or_default();
-        copy(Path::new(program), &root.join("bin").join(file))?;
+    for program in PROGRAMS.map(Path::new).into_iter().chain(program) {
+        let file = program.file_name().unwrap_or_default();
+        copy(program, &root.join("bin").join(file))?;
         for library in libraries(program)? {
             copy(&library, &root.join(library.strip_prefix("/").unwrap_or(&library)))?;
         }
@@ -119,7 +131,7 @@ fn fill(root: &Path, version: &str) -> Result<(), String> {
 }
 
 /// Paths of the shared libraries that a program loads.
-fn libraries(program: &str) -> Result<Vec<PathBuf>, String> {
+fn libraries(program: &Path) -> Result<Vec<PathBuf>, String> {
     let output = Command::new("ldd").arg(program).output().map_err(|error| format!("ldd: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(text.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from).collect())

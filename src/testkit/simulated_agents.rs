@@ -24,7 +24,7 @@ use crate::protocol::{
 };
 use crate::transport::{Connection, ConnectionSender, Purpose, Security};
 
-/// Concurrent connection attempts. The listener's queue is longer.
+/// Concurrent connection attempts. Stays below the master's listen backlog.
 const CONNECTING_MAX: usize = 64;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -45,6 +45,8 @@ pub struct SimulatedAgentsSettings {
     pub totals: Resources,
     /// Report `TASK_STARTING` before `TASK_RUNNING`, like an agent on which starts are slow.
     pub reports_starting: bool,
+    /// Tasks succeed as soon as they run.
+    pub ends_tasks: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,7 +151,7 @@ impl SimulatedAgents {
 }
 
 impl Shared {
-    /// Replaces the leader `known`, unless another agent has done so.
+    /// Sets the leader to `hint` if it is still `known`. Another agent may have updated it already.
     fn update_leader(&self, known: &Option<String>, hint: &Option<String>) {
         let mut leader = locked(&self.leader);
         if *leader == *known {
@@ -168,6 +170,7 @@ impl Agent {
             id: AgentId::new(id.hyphenated().to_string()),
             hostname: format!("host-{at:05}"),
             http: String::new(),
+            ip_address: None,
             totals: settings.totals.clone(),
             reserved: Default::default(),
             attributes: attributes.into(),
@@ -262,6 +265,8 @@ impl Agent {
                         FromMaster::Welcome { .. }
                         | FromMaster::HeartbeatAck { .. }
                         | FromMaster::Routes(_)
+                        | FromMaster::Catalog(_)
+                        | FromMaster::RemoveVolumes { .. }
                         | FromMaster::Refuse { .. } => {}
                     }
                 }
@@ -298,6 +303,7 @@ impl Agent {
             identity_token: IdentityToken::default(),
             was_refused: false,
             held_ports: PortRanges::default(),
+            has_dns: false,
             tasks: tasks
                 .map(|(id, task)| TaskReport { task: id.clone(), status: task.status.clone() })
                 .collect(),
@@ -333,6 +339,9 @@ impl Agent {
                         starting.push(task.set_state(&launch.task, TaskState::Starting));
                     }
                     others.push(task.set_state(&launch.task, TaskState::Running));
+                    if shared.settings.ends_tasks {
+                        others.push(task.set_state(&launch.task, TaskState::Finished));
+                    }
                     local_state.unacknowledged.insert(launch.task.clone());
                     local_state.tasks.insert(launch.task, task);
                 }
@@ -425,6 +434,6 @@ impl SimulatedAgentsSettings {
             ports: PortRanges::new([(31_000, 32_000)]),
             ..Resources::default()
         };
-        Self { masters, agents, totals, reports_starting: false }
+        Self { masters, agents, totals, reports_starting: false, ends_tasks: false }
     }
 }

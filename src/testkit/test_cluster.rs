@@ -7,7 +7,7 @@ use crate::domain::{
     AgentId, AppId, DeploymentId, HealthResult, InstanceId, Resources, TaskId, TaskState, TaskStatus,
     Timestamp,
 };
-use crate::planner::{Reconciler, advance, reconcile};
+use crate::planner::{NewIds, Reconciler, advance_deployments, reconcile};
 use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_agents, run_cycle};
 use crate::state::invariants::broken_invariants;
 use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placement, apply};
@@ -22,6 +22,21 @@ pub struct TestCluster {
     now: Timestamp,
     placement_index: PlacementIndex,
     reconciler: Reconciler,
+}
+
+/// Counts created ids.
+struct TestIds(u128);
+
+impl NewIds for TestIds {
+    fn instance(&mut self, app: &AppId) -> InstanceId {
+        self.0 += 1;
+        InstanceId::new_id(app, uuid::Uuid::from_u128(self.0))
+    }
+
+    fn deployment(&mut self) -> DeploymentId {
+        self.0 += 1;
+        DeploymentId::new(format!("d{}", self.0))
+    }
 }
 
 impl TestCluster {
@@ -98,8 +113,8 @@ impl TestCluster {
         ids
     }
 
-    /// Runs a scheduling cycle and applies its placements. Checks that an incrementally updated index and
-    /// a new one make the same decisions.
+    /// Runs a scheduling cycle and applies its placements. Checks that an incrementally updated index and a fresh index make
+    /// the same decisions.
     pub fn place(&mut self) -> CycleReport {
         let view = SchedulingView::without(&self.state, &draining_agents(&self.state));
         let report = run_cycle(&view, self.now);
@@ -165,6 +180,13 @@ impl TestCluster {
         self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }])
     }
 
+    /// Reports that an instance's task runs, but is not ready for traffic.
+    pub fn start_unready(&mut self, id: &InstanceId) {
+        let (agent, task, _) = self.task(id);
+        let statuses = vec![(task, TaskStatus::new(TaskState::Running, self.now, ""))];
+        self.record(vec![Command::RecordStatuses { agent, statuses }]);
+    }
+
     /// Reports the result of an instance's first health check.
     pub fn report_health(&mut self, id: &InstanceId, alive: bool) {
         let (agent, task, mut status) = self.task(id);
@@ -184,6 +206,16 @@ impl TestCluster {
         self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
     }
 
+    /// Reports that an instance fails its first health check too often.
+    pub fn fail_health_check(&mut self, id: &InstanceId, cause: &str) {
+        let (agent, task, mut status) = self.task(id);
+        status.ready = false;
+        let last_failure_cause = Some(cause.to_owned());
+        status.health =
+            vec![HealthResult { must_replace: true, last_failure_cause, ..HealthResult::default() }];
+        self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
+    }
+
     /// Marks an agent as unreachable.
     pub fn mark_unreachable(&mut self, id: &str) {
         let agent = AgentId::new(id);
@@ -192,7 +224,7 @@ impl TestCluster {
     }
 
     /// Instances that count towards the app's target, ordered by id.
-    pub fn counted(&self, app: &str) -> Vec<InstanceId> {
+    pub fn counted_instances(&self, app: &str) -> Vec<InstanceId> {
         let app = AppId::parse(app).unwrap();
         self.state.app_instances(&app).filter(|row| row.is_counted()).map(|row| row.id.clone()).collect()
     }
@@ -200,24 +232,15 @@ impl TestCluster {
     /// Runs the planner for all deployments and all other apps. Returns the number of commands. Checks that a
     /// pass over changed apps and one over all apps make the same decisions.
     pub fn plan(&mut self) -> usize {
-        let mut ids_created = self.ids_created;
-        let new_id = |ids_created: &mut u128, app: &AppId| {
-            *ids_created += 1;
-            InstanceId::new_id(app, uuid::Uuid::from_u128(*ids_created))
-        };
-        let mut commands: Vec<Command> = Vec::new();
-        for deployment in self.state.deployments.values() {
-            let intents = advance(&self.state, deployment, &mut |app| new_id(&mut ids_created, app));
-            commands.extend(intents.into_iter().map(Command::from));
-        }
-        let ids_before = ids_created;
-        let of_all = reconcile(&self.state, self.now, &mut |app| new_id(&mut ids_created, app));
-        ids_created = ids_before;
-        let reconciliation =
-            self.reconciler.reconcile(&self.state, self.now, &mut |app| new_id(&mut ids_created, app));
+        let mut ids = TestIds(self.ids_created);
+        let (mut commands, _) = advance_deployments(&self.state, self.now, Timestamp::default(), &mut ids);
+        let ids_before = ids.0;
+        let of_all = reconcile(&self.state, self.now, &mut |app| ids.instance(app));
+        ids.0 = ids_before;
+        let reconciliation = self.reconciler.reconcile(&self.state, self.now, &mut |app| ids.instance(app));
         assert_eq!(reconciliation, of_all);
         commands.extend(reconciliation.intents.into_iter().map(Command::from));
-        self.ids_created = ids_created;
+        self.ids_created = ids.0;
         let planned = commands.len();
         if planned > 0 {
             self.record(commands);

@@ -3,25 +3,34 @@
 //! [`Security::dial`] and [`Security::accept`] open connections. With a secret, both sides authenticate by TLS.
 //! Then the client sends a preamble with the protocol version and the [`Purpose`] of the connection.
 
+mod https;
 mod secret;
 mod security;
+mod unverified_tls;
 
 use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{SinkExt, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+pub use https::HttpsConnector;
 pub use secret::{AgentSecret, ClusterSecret, SecretError};
-pub use security::Security;
+pub use security::{Security, crypto_provider};
+pub use unverified_tls::connect_unverified;
+#[cfg(all(test, not(feature = "sim")))]
+pub(crate) use unverified_tls::test_server;
 
 /// Maximum size of a message. Batches of log entries and chunks of snapshots are smaller.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum size of a message of [`Purpose::Exec`]: a command, or a part of its input or output.
+pub const EXEC_FRAME_BYTES_MAX: usize = 256 << 10;
 
 /// Initial capacity of the buffer for an encoded message. Most messages are smaller.
 const MESSAGE_CAPACITY: usize = 1 << 10;
@@ -41,6 +50,8 @@ pub enum Purpose {
     Masters,
     /// From an agent to a master.
     Agent,
+    /// For a command that runs in a task. The master opens the connection, but the agent is the client in the handshake.
+    Exec,
 }
 
 impl Purpose {
@@ -48,6 +59,7 @@ impl Purpose {
         match self {
             Self::Masters => b'M',
             Self::Agent => b'A',
+            Self::Exec => b'E',
         }
     }
 
@@ -57,17 +69,25 @@ impl Purpose {
         match self {
             Self::Masters => 16 << 10,
             Self::Agent => 1 << 10,
+            Self::Exec => 16 << 10,
+        }
+    }
+
+    fn frame_bytes_max(self) -> usize {
+        match self {
+            Self::Masters | Self::Agent => FRAME_BYTES_MAX,
+            Self::Exec => EXEC_FRAME_BYTES_MAX,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Masters, Self::Agent].into_iter().find(|purpose| purpose.byte() == byte)
+        [Self::Masters, Self::Agent, Self::Exec].into_iter().find(|purpose| purpose.byte() == byte)
     }
 }
 
 /// A byte stream in both directions: TCP or TLS.
-pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Io for T {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 type Frames = Framed<Box<dyn Io>, LengthDelimitedCodec>;
 
@@ -83,6 +103,11 @@ impl Connection {
     /// A connection between two processes of this machine, for example over a Unix socket.
     pub fn local(io: impl Io + 'static) -> Self {
         Self::new(Box::new(io), Purpose::Agent)
+    }
+
+    /// An upgraded HTTP connection of a client, for a command in a task. HTTP has authenticated the client.
+    pub fn upgraded(io: impl Io + 'static) -> Self {
+        Self::new(Box::new(io), Purpose::Exec)
     }
 
     async fn send_preamble(mut io: impl Io + 'static, purpose: Purpose) -> io::Result<Self> {
@@ -108,7 +133,7 @@ impl Connection {
     }
 
     fn new(io: Box<dyn Io>, purpose: Purpose) -> Self {
-        let codec = LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_codec();
+        let codec = LengthDelimitedCodec::builder().max_frame_length(purpose.frame_bytes_max()).new_codec();
         Self { frames: Framed::with_capacity(io, codec, purpose.buffer_bytes()) }
     }
 
@@ -165,6 +190,11 @@ impl ConnectionSender {
 }
 
 impl ConnectionReceiver {
+    /// Copies all messages to another connection, and then closes its sending direction.
+    pub async fn forward_to(self, other: ConnectionSender) -> io::Result<()> {
+        self.0.map_ok(BytesMut::freeze).forward(other.0).await
+    }
+
     /// Waits for a message; `None` if the peer has closed the connection.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         decode_next(self.0.next().await)

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::secret::{PublicKey, Seed};
-use super::{AgentSecret, ClusterSecret, Connection, DIAL_TIMEOUT, MAGIC, Purpose, SecretError};
+use super::{AgentSecret, ClusterSecret, Connection, DIAL_TIMEOUT, Io, MAGIC, Purpose, SecretError};
 use crate::env::net::{TcpStream, peek_byte};
 
 /// Opens and accepts connections. Cheap to clone.
@@ -84,48 +84,79 @@ impl Security {
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            let Some(keys) = &self.0 else { return Connection::send_preamble(stream, purpose).await };
-            // rustls requires a name, but it is neither sent nor checked.
-            let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
-            let stream =
-                keys.connector.connect(name, stream).await.map_err(|error| handshake_rejected(&error))?;
-            Connection::send_preamble(stream, purpose).await
+            self.authenticate(stream, purpose).await
         };
         timeout(DIAL_TIMEOUT, connect).await.map_err(|_| timed_out())?
+    }
+
+    async fn authenticate(&self, stream: impl Io + 'static, purpose: Purpose) -> io::Result<Connection> {
+        let Some(keys) = &self.0 else { return Connection::send_preamble(stream, purpose).await };
+        // rustls requires a name, but it is neither sent nor checked.
+        let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
+        let stream =
+            keys.connector.connect(name, stream).await.map_err(|error| handshake_rejected(&error))?;
+        Connection::send_preamble(stream, purpose).await
+    }
+
+    /// Agents call this for an upgraded HTTP connection that a master has opened to them. As on the cluster port, the
+    /// master must prove its role.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the peer is not a master of this cluster.
+    pub async fn authenticate_master(&self, stream: impl Io + 'static) -> io::Result<Connection> {
+        timeout(DIAL_TIMEOUT, self.authenticate(stream, Purpose::Exec)).await.map_err(|_| timed_out())?
+    }
+
+    /// The master's side of [`Security::authenticate_master`].
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the peer is not an agent of this cluster.
+    pub async fn authenticate_agent(&self, stream: impl Io + 'static) -> io::Result<Connection> {
+        let handshake = async {
+            let (connection, purpose) = match &self.0 {
+                None => Connection::read_preamble(stream).await?,
+                Some(keys) => keys.acceptor()?.read_preamble(stream).await?,
+            };
+            if purpose == Purpose::Exec { Ok(connection) } else { Err(refused("the peer is not an agent")) }
+        };
+        timeout(DIAL_TIMEOUT, handshake).await.map_err(|_| timed_out())?
     }
 
     /// Completes the handshake of an accepted connection within [`DIAL_TIMEOUT`].
     ///
     /// # Errors
     /// `PermissionDenied` if the peer has no key of the role that its purpose requires.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<(Connection, Purpose)> {
+    pub async fn accept(&self, mut stream: TcpStream) -> io::Result<(Connection, Purpose)> {
         let handshake = async {
             stream.set_nodelay(true)?;
             let Some(keys) = &self.0 else { return Connection::read_preamble(stream).await };
-            let refused = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why);
-            let acceptor = keys.acceptor.as_ref().ok_or_else(|| refused("agents accept no connections"))?;
+            let acceptor = keys.acceptor()?;
+            if peek_byte(&mut stream).await? == MAGIC.first().copied() {
+                return Err(refused("the peer has no cluster secret; set --cluster-secret-file there"));
+            }
             acceptor.read_preamble(stream).await
         };
         timeout(DIAL_TIMEOUT, handshake).await.map_err(|_| timed_out())?
     }
 }
 
+impl Keys {
+    fn acceptor(&self) -> io::Result<&Acceptor> {
+        self.acceptor.as_ref().ok_or_else(|| refused("agents accept no connections"))
+    }
+}
+
 impl Acceptor {
-    async fn read_preamble(&self, mut stream: TcpStream) -> io::Result<(Connection, Purpose)> {
-        let refused = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
-        if peek_byte(&mut stream).await? == MAGIC.first().copied() {
-            return Err(refused(
-                "the peer has no cluster secret; set --cluster-secret-file there".to_owned(),
-            ));
-        }
+    async fn read_preamble(&self, stream: impl Io + 'static) -> io::Result<(Connection, Purpose)> {
         let stream = self.tls.accept(stream).await;
-        let stream =
-            stream.map_err(|error| refused(format!("the peer has another cluster secret: {error}")))?;
+        let stream = stream.map_err(|error| {
+            refused(format!("the peer has another cluster secret, or left during the handshake: {error}"))
+        })?;
         let peer_key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let (connection, purpose) = Connection::read_preamble(stream).await?;
         let expected = match purpose {
             Purpose::Masters => &self.masters,
-            Purpose::Agent => &self.agents,
+            Purpose::Agent | Purpose::Exec => &self.agents,
         };
         if !peer_key.is_some_and(|key| expected.is_known(&key)) {
             return Err(refused(format!("the peer's secret is not for the role {purpose:?}")));
@@ -135,6 +166,11 @@ impl Acceptor {
 }
 
 const UNUSABLE_KEYS: SecretError = SecretError::Invalid("TLS rejects the keys derived from the secret");
+
+/// For HTTP clients, which must not choose an implementation of their own.
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    provider()
+}
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -157,6 +193,10 @@ fn connector(own: Arc<CertifiedKey>, masters: KnownKeys) -> Result<TlsConnector,
     config.enable_sni = false;
     config.resumption = Resumption::disabled();
     Ok(TlsConnector::from(Arc::new(config)))
+}
+
+fn refused(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why.into())
 }
 
 fn timed_out() -> io::Error {
@@ -339,6 +379,26 @@ mod tests {
         assert_eq!((purpose.unwrap(), is_answered), (Purpose::Agent, true));
         let (purpose, is_answered) = connect(Security::off(), Purpose::Agent, Security::off()).await;
         assert_eq!((purpose.unwrap(), is_answered), (Purpose::Agent, true));
+    }
+
+    /// Lets `master` open a connection to `agent`, and returns what each of them accepts.
+    async fn open_to_agent(master: Security, agent: Security) -> (bool, bool) {
+        let (one, other) = tokio::io::duplex(1 << 10);
+        let accept = async move { agent.authenticate_master(one).await?.receive::<u64>().await };
+        let request = async move { master.authenticate_agent(other).await?.send(&1u64).await };
+        let (accepted, requested) = tokio::join!(accept, request);
+        (accepted.is_ok_and(|message| message == Some(1)), requested.is_ok())
+    }
+
+    #[tokio::test]
+    async fn agent_accepts_commands_of_masters_only() {
+        assert_eq!(open_to_agent(master(SECRET), agent(SECRET)).await, (true, true));
+        assert_eq!(open_to_agent(Security::off(), Security::off()).await, (true, true));
+        for imposter in [master(OTHER), agent(SECRET), Security::off()] {
+            assert_eq!(open_to_agent(imposter, agent(SECRET)).await, (false, false));
+        }
+        assert_eq!(open_to_agent(master(SECRET), agent(OTHER)).await, (false, false));
+        assert_eq!(open_to_agent(master(SECRET), Security::off()).await, (false, false));
     }
 
     #[tokio::test]

@@ -47,7 +47,7 @@ pub struct AppOutcome {
     pub reason: Option<String>,
 }
 
-/// Instances of one app that are not where, or not what, they should be.
+/// Instances of one app that are missing, still to be relocated, or outdated.
 #[derive(Clone, Copy, Default)]
 struct Unplaced {
     /// Pending, without replacements of instances that still run.
@@ -82,8 +82,7 @@ pub struct FreeResources {
 }
 
 impl Outcome {
-    /// Compares the final state of `simulation` with `before`, its initial state. `ineligible_agents` are those of
-    /// `before`.
+    /// Compares the final state of `simulation` with `before`, its initial state. `ineligible_agents` applies to `before`.
     pub fn of(
         before: &ClusterState,
         ineligible_agents: &IneligibleAgents,

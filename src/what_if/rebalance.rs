@@ -13,11 +13,11 @@ use crate::planner::starts_replacement_first;
 use crate::scheduler::{load, misplaced, share};
 use crate::state::{AgentRow, ClusterState, Command, InstanceRow};
 
-/// An instance moves because of load only if its agent's load before the move exceeds the new agent's load after
-/// the move by at least this, in millionths. A smaller difference does not justify a restart. Does not apply to constraint violations.
+/// Minimum difference in load, in millionths, that justifies a move: the old agent's load before the move, minus the
+/// new agent's load after it. Does not apply to moves that fix a constraint violation.
 pub const LOAD_GAP: u64 = 200_000;
 
-/// Failed attempts to move instances of an app, each from another agent, before a plan skips the app.
+/// Failed attempts to move instances of an app, each from a different agent, before a plan skips the app.
 const FAILURES_PER_APP_MAX: usize = 2;
 
 /// Maximum number of concurrent moves, including ongoing ones.
@@ -82,7 +82,7 @@ pub fn rebalance(
         };
         let violation = constraint_violation(current.state(), &may_try);
         let violates = violation.is_some();
-        let Some(mut candidate) = violation.or_else(|| overload(&current, &may_try)) else { break };
+        let Some(mut candidate) = violation.or_else(|| move_for_load(&current, &may_try)) else { break };
         candidate.blocked_by = obstacle(&state, &candidate).map(str::to_owned);
         if candidate.blocked_by.is_none() {
             let mut next = simulation.clone();
@@ -159,7 +159,7 @@ fn constraint_violation(state: &ClusterState, may_try: &Filter<'_>) -> Option<Re
 }
 
 /// The largest instance that may move because of load, see [`LOAD_GAP`], from the most loaded agent that has one.
-fn overload(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation> {
+fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation> {
     let state = simulation.state();
     let mut agents: Vec<&AgentRow> =
         eligible_agents(state, simulation.ineligible_agents()).map(|agent| &**agent).collect();
@@ -176,7 +176,7 @@ fn overload(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation>
             });
             let is_candidate = load(from) >= lowest_with.saturating_add(LOAD_GAP)
                 && may_try(row, &from.info.id)
-                && moves_for_load(simulation, &row.app);
+                && can_move_for_load(simulation, &row.app);
             is_candidate.then(|| (share(&from.info.totals, &task), row))
         });
         if let Some((_, row)) = candidates.max_by_key(|(size, row)| (*size, Reverse(&row.id))) {
@@ -186,9 +186,9 @@ fn overload(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation>
     None
 }
 
-/// Whether instances of an app may move because of load. False if the app is packed or has preferences, or if
-/// another app prefers to run near it.
-fn moves_for_load(simulation: &Simulation, app: &AppId) -> bool {
+/// Whether instances of an app may move because of load. False if the app runs on every agent, uses bin-packing or has
+/// preferences, or if another app prefers to run near it.
+fn can_move_for_load(simulation: &Simulation, app: &AppId) -> bool {
     let state = simulation.state();
     let Some(spec) = state.current(app).map(|content| &content.spec) else { return false };
     let has_preferences = spec
@@ -196,7 +196,8 @@ fn moves_for_load(simulation: &Simulation, app: &AppId) -> bool {
         .as_ref()
         .is_some_and(|it| !(it.preferences.is_empty() && it.spread.is_empty() && it.affinity.is_empty()));
     let mut others = state.apps.iter().filter_map(|(other, _)| state.current(other)?.spec.placement.as_ref());
-    spec.strategy(simulation.strategy()) == Strategy::Spread
+    !spec.is_on_every_agent()
+        && spec.strategy(simulation.strategy()) == Strategy::Spread
         && !has_preferences
         && !others.any(|it| it.affinity.iter().any(|near| near.app == *app && near.weight > 0))
 }
@@ -204,10 +205,12 @@ fn moves_for_load(simulation: &Simulation, app: &AppId) -> bool {
 /// Why an instance cannot move now, regardless of free resources.
 fn obstacle(state: &ClusterState, candidate: &Relocation) -> Option<&'static str> {
     let row = state.instances.get(&candidate.instance)?;
-    if row.goal != Goal::Running || row.expunged || !row.is_serving(0) {
+    if row.goal != Goal::Running || row.expunged || !row.is_serving(/* health checks */ 0) {
         Some("the instance is not running")
     } else if state.app_deployments(&row.app).next().is_some() {
         Some("its app is being deployed")
+    } else if state.is_resident(row) {
+        Some("its persistent volumes are on this agent")
     } else if !starts_replacement_first(&state.current(&row.app)?.spec) {
         Some("its app's upgradeStrategy allows no additional instance")
     } else {

@@ -49,6 +49,7 @@ pub fn resilience_report(
         excluded,
         placement_index: PlacementIndex::new(strategy),
         last_index: state.index,
+        ids_created: 0,
     };
     checker.placement_index.update(state);
     let registered = state.agents.values().filter(|row| row.availability == AgentAvailability::Registered);
@@ -77,6 +78,8 @@ struct LossChecker<'a> {
     /// State index of the latest copy. Increases with each copy, because the placement index is rebuilt for
     /// earlier states.
     last_index: u64,
+    /// Continues from check to check: the state may contain ids of another simulation, which have to be skipped.
+    ids_created: u64,
 }
 
 impl LossChecker<'_> {
@@ -88,7 +91,7 @@ impl LossChecker<'_> {
 
     /// Number of instances by app that fit on no other agent after the loss of `agent`.
     fn pending_after_loss(&mut self, agent: &AgentId) -> BTreeMap<AppId, usize> {
-        let (commands, mut unplaced) = loss_commands(self.state, agent);
+        let (commands, mut unplaced) = loss_commands(self.state, agent, &mut self.ids_created);
         let mut copy = self.state.clone();
         if !unplaced.is_empty() {
             self.record(&mut copy, commands);
@@ -116,18 +119,21 @@ impl LossChecker<'_> {
 }
 
 /// Commands that record the loss of an agent, and the new instances that replace those on it.
-fn loss_commands(state: &ClusterState, agent: &AgentId) -> (Vec<Command>, BTreeMap<InstanceId, AppId>) {
+fn loss_commands(
+    state: &ClusterState,
+    agent: &AgentId,
+    ids_created: &mut u64,
+) -> (Vec<Command>, BTreeMap<InstanceId, AppId>) {
     let mut unplaced = BTreeMap::new();
     let Some(row) = state.agents.get(agent) else { return (Vec::new(), unplaced) };
     let run = row.info.incarnation.run;
     let mut commands = vec![Command::MarkAgentUnreachable { agent: agent.clone(), run, since: state.now }];
     let mut lost = Vec::new();
-    let mut ids_created = 0;
     for row in state.live_instances_on(agent).filter(|row| is_replaced(state, row)) {
         lost.push(row.id.clone());
         // A relocating instance already has a replacement.
         if !row.is_relocating() {
-            unplaced.insert(simulated_instance_id(state, &row.app, &mut ids_created), row.app.clone());
+            unplaced.insert(simulated_instance_id(state, &row.app, ids_created), row.app.clone());
         }
     }
     commands.push(Command::Expunge { instances: lost });
@@ -144,8 +150,12 @@ fn loss_commands(state: &ClusterState, agent: &AgentId) -> (Vec<Command>, BTreeM
 
 /// Whether the instance is replaced when its agent is lost.
 fn is_replaced(state: &ClusterState, row: &InstanceRow) -> bool {
-    let strategy = state.app_version_of(row).map(|content| content.spec.unreachable).unwrap_or_default();
-    row.is_counted() && state.apps.contains(&row.app) && strategy != UnreachableStrategy::Disabled
+    let Some(spec) = state.app_version_of(row).map(|content| &content.spec) else { return false };
+    let strategy = spec.unreachable_strategy();
+    row.is_counted()
+        && !spec.is_on_every_agent()
+        && state.apps.contains(&row.app)
+        && strategy != UnreachableStrategy::Disabled
 }
 
 #[cfg(test)]

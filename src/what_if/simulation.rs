@@ -62,8 +62,8 @@ impl Simulation {
         &self.ineligible_agents
     }
 
-    /// Gives these agents no new tasks from now on.
-    pub fn drain(&mut self, agents: impl IntoIterator<Item = AgentId>) {
+    /// Gives these agents no new tasks from now on. They keep the tasks that they have.
+    pub fn exclude_agents(&mut self, agents: impl IntoIterator<Item = AgentId>) {
         self.ineligible_agents.extend(agents.into_iter().map(|agent| (agent, IneligibleReason::Draining)));
     }
 
@@ -107,15 +107,19 @@ impl Simulation {
     fn plan(&mut self) -> (usize, Option<Timestamp>) {
         let (state, ids_created) = (&self.state, &mut self.ids_created);
         let mut new_id = |app: &AppId| simulated_instance_id(state, app, ids_created);
-        let rows = state.deployments.values();
-        let mut intents: Vec<_> = rows.flat_map(|row| planner::advance(state, row, &mut new_id)).collect();
+        let (mut intents, mut next_check_at) = (Vec::new(), None);
+        for row in state.deployments.values() {
+            let advanced = planner::advance(state, row, self.now, &mut new_id);
+            intents.extend(advanced.intents);
+            next_check_at = next_check_at.into_iter().chain(advanced.next_check_at).min();
+        }
         let reconciled = planner::reconcile(state, self.now, &mut new_id);
         intents.extend(reconciled.intents);
         let planned = intents.len();
         if planned > 0 {
             self.record(intents.into_iter().map(Command::from).collect());
         }
-        (planned, reconciled.next_check_at)
+        (planned, next_check_at.into_iter().chain(reconciled.next_check_at).min())
     }
 
     fn place(&mut self) -> CycleReport {

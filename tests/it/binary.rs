@@ -32,6 +32,15 @@ fn check_refused(arguments: &[&str], code: i32, parts: &[&str]) {
     }
 }
 
+/// Command lines that contain this text.
+fn processes_with(text: &str) -> Vec<String> {
+    let commands = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
+        let arguments = std::fs::read(entry.ok()?.path().join("cmdline")).ok()?;
+        Some(String::from_utf8_lossy(&arguments).replace('\0', " "))
+    });
+    commands.filter(|command| command.contains(text)).collect()
+}
+
 #[test]
 fn exits_with_2_on_invalid_flag() {
     check_refused(&["master", "--masters", "a:1,b:2"], 2, &["--masters", "one, three or five"]);
@@ -51,6 +60,7 @@ fn exits_with_2_on_invalid_flag() {
     // Each amount is valid, but not their sum.
     let too_much = with(&["--resources", "cpus:1000000000;cpus(db):1"]);
     check_refused(&too_much, 2, &["error: this agent has 1000000001 cpus"]);
+    assert_eq!(processes_with(&of("agent")), [""; 0], "a proxy was left running");
 }
 
 #[test]
@@ -61,7 +71,8 @@ fn exits_with_4_when_port_is_in_use() {
     let data_dir = dir.path().to_str().unwrap();
     let arguments = ["master", "--data-dir", data_dir, "--cluster", "127.0.0.1:0", "--http", &address];
     check_refused(&arguments, 4, &["--http", &address]);
-    let arguments = ["agent", "--data-dir", data_dir, "--runtime", "process", "--http", &address];
+    let arguments =
+        ["agent", "--data-dir", data_dir, "--runtime", "process", "--proxy", "off", "--http", &address];
     check_refused(&arguments, 4, &["--http", &address]);
 }
 
@@ -264,9 +275,11 @@ fn dev_runs_example_app_and_resumes_it() {
     assert_eq!(third.stop(Signal::INT), Some(0));
 }
 
-/// The first shell block below a heading of the README.
-fn readme_commands(heading: &str) -> &'static str {
-    let (_, section) = include_str!("../../README.md").split_once(heading).unwrap();
+const README: &str = include_str!("../../README.md");
+
+/// The first shell block below a heading.
+fn commands_below(heading: &str, document: &'static str) -> &'static str {
+    let (_, section) = document.split_once(heading).unwrap();
     let (_, commands) = section.split_once("```sh\n").unwrap();
     commands.split_once("```").unwrap().0
 }
@@ -281,6 +294,8 @@ fn run_shell(dir: &Path, api: &str, commands: &str) {
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("timeout");
     shell.args(["60", "bash", "-c", &format!("{PROLOGUE}{commands}")]).current_dir(dir);
+    // A proxy would outlive the agent.
+    shell.env("PLATFORMD_PROXY", "off");
     let Output { status, stdout, stderr } =
         shell.env("PATH", path).env("PLATFORMD_URL", format!("http://{api}")).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
@@ -289,8 +304,8 @@ fn run_shell(dir: &Path, api: &str, commands: &str) {
 
 #[test]
 fn readme_first_session_works() {
-    assert_eq!(readme_commands("# platformd"), "cargo run --release -- dev examples/hello.json\n");
-    assert_eq!(readme_commands("Run all tests:"), ".ci/test\n");
+    assert_eq!(commands_below("Run a cluster", README), "cargo run --release -- dev examples/hello.json\n");
+    assert_eq!(commands_below("Run all tests:", README), ".ci/test\n");
     let dir = tempfile::tempdir().unwrap();
     let hello = hello_app(dir.path());
     let data_dir = dir.path().join("state");
@@ -300,7 +315,7 @@ fn readme_first_session_works() {
     let mut dev = Process::start(&arguments);
     let api = dev.word_after(API);
     let hello = dev.word_after("App      /hello answers at http://");
-    let commands = readme_commands("## First session");
+    let commands = commands_below("## First session", README);
     assert!(commands.contains("localhost:10000"));
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
     run_shell(repository, &api, &commands.replace("localhost:8080", &api).replace("localhost:10000", &hello));
@@ -308,9 +323,10 @@ fn readme_first_session_works() {
 }
 
 #[test]
-fn readme_three_masters_work() {
+fn three_masters_of_getting_started_work() {
     let dir = tempfile::tempdir().unwrap();
-    let mut commands = readme_commands("## Three masters").to_owned();
+    let mut commands =
+        commands_below("## Three masters", include_str!("../../docs/getting-started.md")).to_owned();
     let ports = ["8080", "8081", "8082", "5050", "5051", "5052", "5053"];
     let addresses = free_addresses(ports.len());
     for (port, address) in ports.iter().zip(&addresses) {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use platformd::api::wire::app::decode_app;
+use platformd::api::wire::pod::decode_pod;
 use platformd::cli::{Command, parse_from};
 use platformd::domain::validate;
 use platformd::settings::{AgentSettings, MasterSettings, SettingsFile};
@@ -27,7 +28,9 @@ fn examples(extension: &str) -> Vec<(String, String)> {
 /// Validates an app, or all apps of a group. Returns their number.
 fn check_app_or_group(name: &str, json: &Value, group: &str) -> usize {
     let (Some(apps), groups) = (json.get("apps").and_then(Value::as_array), json.get("groups")) else {
-        let app = decode_app(json, group).unwrap_or_else(|error| panic!("{name}: {error:?}"));
+        let is_pod = json.get("containers").is_some();
+        let app = if is_pod { decode_pod(json) } else { decode_app(json, group) };
+        let app = app.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         let id = json.get("id").and_then(Value::as_str).unwrap();
         let found = app.id.unwrap();
         assert_eq!(found.as_str(), id, "{name}");

@@ -30,6 +30,7 @@ mod open_files;
 mod proxy;
 #[cfg(not(feature = "sim"))]
 mod quorum;
+mod schedules;
 #[cfg(not(feature = "sim"))]
 mod spawned;
 mod tidy;

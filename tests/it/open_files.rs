@@ -1,5 +1,6 @@
 //! Masters with a low limit of open files, and with many slow clients.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -38,6 +39,26 @@ fn master_serves_others_while_idle_clients_exceed_open_files() {
     }
     // Idle connections end by themselves after a minute.
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
+    drop(idle);
+    assert_eq!(master.stop(Signal::TERM), Some(0));
+}
+
+#[test]
+fn idle_connections_do_not_shut_out_agents_and_masters() {
+    open_files::raise_limit();
+    let dir = tempfile::tempdir().unwrap();
+    let (master, http) = master(&dir, 1_024, 4_096);
+    let members = get(&http, "/v1/members").unwrap().json();
+    let cluster = members["members"][0]["cluster"].as_str().unwrap();
+    let idle: Vec<TcpStream> = (0..1_000).map(|_| TcpStream::connect(cluster).unwrap()).collect();
+    let began = Instant::now();
+    let mut other = TcpStream::connect(cluster).unwrap();
+    other.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    other.write_all(b"hello").unwrap();
+    // The master closes it, since this is no valid handshake.
+    assert!(!matches!(other.read(&mut [0]), Ok(1..)));
+    // If each idle connection could block a handshake until its timeout, this would take 14 s.
+    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
     drop(idle);
     assert_eq!(master.stop(Signal::TERM), Some(0));
 }

@@ -100,6 +100,16 @@ pub fn put(address: &str, app: &str, body: &Value) -> Option<Response> {
     http(address, "PUT", &format!("/v2/apps{app}"), &[], &body.to_string())
 }
 
+/// Creates or changes an app. Waits while an earlier deployment locks it, and panics if the change is refused.
+#[track_caller]
+pub fn apply(address: &str, app: &str, body: &Value) -> Response {
+    let answer = eventually("no deployment locks the app", || {
+        Some(put(address, app, body).expect("the master answers")).filter(|answer| answer.status != 409)
+    });
+    assert!(answer.status < 300, "PUT of {app}: {} {}", answer.status, answer.body);
+    answer
+}
+
 /// The binary with these arguments and without `PLATFORMD_*` variables.
 pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
@@ -236,7 +246,7 @@ pub fn hello_app(dir: &Path) -> String {
 pub fn free_addresses(count: usize) -> Vec<String> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id();
-    let next = || 12_000 + (start + NEXT.fetch_add(1, Ordering::SeqCst)) % 18_000;
+    let next = || 12_000 + (start + NEXT.fetch_add(1, Ordering::SeqCst)) % 8_000;
     let addresses = std::iter::repeat_with(next).map(|port| format!("127.0.0.1:{port}"));
     addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
 }

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Checks the metrics of a master and an agent with promtool, and scrapes them with Prometheus.
+# Checks the metrics of a master and an agent with promtool, and scrapes them with Prometheus. Prometheus also finds the
+# tasks of an app through Marathon's API and through Consul's.
 # Exits with 77 if Prometheus is not installed and cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -17,40 +18,14 @@ fi
 
 cargo test --locked -q --features testkit --test it --no-run
 platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
-dir=$(mktemp -d)
-pids=()
-stop() {
-    for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
-    wait
-    rm -rf "$dir"
-}
-trap stop EXIT
-
-free_port() {
-    while :; do
-        local port=$((20000 + RANDOM % 20000))
-        (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || { echo "$port"; return; }
-    done
-}
-wait_for() { # wait_for SECONDS WHAT COMMAND...
-    local deadline=$((SECONDS + $1)) what=$2
-    shift 2
-    until "$@" >/dev/null 2>&1; do
-        if [ "$SECONDS" -ge "$deadline" ]; then
-            echo "error: timed out: $what" >&2
-            tail -n 20 "$dir"/*.log >&2
-            exit 1
-        fi
-        sleep 0.1
-    done
-}
+. tests/peers/common.bash
 
 http=$(free_port) cluster=$(free_port) agent=$(free_port) web=$(free_port)
 "$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \
     >"$dir/master.log" 2>&1 &
 pids+=($!)
 "$platformd" agent --data-dir "$dir/agent" --http "127.0.0.1:$agent" --masters "127.0.0.1:$cluster" \
-    --hostname localhost --runtime process >"$dir/agent.log" 2>&1 &
+    --hostname localhost --runtime process --proxy off >"$dir/agent.log" 2>&1 &
 pids+=($!)
 wait_for 20 "leader and agent" curl -fsS "http://127.0.0.1:$http/ping"
 wait_for 20 "metrics of the agent" curl -fsS "http://127.0.0.1:$agent/metrics"
@@ -69,6 +44,21 @@ global: { scrape_interval: 1s, scrape_timeout: 1s }
 scrape_configs:
   - job_name: platformd
     static_configs: [{ targets: ["127.0.0.1:$http", "127.0.0.1:$agent"] }]
+  - job_name: apps
+    marathon_sd_configs: [{ servers: ["http://127.0.0.1:$http"], refresh_interval: 1s }]
+    relabel_configs:
+      - { source_labels: [__meta_marathon_port_index], regex: "0", action: keep }
+      - { source_labels: [__meta_marathon_app_label_team], target_label: team }
+YAML
+# Debian builds Prometheus without its Consul client.
+echo 'scrape_configs: [{ job_name: a, consul_sd_configs: [{ server: a }] }]' >"$dir/probe.yml"
+has_consul=true
+promtool check config "$dir/probe.yml" >/dev/null 2>&1 || has_consul=false
+$has_consul && cat >>"$dir/prometheus.yml" <<YAML
+  - job_name: services
+    consul_sd_configs: [{ server: "127.0.0.1:$http", tags: [metrics], refresh_interval: 1s }]
+    relabel_configs:
+      - { source_labels: [__meta_consul_service], target_label: service }
 YAML
 prometheus --config.file="$dir/prometheus.yml" --storage.tsdb.path="$dir/data" \
     --web.listen-address="127.0.0.1:$web" >"$dir/prometheus.log" 2>&1 &
@@ -83,3 +73,20 @@ wait_for 10 "leader in Prometheus" has_value 'platformd_leader' 1
 wait_for 10 "requests in Prometheus" has_value 'count(platformd_api_requests_total{route="/v2/apps",code="200"})' 1
 wait_for 10 "connected agent in Prometheus" has_value 'platformd_agent_connected' 1
 echo "Prometheus $(prometheus --version 2>&1 | head -n 1 | cut -d' ' -f3) scraped master and agent"
+
+# Masters, as an app that has metrics.
+app=$(printf '{"id": "/monitored", "cpus": 0.1, "mem": 64, "instances": 2, "ports": [0, 0],
+    "labels": {"team": "core", "metrics": "tag"},
+    "cmd": "exec %s master --data-dir data --http 127.0.0.1:$PORT0 --cluster 127.0.0.1:$PORT1"}' "$(realpath "$platformd")")
+curl -fsS -H 'Content-Type: application/json' -d "$app" "http://127.0.0.1:$http/v2/apps" >/dev/null
+wait_for 30 "scrape of both tasks" has_value 'sum(up{job="apps",team="core"})' 2
+$has_consul && wait_for 30 "scrape of the service" has_value 'sum(up{job="services",service="monitored"})' 2
+curl -fsS -X DELETE "http://127.0.0.1:$http/v2/apps/monitored" >/dev/null
+wait_for 30 "end of the tasks" has_value 'count(up{job="apps"}) or vector(0)' 0
+wait_for 30 "end of the service" has_value 'count(up{job="services"}) or vector(0)' 0
+echo "Prometheus found the tasks with marathon_sd_configs"
+if $has_consul; then
+    echo "Prometheus found the tasks with consul_sd_configs"
+else
+    echo "NOT RUN: consul_sd_configs: this build of Prometheus has no Consul client"
+fi

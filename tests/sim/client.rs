@@ -18,9 +18,17 @@ const PAUSE_MAX_MILLIS: u64 = 400;
 /// Number of writes in one run.
 const WRITES: u64 = 60;
 
+/// Writes between two restarts of an app.
+const RESTART_EVERY: u64 = 7;
+
+/// Writes between two drains of an agent.
+const DRAIN_EVERY: u64 = 15;
+
 pub struct Response {
     pub status: u16,
     pub body: Value,
+    /// Fencing token of a lock, or 0.
+    pub token: u64,
 }
 
 /// Returns `None` if the master does not answer in time.
@@ -44,9 +52,11 @@ pub async fn ask(
         let request = request.header("content-type", "application/json").body(Full::new(bytes)).ok()?;
         let answer = sender.send_request(request).await.ok()?;
         let status = answer.status().as_u16();
+        let token = answer.headers().get("x-platformd-fencing-token");
+        let token = token.and_then(|token| token.to_str().ok()?.parse().ok()).unwrap_or(0);
         let bytes = answer.into_body().collect().await.ok()?.to_bytes();
         connection.abort();
-        Some(Response { status, body: serde_json::from_slice(&bytes).unwrap_or(Value::Null) })
+        Some(Response { status, body: serde_json::from_slice(&bytes).unwrap_or(Value::Null), token })
     };
     tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.ok()?
 }
@@ -98,9 +108,56 @@ pub async fn start_steady_app(masters: &[String], oracle: &Oracle) {
     oracle.note("steady app runs");
 }
 
-/// Changes other apps at random.
-pub async fn write_randomly(masters: &[String], oracle: &Oracle) {
+/// Jobs that run each minute.
+const JOBS: [&str; 5] = ["job-a", "job-b", "job-c", "group.job-d", "group.job-e"];
+
+/// A full minute of the simulated time, which starts 15 s before the first one.
+fn full_minute(number: usize) -> String {
+    format!("2026-01-01T00:{number:02}:00.000Z")
+}
+
+/// Creates the jobs, some seconds before their first run.
+pub async fn create_jobs(masters: &[String], oracle: &Oracle) {
+    for id in JOBS {
+        let run = json!({"cmd": "sleep 1; exit 0", "cpus": 0.1, "mem": 32, "disk": 0});
+        let body = json!({"id": id, "run": run, "schedules": [{"id": "s", "cron": "* * * * *"}]});
+        // 409: an earlier attempt succeeded.
+        ask_until(masters, "POST", "/v1/jobs", None, Some(&body), |a| matches!(a.status, 201 | 409)).await;
+    }
+    oracle.note("jobs created");
+}
+
+/// N11: checks that each scheduled time has exactly one run, and waits until the first one has ended.
+pub async fn check_jobs(masters: &[String], oracle: &Oracle) -> Result<(), String> {
+    for id in JOBS {
+        let scheduled = |answer: &Response, is_ended: bool| -> Vec<String> {
+            let runs = answer.body["runs"].as_array().cloned().unwrap_or_default();
+            let runs = runs.iter().filter(|run| !is_ended || run["endedAt"].is_string());
+            runs.map(|run| run["scheduledFor"].as_str().unwrap_or_default().to_owned()).collect()
+        };
+        let path = format!("/v1/jobs/{id}/history");
+        let first = full_minute(1);
+        let has_ended = |a: &Response| a.status == 200 && scheduled(a, true).contains(&first);
+        let answer = ask_until(masters, "GET", &path, None, None, has_ended).await;
+        let mut found = scheduled(&answer, false);
+        found.sort();
+        oracle.note(&format!("{id} ran for {found:?}"));
+        let expected: Vec<String> = (1..=found.len()).map(full_minute).collect();
+        if found != expected {
+            return Err(format!("{id} ran for {found:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Changes other apps at random. Now and then, restarts one and drains an agent.
+pub async fn write_randomly(masters: &[String], oracle: &Oracle, drains_agents: bool) {
+    let mut drained = None;
     for number in 1..=WRITES {
+        if drains_agents && number % DRAIN_EVERY == 0 {
+            activate(masters, drained.take()).await;
+            drained = Some(drain_any(masters, oracle).await);
+        }
         let app = ["/a", "/b", "/group/c"][usize::try_from(env::random_u64() % 3).unwrap_or(0)];
         let write = match env::random_u64() % 10 {
             0 => Write::Delete,
@@ -118,7 +175,33 @@ pub async fn write_randomly(masters: &[String], oracle: &Oracle) {
             }
         }
         oracle.wrote(app, write, answer);
+        if number % RESTART_EVERY == 0 {
+            let path = format!("/v2/apps{app}/restart?force=true");
+            let host = masters.first().expect("a master");
+            let answer = ask(host, "POST", &path, None, None).await.map(|answer| answer.status);
+            oracle.note(&format!("{app} restart -> {answer:?}"));
+        }
         tokio::time::sleep(Duration::from_millis(env::random_u64() % PAUSE_MAX_MILLIS)).await;
+    }
+    activate(masters, drained).await;
+}
+
+/// Drains an agent, and returns the path of its drain.
+async fn drain_any(masters: &[String], oracle: &Oracle) -> String {
+    let has_agents = |answer: &Response| answer.body["agents"][0]["id"].is_string();
+    let listed = ask_until(masters, "GET", "/v1/agents", None, None, has_agents).await.body;
+    let agents = listed["agents"].as_array().expect("a list");
+    let at = usize::try_from(env::random_u64()).unwrap_or(0) % agents.len();
+    let agent = agents.get(at).expect("an agent");
+    let path = format!("/v1/agents/{}/drain", agent["id"].as_str().expect("an id"));
+    ask_until(masters, "POST", &path, None, None, |answer| answer.status == 200).await;
+    oracle.note(&format!("{} drains", agent["hostname"]));
+    path
+}
+
+async fn activate(masters: &[String], drain: Option<String>) {
+    if let Some(path) = drain {
+        ask_until(masters, "DELETE", &path, None, None, |answer| answer.status == 200).await;
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::future::{BoxFuture, FutureExt};
 use platformd::agent::HostProxy;
 use platformd::domain::{AgentId, PortRanges, TaskId};
-use platformd::protocol::{Routes, RoutesApplied, ServiceRoutes};
+use platformd::protocol::{RecentTraffic, Routes, RoutesApplied, ServiceRoutes};
+use platformd::telemetry::Samples;
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -64,4 +65,11 @@ impl HostProxy for SimulatedProxy {
     fn report(&self) -> watch::Receiver<RoutesApplied> {
         self.report.subscribe()
     }
+
+    fn recent_traffic(&self, _: Option<&str>) -> RecentTraffic {
+        RecentTraffic::default()
+    }
+
+    /// A simulated proxy has no metrics.
+    fn sample(&self, _: &mut Samples) {}
 }

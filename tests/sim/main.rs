@@ -12,6 +12,8 @@
 mod client;
 mod faults;
 mod host_proxy;
+mod locks;
+mod nights;
 mod oracle;
 mod simulation;
 

@@ -40,10 +40,47 @@ struct Inner {
     /// Epoch and term of the latest leader that each agent has accepted.
     last_fence: BTreeMap<String, (u64, u64)>,
     failures: Vec<String>,
+    stops: Stops,
     /// Largest number of endpoints in the table of a proxy.
     routes: usize,
     requests: u64,
     acknowledgements: u64,
+}
+
+/// Planned stops, as the masters recorded them.
+#[derive(Default)]
+struct Stops {
+    /// Index of the latest state.
+    index: u64,
+    /// When a task began to drain, or was stopped without a drain.
+    since: BTreeMap<TaskId, Duration>,
+    /// When each host was last recorded as unreachable.
+    unreachable: BTreeMap<String, Duration>,
+    checked: u64,
+}
+
+/// A state with an unreachable agent may be seen this long before the drain that does not wait for it.
+const UNREACHABLE_MARGIN: Duration = Duration::from_secs(1);
+
+impl Stops {
+    fn record(&mut self, state: &ClusterState, now: Duration) {
+        if state.index <= self.index {
+            return;
+        }
+        self.index = state.index;
+        for row in state.agents.values() {
+            if !row.has_reachable_proxy() {
+                self.unreachable.insert(row.info.hostname.clone(), now);
+            }
+        }
+        for task in state.instances.values().filter_map(|row| row.task.as_ref()) {
+            if task.is_stopping() {
+                self.since.entry(task.id.clone()).or_insert(now);
+            } else {
+                self.since.remove(&task.id);
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -124,6 +161,11 @@ impl Oracle {
         if !broken.is_empty() {
             self.fail(format!("{master} at {}: {}", state.index, broken.join("; ")));
         }
+        {
+            let mut inner = self.lock();
+            let now = turmoil::sim_elapsed().unwrap_or(inner.now);
+            inner.stops.record(state, now);
+        }
         let digest = digest(state);
         let (first, by) = {
             let mut inner = self.lock();
@@ -166,6 +208,23 @@ impl Oracle {
         self.lock().last_fence.get(agent).map(|(_, term)| *term)
     }
 
+    /// N9: `forwarding` are the hosts whose proxies still forward requests to a task that its agent stops. There must be
+    /// none, apart from hosts that the masters could not reach.
+    pub fn check_stop<'a>(&self, task: &TaskId, mut forwarding: impl Iterator<Item = &'a str>) {
+        let mut inner = self.lock();
+        // Agents also stop tasks that the state does not contain.
+        let Some(since) = inner.stops.since.get(task).copied() else { return };
+        inner.stops.checked += 1;
+        let was_reachable = |host: &&str| {
+            inner.stops.unreachable.get(*host).is_none_or(|at| *at + UNREACHABLE_MARGIN < since)
+        };
+        let host = forwarding.find(was_reachable).map(str::to_owned);
+        drop(inner);
+        if let Some(host) = host {
+            self.fail(format!("{task} is stopped while the proxy of {host} forwards requests to it"));
+        }
+    }
+
     pub fn count_routes(&self, routes: usize) {
         let mut inner = self.lock();
         inner.routes = inner.routes.max(routes);
@@ -201,12 +260,13 @@ impl Oracle {
                 (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
             });
         format!(
-            "history {hash:016x} of {} lines, {} requests, {} acknowledged, {} states compared, {} routes",
+            "history {hash:016x} of {} lines, {} requests, {} acknowledged, {} states compared, {} routes, {} stops",
             inner.history.len(),
             inner.requests,
             inner.acknowledgements,
             inner.digests.len(),
             inner.routes,
+            inner.stops.checked,
         )
     }
 

@@ -16,16 +16,21 @@ use platformd::daemon::master::MasterConfig;
 use platformd::daemon::{agent, master};
 use platformd::domain::{Attributes, PortRanges, Resources, Scalar, TaskId};
 use platformd::env::net::TcpListener;
-use platformd::env::{SystemClock, injected_bugs};
+use platformd::env::{Clock, SystemClock, injected_bugs};
 use platformd::raft::RaftSettings;
 use platformd::transport::Security;
 
 use crate::client;
 use crate::faults::{Faults, Step};
 use crate::host_proxy::SimulatedProxy;
+use crate::locks::Contenders;
+use crate::nights;
 use crate::oracle::Oracle;
 
 const AGENTS: usize = 3;
+
+/// Clients that compete for a lock.
+const CONTENDERS: u64 = 2;
 
 /// Minimum duration of the phase with faults.
 const FAULTS_MIN: Step = 25_000;
@@ -47,21 +52,22 @@ pub fn enable_mutant(mutant: Option<&str>) {
         None => {}
         Some("no-fsync") => injected_bugs::SKIP_FSYNC.store(true, Ordering::Relaxed),
         Some("no-term-check") => injected_bugs::SKIP_TERM_CHECK.store(true, Ordering::Relaxed),
-        Some(other) => panic!("--mutant takes no-fsync or no-term-check, not {other}"),
+        Some("no-route-check") => injected_bugs::SKIP_ROUTE_CHECK.store(true, Ordering::Relaxed),
+        Some(other) => panic!("--mutant takes no-fsync, no-term-check or no-route-check, not {other}"),
     }
 }
 
 /// A host with an agent and its tasks. The tasks survive restarts of the agent.
-struct Machine {
+pub struct Machine {
     name: String,
-    tasks: Arc<FakeMachine>,
+    pub tasks: Arc<FakeMachine>,
     proxy: Arc<SimulatedProxy>,
     /// View of the current agent process.
     view: Mutex<Option<Arc<AgentView>>>,
 }
 
 impl Machine {
-    fn new(name: &str) -> Arc<Self> {
+    pub fn new(name: &str) -> Arc<Self> {
         let (tasks, proxy) = (FakeMachine::new(), SimulatedProxy::new());
         Arc::new(Self { name: name.to_owned(), tasks, proxy, view: Mutex::default() })
     }
@@ -78,14 +84,21 @@ impl Machine {
     }
 }
 
-fn names(prefix: &str, count: usize) -> Vec<String> {
+pub fn names(prefix: &str, count: usize) -> Vec<String> {
     (1..=count).map(|n| format!("{prefix}{n}")).collect()
 }
 
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64) -> Result<String, String> {
+    let summary = with_oracle(|oracle| run_with(seed, oracle))?;
+    with_oracle(|oracle| {
+        nights::run(seed, oracle).map(|()| format!("{summary}; nights: {}", oracle.summary()))
+    })
+}
+
+fn with_oracle(run: impl FnOnce(&Oracle) -> Result<String, String>) -> Result<String, String> {
     let oracle = Oracle::default();
-    let result = run_with(seed, &oracle);
+    let result = run(&oracle);
     if std::env::var_os("HISTORY").is_some() {
         oracle.history().iter().for_each(|line| eprintln!("{line}"));
     }
@@ -100,13 +113,17 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
     let machines: Vec<Arc<Machine>> = agents.iter().map(|name| Machine::new(name)).collect();
     let mut sim = build(seed);
     for (n, name) in masters.iter().enumerate() {
-        add_master(&mut sim, seed, n, name, &masters, oracle);
+        add_master(&mut sim, seed, n, name, &masters, oracle, Arc::new(SystemClock));
     }
     for (n, machine) in machines.iter().enumerate() {
-        add_agent(&mut sim, seed, n, machine, &masters);
+        add_agent(&mut sim, seed, n, machine, &masters, Arc::new(SystemClock));
     }
     let phase = Arc::new(Phase::default());
-    add_client(&mut sim, seed, &masters, oracle, &phase);
+    add_client(&mut sim, seed, &masters, oracle, &phase, replaces_tasks);
+    let contenders = Contenders::default();
+    for n in 0..CONTENDERS {
+        add_contender(&mut sim, seed, n, &masters, oracle, &phase, &contenders);
+    }
 
     let mut faults = Faults::new(seed, masters.clone(), agents.clone(), outage);
     let mut healed_at: Option<Step> = None;
@@ -116,6 +133,7 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
         oracle.set_time(sim.elapsed());
         // At every step, since an agent may accept a wrong leader for a short time only.
         machines.iter().for_each(|machine| machine.check_accepted_leader(oracle));
+        check_stops(oracle, &machines);
         if step % CHECK_EVERY == 0 {
             check_running(oracle, &machines);
             // Proxies of agents with long outages keep tables with stopped tasks.
@@ -165,7 +183,7 @@ struct Phase {
     is_healed: AtomicBool,
 }
 
-fn build(seed: u64) -> turmoil::Sim<'static> {
+pub fn build(seed: u64) -> turmoil::Sim<'static> {
     let mut builder = turmoil::Builder::new();
     builder
         .rng_seed(seed)
@@ -178,26 +196,27 @@ fn build(seed: u64) -> turmoil::Sim<'static> {
     builder.build()
 }
 
-type SeededRng = DeterministicRng<TokioRuntime>;
+pub type SeededRng = DeterministicRng<TokioRuntime>;
 
 /// Seed of one start of one host.
 fn host_seed(seed: u64, host: u64, boot: &AtomicU64) -> u64 {
     seed.wrapping_mul(1_000_003).wrapping_add(host * 1_000).wrapping_add(boot.fetch_add(1, Ordering::Relaxed))
 }
 
-fn add_master(
+pub fn add_master(
     sim: &mut turmoil::Sim<'_>,
     seed: u64,
     n: usize,
     name: &str,
     masters: &[String],
     oracle: &Oracle,
+    clock: Arc<dyn Clock>,
 ) {
     let boots = AtomicU64::new(0);
     let (name, oracle) = (name.to_owned(), oracle.clone());
     let listed: Vec<String> = masters.iter().map(|master| format!("{master}:5050")).collect();
     sim.host(name.clone(), move || {
-        let (name, oracle, listed) = (name.clone(), oracle.clone(), listed.clone());
+        let (name, oracle, listed, clock) = (name.clone(), oracle.clone(), listed.clone(), Arc::clone(&clock));
         SeededRng::scope(host_seed(seed, n as u64, &boots), async move {
             let raft = RaftSettings {
                 snapshot_every: 100,
@@ -210,12 +229,14 @@ fn add_master(
                 http: TcpListener::bind("0.0.0.0:8080").await?,
                 cluster: TcpListener::bind("0.0.0.0:5050").await?,
                 strategy: Default::default(),
+                dns_ttl: Duration::ZERO,
                 liveness: LivenessLimits::default(),
                 raft_runtime: None,
                 credentials: None,
+                default_user: None,
                 ready: Arc::new(AlwaysReady),
             };
-            let running = master::start(config, Arc::new(SystemClock)).await?;
+            let running = master::start(config, clock).await?;
             let mut failed = running.failed();
             let mut applied = running.store.applied_index();
             let mut leadership = running.store.leadership();
@@ -250,19 +271,27 @@ impl platformd::api::Readiness for AlwaysReady {
     }
 }
 
-fn add_agent(sim: &mut turmoil::Sim<'_>, seed: u64, n: usize, machine: &Arc<Machine>, masters: &[String]) {
+pub fn add_agent(
+    sim: &mut turmoil::Sim<'_>,
+    seed: u64,
+    n: usize,
+    machine: &Arc<Machine>,
+    masters: &[String],
+    clock: Arc<dyn Clock>,
+) {
     let boots = AtomicU64::new(0);
     let machine = Arc::clone(machine);
     let masters: Vec<String> = masters.iter().map(|master| format!("{master}:5050")).collect();
     sim.host(machine.name.clone(), move || {
-        let (machine, masters) = (Arc::clone(&machine), masters.clone());
+        let (machine, masters, clock) = (Arc::clone(&machine), masters.clone(), Arc::clone(&clock));
         SeededRng::scope(host_seed(seed, 100 + n as u64, &boots), async move {
-            let data_dir = AgentDataDir::open(Path::new("/data"), &SystemClock)?;
+            let data_dir = AgentDataDir::open(Path::new("/data"), &*clock)?;
             let settings = AgentSettings {
                 masters,
                 security: Security::off(),
                 hostname: machine.name.clone(),
                 http: String::new(),
+                ip_address: None,
                 probe_host: "127.0.0.1".to_owned(),
                 totals: Resources {
                     cpus: Scalar::from_thousandths(8_000),
@@ -282,7 +311,8 @@ fn add_agent(sim: &mut turmoil::Sim<'_>, seed: u64, n: usize, machine: &Arc<Mach
                 driver: Arc::new(machine.tasks.driver()),
                 ports: None,
                 proxy: Some(Arc::clone(&machine.proxy) as Arc<dyn HostProxy>),
-                clock: Arc::new(SystemClock),
+                dns: None,
+                clock,
             };
             let running = agent::start(data_dir, settings, runtime_parts)?;
             machine.set_view(&running.view);
@@ -297,22 +327,47 @@ fn add_client(
     masters: &[String],
     oracle: &Oracle,
     phase: &Arc<Phase>,
+    drains_agents: bool,
 ) {
     let (masters, oracle, phase) = (masters.to_vec(), oracle.clone(), Arc::clone(phase));
     let client = async move {
+        client::create_jobs(&masters, &oracle).await;
         client::start_steady_app(&masters, &oracle).await;
         phase.is_steady_app_running.store(true, Ordering::Relaxed);
-        client::write_randomly(&masters, &oracle).await;
+        client::write_randomly(&masters, &oracle, drains_agents).await;
         phase.has_written.store(true, Ordering::Relaxed);
         while !phase.is_healed.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         client::check_apps(&masters, &oracle).await?;
+        client::check_jobs(&masters, &oracle).await?;
         // Lets all masters apply the last entries.
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok(())
     };
     sim.client("client", SeededRng::scope(host_seed(seed, 900, &AtomicU64::new(0)), client));
+}
+
+fn add_contender(
+    sim: &mut turmoil::Sim<'_>,
+    seed: u64,
+    n: u64,
+    masters: &[String],
+    oracle: &Oracle,
+    phase: &Arc<Phase>,
+    contenders: &Contenders,
+) {
+    let (masters, oracle, phase) = (masters.to_vec(), oracle.clone(), Arc::clone(phase));
+    let contenders = contenders.clone();
+    let client = async move {
+        contenders.run(&masters, &oracle, || phase.has_written.load(Ordering::Relaxed)).await;
+        while !phase.is_healed.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(contenders.check(&masters, &oracle).await?)
+    };
+    let rng = host_seed(seed, 910 + n, &AtomicU64::new(0));
+    sim.client(format!("contender{n}"), SeededRng::scope(rng, client));
 }
 
 fn check_running(oracle: &Oracle, machines: &[Arc<Machine>]) {
@@ -321,6 +376,15 @@ fn check_running(oracle: &Oracle, machines: &[Arc<Machine>]) {
     let running: Vec<(String, Vec<TaskId>)> =
         machines.iter().map(|machine| (machine.name.clone(), tasks(machine))).collect();
     oracle.check_running(&running);
+}
+
+/// N9: an agent stops a task only after it has left the tables of all proxies.
+fn check_stops(oracle: &Oracle, machines: &[Arc<Machine>]) {
+    for task in machines.iter().flat_map(|machine| machine.tasks.take_stopped()) {
+        let forwards = |machine: &&Arc<Machine>| machine.proxy.tasks().contains(&task);
+        let hosts = machines.iter().filter(forwards).map(|machine| machine.name.as_str());
+        oracle.check_stop(&task, hosts);
+    }
 }
 
 /// Proxies forward requests only to running tasks: these leave all tables before they stop.

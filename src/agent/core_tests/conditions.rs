@@ -25,7 +25,7 @@ fn rejects_new_tasks_under_disk_pressure_but_adopts_existing_ones() {
     agent.input(Input::TasksListed(Ok(vec![a_handle("a"), a_handle("orphan")])));
     agent.input(Input::DiskChecked(Some("disk pressure".to_owned())));
     let run = agent.run(a_launch("b"));
-    agent.check(run, &["save b Failed", "send b.1 Failed", "after 5s ResendStatuses"]);
+    agent.check(run, &["save b Dropped", "send b.1 Dropped", "after 5s ResendStatuses"]);
     assert_eq!(agent.saved.last().unwrap().status.message, "rejected by the agent: disk pressure");
     let run = agent.run(a_launch("orphan"));
     agent.check(

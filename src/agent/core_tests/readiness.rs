@@ -1,6 +1,7 @@
 //! When a task is ready for traffic.
 
 use super::*;
+use crate::domain::{LaunchReadinessCheck, ReadinessCheck, ReadinessResult};
 
 fn is_ready(agent: &TestAgent) -> bool {
     agent.saved.last().unwrap().status.ready
@@ -30,7 +31,7 @@ fn unchecked_task_is_ready_once_it_listens() {
     assert!(is_ready(&agent));
     agent.check(timer(), &[]);
     agent.check(ports_checked(true), &[]);
-    // A restart of the agent does not withdraw it.
+    // The task stays ready after a restart of the agent.
     let mut restarted = TestAgent::restarted(vec![agent.saved.last().unwrap().clone()], "boot");
     restarted.check(Input::AgentStarted, &["wait a", "list"]);
     let stop = agent.stop("a");
@@ -54,7 +55,8 @@ fn checked_task_is_ready_while_all_checks_pass() {
     launch.health_checks.push(second);
     let mut agent = TestAgent::with_running_task(launch);
     let probed = |check, failure: Option<&str>| {
-        let result = ProbeResult { check, failure: failure.map(str::to_owned), is_early: false };
+        let result =
+            ProbeResult { check, failure: failure.map(str::to_owned), response: None, is_early: false };
         Input::ProbeFinished { task: TaskId::new("a"), result }
     };
     for (check, failure, expected) in
@@ -62,5 +64,41 @@ fn checked_task_is_ready_while_all_checks_pass() {
     {
         agent.input(probed(check, failure));
         assert_eq!(is_ready(&agent), expected, "after {failure:?} of check {check}");
+    }
+}
+
+#[test]
+fn task_with_readiness_check_is_ready_once_it_has_passed() {
+    let check = ReadinessCheck {
+        name: "ready".to_owned(),
+        is_https: false,
+        path: "/".to_owned(),
+        port_name: "api".to_owned(),
+        interval: Duration::from_secs(30),
+        timeout: Duration::from_secs(10),
+        ready_statuses: vec![200],
+        preserve_last_response: false,
+    };
+    let readiness_check = Some(LaunchReadinessCheck { check, host_port: 31000 });
+    let checked = |result| Input::ReadinessChecked { task: TaskId::new("a"), result };
+    let passed = ReadinessResult { is_ready: true, last_response: None };
+
+    let mut agent = TestAgent::with_running_task(TaskLaunch {
+        readiness_check: readiness_check.clone(),
+        ..a_launch("a")
+    });
+    agent.check(timer(), &[]);
+    agent.check(checked(ReadinessResult::default()), &[]);
+    agent.check(checked(passed.clone()), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
+    assert!(is_ready(&agent));
+    agent.check(checked(ReadinessResult::default()), &[]);
+
+    let launch = TaskLaunch { readiness_check, ..a_checked_launch("a", HealthProtocol::Http, 0) };
+    let mut agent = TestAgent::with_running_task(launch);
+    for (input, expected) in
+        [(probed(None), false), (checked(passed), true), (probed(Some("500")), false), (probed(None), true)]
+    {
+        agent.input(input);
+        assert_eq!(is_ready(&agent), expected);
     }
 }

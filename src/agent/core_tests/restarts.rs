@@ -55,3 +55,26 @@ fn reports_processes_lost_but_rechecks_containers_after_reboot() {
     restarted.check(Input::AgentStarted, &["after 5s CheckReadiness(a)", "wait a", "list"]);
     restarted.check(ended("a", code(137)), &["save a Lost"]);
 }
+
+#[test]
+fn signals_running_task_once_when_its_configuration_changes() {
+    let mut agent = TestAgent::with_running_task(a_launch("a"));
+    let launch = |reload_index| TaskLaunch { reload_index, ..a_launch("a") };
+    let run = agent.run(launch(6));
+    agent.check(run, &["after 5s RetryReload(a)"]);
+    agent.now = agent.now.plus(Duration::from_secs(5));
+    agent.check(Input::TimerFired(Timer::RetryReload(TaskId::new("a"))), &["reload a 6"]);
+    let run = agent.run(launch(7));
+    agent.check(run, &[]);
+    let reloaded = |index, result| Input::TaskReloaded { task: TaskId::new("a"), index, result };
+    agent.check(reloaded(6, Ok(())), &["reload a 7"]);
+    let disk_full = DriverError::Failed("disk full".to_owned());
+    agent.check(reloaded(7, Err(disk_full)), &["warn", "after 500ms RetryReload(a)"]);
+    agent.check(Input::TimerFired(Timer::RetryReload(TaskId::new("a"))), &["reload a 7"]);
+    agent.check(reloaded(7, Ok(())), &["save a Running"]);
+    let repeated = agent.run(launch(7));
+    agent.check(repeated, &[]);
+    let mut restarted = TestAgent::restarted(vec![last_saved(&agent)], "boot");
+    let repeated = restarted.run(launch(7));
+    restarted.check(repeated, &[]);
+}

@@ -30,7 +30,7 @@ fn fails_undelivered_start_after_several_attempts() {
     let mut agent = starting();
     agent.input(not_started("a", not_connected()));
     assert_eq!(agent.fail_retries(3), ["after 4s RetryStart(a)"]);
-    assert_eq!(agent.fail_retries(1), ["save a Failed", "send a.2 Failed"]);
+    assert_eq!(agent.fail_retries(1), ["save a Dropped", "send a.2 Dropped"]);
     let message = &agent.saved.last().unwrap().status.message;
     assert_eq!(message, "could not be started: docker does not answer: no socket");
     agent.check(fire(Timer::RetryStart), &[]);

@@ -104,11 +104,14 @@ impl Cgroups {
     /// If the kernel rejects a limit.
     pub fn create(&self, task: &TaskId, limits: &Limits) -> io::Result<TaskCgroups> {
         let mut cgroups = TaskCgroups::default();
+        // Per period of 100 ms, the kernel's default.
+        let quota = limits.cpu_quota.map(|thousandths| thousandths.saturating_mul(100));
         match &self.kind {
             Kind::None => {}
             Kind::V1 { cpu, memory, pids } => {
                 if let Some(root) = cpu {
-                    cgroups.add(root, task, &[("cpu.shares", Some(limits.cpu_shares))])?;
+                    let files = [("cpu.shares", Some(limits.cpu_shares)), ("cpu.cfs_quota_us", quota)];
+                    cgroups.add(root, task, &files)?;
                 }
                 if let Some(root) = memory {
                     cgroups.add(root, task, &[("memory.limit_in_bytes", limits.memory_bytes)])?;
@@ -120,6 +123,7 @@ impl Cgroups {
             Kind::V2 { base } => {
                 let files = [
                     ("cpu.weight", Some(weight_of(limits.cpu_shares))),
+                    ("cpu.max", quota),
                     ("memory.max", limits.memory_bytes),
                     ("pids.max", Some(limits.pids)),
                 ];
@@ -217,7 +221,7 @@ fn writable_v1(mounts: &str, controller: &str) -> Option<PathBuf> {
     fs::OpenOptions::new().write(true).open(dir.join("cgroup.procs")).ok().map(|_| dir)
 }
 
-fn v2_mount(mounts: &str) -> Option<PathBuf> {
+pub(super) fn v2_mount(mounts: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let fields: Vec<&str> = line.split(' ').collect();
         let [_, point, "cgroup2", ..] = fields.as_slice() else { return None };
@@ -258,11 +262,13 @@ fn create_dir(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Resources, Scalar};
+    use crate::domain::{ResourceLimits, Resources, Scalar};
 
     fn limits() -> Limits {
         let half = Scalar::from_thousandths(500);
-        Limits::of(&Resources { cpus: half, mem: Scalar::from_thousandths(64_000), ..Resources::default() })
+        let resources =
+            Resources { cpus: half, mem: Scalar::from_thousandths(64_000), ..Resources::default() };
+        Limits::of(&resources, ResourceLimits::default())
     }
 
     fn read(path: PathBuf) -> String {

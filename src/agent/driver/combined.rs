@@ -7,18 +7,32 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+#[cfg(not(feature = "sim"))]
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::command::RunningCommand;
 #[cfg(not(feature = "sim"))]
 use super::kept_output::KeptOutput;
-use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle};
+#[cfg(not(feature = "sim"))]
+use super::task_inputs::TaskInputs;
+use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
 use crate::domain::TaskLaunch;
+#[cfg(not(feature = "sim"))]
+use crate::domain::{InstanceId, TaskId};
+use crate::protocol::ExecRequest;
+
+/// Maximum time to find out that a task has ended.
+#[cfg(not(feature = "sim"))]
+const ENDED_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub struct CombinedDriver {
     containers: Option<Arc<dyn TaskDriver>>,
     processes: Option<Arc<dyn TaskDriver>>,
     #[cfg(not(feature = "sim"))]
     ended_output: Option<KeptOutput>,
+    #[cfg(not(feature = "sim"))]
+    inputs: Option<TaskInputs>,
 }
 
 impl CombinedDriver {
@@ -29,20 +43,29 @@ impl CombinedDriver {
             processes,
             #[cfg(not(feature = "sim"))]
             ended_output: None,
+            #[cfg(not(feature = "sim"))]
+            inputs: None,
         }
     }
 
-    /// Stores the output of tasks in `dir` when they are removed.
+    /// Gives tasks their artifacts and secrets.
     #[cfg(not(feature = "sim"))]
     #[must_use]
-    pub fn keep_output_in(self, dir: PathBuf) -> Self {
-        Self { ended_output: Some(KeptOutput::in_dir(dir)), ..self }
+    pub fn with_inputs(self, inputs: TaskInputs) -> Self {
+        Self { inputs: Some(inputs), ..self }
+    }
+
+    /// Stores the output of tasks in `dir` when they are removed, up to `bytes_max`.
+    #[cfg(not(feature = "sim"))]
+    #[must_use]
+    pub fn keep_output_in(self, dir: PathBuf, bytes_max: u64) -> Self {
+        Self { ended_output: Some(KeptOutput::new(dir, bytes_max)), ..self }
     }
 
     #[cfg(not(feature = "sim"))]
     async fn keep_output(&self, driver: &dyn TaskDriver, handle: &TaskHandle) {
         let Some(kept) = &self.ended_output else { return };
-        // An earlier attempt to remove the task may have saved it.
+        // An earlier attempt to remove the task may have saved the output.
         let Ok(output) = driver.output(handle, OutputRange::default()).await else { return };
         if let Err(error) = kept.save(&handle.task, output).await {
             tracing::warn!(task = %handle.task, %error, "failed to keep the output of an ended task");
@@ -61,12 +84,46 @@ impl CombinedDriver {
         read.ok_or(DriverError::Missing)
     }
 
+    #[cfg(not(feature = "sim"))]
+    fn or_kept(&self, handle: &TaskHandle, range: OutputRange, output: OutputStream) -> OutputStream {
+        match &self.ended_output {
+            Some(kept) => kept.clone().or_kept(handle.task.clone(), range, output),
+            None => output,
+        }
+    }
+
+    /// Persistent volumes belong to one task or pod at a time. An earlier one may still run if the agent lost its record.
+    #[cfg(not(feature = "sim"))]
+    async fn check_no_other_task(&self, task: &TaskId) -> Result<(), DriverError> {
+        let task = task.without_container();
+        let instance = task.parts().map(|(instance, _)| instance);
+        for other in self.list().await? {
+            let other_task = other.task.without_container();
+            let has_same_volumes =
+                other_task != task && other_task.parts().map(|(instance, _)| instance) == instance;
+            if has_same_volumes && timeout(ENDED_TIMEOUT, self.wait(&other)).await.is_err() {
+                let reason = format!("{} still uses the persistent volumes", other.task);
+                return Err(DriverError::Unavailable {
+                    driver_name: self.name(),
+                    reason,
+                    had_no_effect: true,
+                });
+            }
+        }
+        Ok(())
+    }
+
     #[cfg(feature = "sim")]
     async fn keep_output(&self, _: &dyn TaskDriver, _: &TaskHandle) {}
 
     #[cfg(feature = "sim")]
     async fn kept_output(&self, _: &TaskHandle, _: OutputRange) -> Result<OutputStream, DriverError> {
         Err(DriverError::Missing)
+    }
+
+    #[cfg(feature = "sim")]
+    fn or_kept(&self, _: &TaskHandle, _: OutputRange, output: OutputStream) -> OutputStream {
+        output
     }
 
     fn driver_for(&self, is_container: bool) -> Result<&dyn TaskDriver, DriverError> {
@@ -113,10 +170,25 @@ impl TaskDriver for CombinedDriver {
         launch: &'a TaskLaunch,
         cancellation: CancellationToken,
     ) -> BoxFuture<'a, Result<Started, DriverError>> {
-        match self.driver_for(launch.container.is_some()) {
-            Ok(driver) => driver.start(launch, cancellation),
-            Err(error) => std::future::ready(Err(error)).boxed(),
+        async move {
+            let driver = self.driver_for(launch.container.is_some())?;
+            #[cfg(not(feature = "sim"))]
+            if let Some(inputs) = self.inputs.as_ref().filter(|_| launch.has_inputs()) {
+                if launch.has_persistent_volumes() {
+                    self.check_no_other_task(&launch.task).await?;
+                }
+                let started = match inputs.prepare(launch, &cancellation).await {
+                    Ok(launch) => driver.start(&launch, cancellation).await,
+                    Err(error) => Err(error),
+                };
+                if matches!(started, Err(DriverError::Refused(_))) {
+                    inputs.discard(launch).await;
+                }
+                return started;
+            }
+            driver.start(launch, cancellation).await
         }
+        .boxed()
     }
 
     fn wait<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Ended, DriverError>> {
@@ -131,6 +203,22 @@ impl TaskDriver for CombinedDriver {
             Ok((driver, handle)) => async move { driver.stop(&handle, grace).await }.boxed(),
             Err(error) => std::future::ready(Err(error)).boxed(),
         }
+    }
+
+    fn reload<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        launch: &'a TaskLaunch,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        async move {
+            let (driver, handle) = self.resolve(handle)?;
+            #[cfg(not(feature = "sim"))]
+            if let Some(inputs) = self.inputs.as_ref().filter(|_| launch.has_inputs()) {
+                inputs.replace_files(launch).await?;
+            }
+            driver.reload(&handle, launch).await
+        }
+        .boxed()
     }
 
     fn run_check<'a>(
@@ -154,10 +242,29 @@ impl TaskDriver for CombinedDriver {
             let (driver, resolved) = self.resolve(handle)?;
             match driver.output(&resolved, range).await {
                 Err(DriverError::Missing) => self.kept_output(handle, range).await,
-                result => result,
+                result => result.map(|output| self.or_kept(handle, range, output)),
             }
         }
         .boxed()
+    }
+
+    fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
+        async move {
+            let (driver, handle) = self.resolve(handle).ok()?;
+            driver.usage(&handle).await
+        }
+        .boxed()
+    }
+
+    fn run_command<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        request: &'a ExecRequest,
+    ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
+        match self.resolve(handle) {
+            Ok((driver, handle)) => async move { driver.run_command(&handle, request).await }.boxed(),
+            Err(error) => std::future::ready(Err(error)).boxed(),
+        }
     }
 
     fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>> {
@@ -182,6 +289,20 @@ impl TaskDriver for CombinedDriver {
         }
         .boxed()
     }
+
+    #[cfg(not(feature = "sim"))]
+    fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
+        let Some(inputs) = &self.inputs else { return std::future::ready(Vec::new()).boxed() };
+        let volumes = inputs.volumes.clone();
+        crate::env::blocking(move || volumes.list()).boxed()
+    }
+
+    #[cfg(not(feature = "sim"))]
+    fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
+        let Some(inputs) = &self.inputs else { return std::future::ready(Ok(())).boxed() };
+        let (volumes, instance) = (inputs.volumes.clone(), instance.clone());
+        crate::env::blocking(move || volumes.remove(&instance).map_err(DriverError::Failed)).boxed()
+    }
 }
 
 #[cfg(test)]
@@ -201,11 +322,21 @@ mod tests {
             process: Process::Shell("serve".to_owned()),
             container: is_container.then_some(container),
             env: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            fetch: Vec::new(),
+            volumes: Vec::new(),
+            agent_volumes: Vec::new(),
+            mounts: Vec::new(),
             user: None,
             resources: Resources::default(),
+            limits: Default::default(),
             ports: Vec::new(),
             health_checks: Vec::new(),
+            readiness_check: None,
             kill_grace: Duration::ZERO,
+            min_ready: Duration::ZERO,
+            reload_index: 0,
+            containers: Vec::new(),
         }
     }
 
@@ -238,13 +369,7 @@ mod tests {
         let any = CombinedDriver::new(Some(Arc::new(engine.driver())), Some(Arc::new(host.driver())));
         for (task, is_container) in [("a", true), ("b", false)] {
             any.start(&launch(task, is_container), CancellationToken::new()).await.unwrap();
-            let id_only = TaskHandle {
-                task: TaskId::new(task),
-                container: is_container.then(String::new),
-                pid: None,
-                pid_started: None,
-                previous_agent: None,
-            };
+            let id_only = TaskHandle::of_launch(&launch(task, is_container));
             any.stop(&id_only, Duration::ZERO).await.unwrap();
             assert_eq!(any.wait(&id_only).await.unwrap().exit.signal, Some(15));
             any.remove(&id_only).await.unwrap();

@@ -33,6 +33,8 @@ struct Inner {
     tasks: BTreeMap<TaskId, FakeTask>,
     /// Number of starts per task.
     starts: BTreeMap<TaskId, u32>,
+    /// See [`FakeMachine::take_stopped`].
+    stopped: Vec<TaskId>,
     missing_images: BTreeSet<String>,
     check_results: BTreeMap<String, i32>,
     last_pid: i32,
@@ -78,6 +80,11 @@ impl FakeMachine {
         if let Some(task) = self.lock().tasks.get_mut(task) {
             task.end(ended);
         }
+    }
+
+    /// Running tasks that the agent has stopped since the last call.
+    pub fn take_stopped(&self) -> Vec<TaskId> {
+        std::mem::take(&mut self.lock().stopped)
     }
 
     /// Removes all tasks, as if the machine had rebooted.
@@ -194,12 +201,13 @@ impl FakeMachine {
                 if let Some(ended) = &task.ended {
                     return Ok(ended.clone());
                 }
-                (Arc::clone(&task.changed), task.scheduled_end.as_ref().map(|(at, _)| at.saturating_sub(now)))
+                // Created under the lock, so that no notification is missed.
+                let changed = Arc::clone(&task.changed).notified_owned();
+                (changed, task.scheduled_end.as_ref().map(|(at, _)| at.saturating_sub(now)))
             };
-            // Cannot miss a notification, since there is no await point after the lock is released.
             match due {
-                Some(left) => drop(tokio::time::timeout(left, changed.notified()).await),
-                None => changed.notified().await,
+                Some(left) => drop(tokio::time::timeout(left, changed).await),
+                None => changed.await,
             }
         }
     }
@@ -212,11 +220,13 @@ impl FakeMachine {
         };
         let mut inner = self.lock();
         inner.check_available()?;
-        let Some(task) = inner.tasks.get_mut(task) else { return Ok(()) };
+        let Inner { tasks, stopped, .. } = &mut *inner;
+        let Some(task) = tasks.get_mut(task) else { return Ok(()) };
         task.update(now);
         if task.ended.is_some() {
             return Ok(());
         }
+        stopped.push(task.launch.task.clone());
         if !task.ignores_term {
             task.end(signalled(SIGTERM));
             return Ok(());
@@ -247,11 +257,10 @@ impl FakeTask {
 
     fn handle(&self) -> TaskHandle {
         TaskHandle {
-            task: self.launch.task.clone(),
             container: self.launch.container.as_ref().map(|_| format!("fake-{}", self.pid)),
             pid: Some(self.pid),
             pid_started: Some(self.pid.unsigned_abs().into()),
-            previous_agent: None,
+            ..TaskHandle::new(self.launch.task.clone())
         }
     }
 

@@ -1,26 +1,31 @@
-//! Keeps the output of tasks that have ended, so that `platformd logs` shows why they did.
+//! Keeps the output of tasks that have ended, so that `platformd logs` shows why they ended.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::timeout;
 
 use super::task_dir::task_dir;
-use super::{OutputRange, OutputStream};
+use super::{OutputLine, OutputRange, OutputStream};
 use crate::domain::{TaskId, Timestamp};
 use crate::env;
 
-/// Tasks of each app whose output is kept.
-const TASKS_PER_APP_MAX: usize = 5;
+/// Latest tasks of each app whose output is deleted last.
+const TASKS_PER_APP: usize = 5;
+/// Age at which the output of other tasks is deleted.
+const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Tasks whose output is kept. More would make each deletion slow.
+const TASKS_MAX: usize = 10_000;
 /// Bytes that are kept of each task: the last ones.
 const TASK_BYTES_MAX: usize = 1 << 20;
-/// Bytes that are kept of all tasks together.
-const BYTES_MAX: u64 = 256 << 20;
+/// Size of the parts in which the output is collected.
+const PART_BYTES: usize = 64 << 10;
 /// Longest time to read the output of an ended task, which delays its removal.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -28,24 +33,20 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct KeptOutput {
     /// Contains one file per task, named after it.
     dir: PathBuf,
+    bytes_max: u64,
 }
 
 impl KeptOutput {
-    pub(super) fn in_dir(dir: PathBuf) -> Self {
-        Self { dir }
+    pub(super) fn new(dir: PathBuf, bytes_max: u64) -> Self {
+        Self { dir, bytes_max }
     }
 
-    /// Saves the end of a task's output, and deletes that of older tasks.
-    pub(super) async fn save(&self, task: &TaskId, output: OutputStream) -> io::Result<()> {
-        let (mut parts, mut size) = (VecDeque::new(), 0);
-        let mut output = output;
+    /// Saves the end of a task's output, and deletes the output of older tasks.
+    pub(super) async fn save(&self, task: &TaskId, mut output: OutputStream) -> io::Result<()> {
+        let mut end = EndOfOutput::default();
         let read = async {
-            while let Some(part) = output.next().await.transpose()? {
-                size += part.len();
-                parts.push_back(part);
-                while parts.front().is_some_and(|first: &Bytes| size - first.len() >= TASK_BYTES_MAX) {
-                    size -= parts.pop_front().map_or(0, |first| first.len());
-                }
+            while let Some(lines) = output.next().await.transpose()? {
+                lines.iter().for_each(|line| end.push(line));
             }
             io::Result::Ok(())
         };
@@ -57,7 +58,7 @@ impl KeptOutput {
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&kept.dir)?;
             let mut options = std::fs::File::options();
             let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
-            parts.iter().try_for_each(|part| file.write_all(part))?;
+            end.parts.iter().try_for_each(|part| file.write_all(part))?;
             kept.delete_old()
         };
         env::blocking(write).await.and(result)
@@ -65,46 +66,77 @@ impl KeptOutput {
 
     /// Returns `None` if the task's output is not kept.
     pub(super) async fn read(&self, task: &TaskId, range: OutputRange) -> io::Result<Option<OutputStream>> {
-        let path = self.path(task)?;
-        let read = move || {
-            // The times of single lines are not kept.
-            let written = Timestamp::from_millis(modified_millis(&path.metadata()?));
-            if range.since.is_some_and(|since| written < since) {
-                return Ok(Vec::new());
-            }
-            std::fs::read(&path)
+        let (path, kept, pod) = (self.path(task)?, self.clone(), task.clone());
+        let read = move || match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => kept.read_pod(&pod),
+            text => Ok(Some(decode(&Bytes::from(text?)))),
         };
-        let mut bytes = match env::blocking(read).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            result => result?,
-        };
-        if let Some(lines) = range.tail {
-            let start = start_of_last_lines(&bytes, lines);
-            bytes.drain(..start);
+        let Some(mut lines) = env::blocking(read).await? else { return Ok(None) };
+        if let Some(tail) = range.tail {
+            let skipped = lines.len().saturating_sub(usize::try_from(tail).unwrap_or(usize::MAX));
+            lines.drain(..skipped);
         }
-        Ok(Some(futures_util::stream::iter([Ok(Bytes::from(bytes))]).boxed()))
+        lines.retain(|line| line.at.is_none() || line.at >= range.since);
+        Ok(Some(futures_util::stream::iter([Ok(lines)]).boxed()))
+    }
+
+    /// The output of all containers of a pod, by time.
+    fn read_pod(&self, pod: &TaskId) -> io::Result<Option<Vec<OutputLine>>> {
+        let mut lines = None;
+        for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let container = entry.file_name().to_str().and_then(|name| TaskId::new(name).pod());
+            if container.as_ref() == Some(pod) {
+                let text = Bytes::from(std::fs::read(entry.path())?);
+                lines.get_or_insert_with(Vec::new).extend(decode(&text));
+            }
+        }
+        lines.iter_mut().for_each(|lines| lines.sort_by_key(|line| line.at));
+        Ok(lines)
+    }
+
+    /// Returns `output`, or what is kept if the container was removed before the engine could send its output.
+    pub(super) fn or_kept(self, task: TaskId, range: OutputRange, output: OutputStream) -> OutputStream {
+        let mut output = output.fuse();
+        let parts = async move {
+            let first = output.next().await;
+            if matches!(first, None | Some(Err(_)))
+                && let Ok(Some(kept)) = self.read(&task, range).await
+            {
+                return kept;
+            }
+            futures_util::stream::iter(first).chain(output).boxed()
+        };
+        parts.flatten_stream().boxed()
     }
 
     fn path(&self, task: &TaskId) -> io::Result<PathBuf> {
         task_dir(&self.dir, task).map_err(io::Error::other)
     }
 
+    /// Deletes expired files, and then as many as the limits require. The latest ones of each app are deleted last, so
+    /// that an app in a crash loop does not displace the output of others.
     fn delete_old(&self) -> io::Result<()> {
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
             let entry = entry?;
             // Several tasks may be removed at the same time.
             if let Ok(metadata) = entry.metadata() {
-                files.push((modified_millis(&metadata), metadata.len(), entry.path()));
+                files.push((Reverse(metadata.modified()?), entry.path(), disk_bytes(&metadata)));
             }
         }
-        files.sort_by(|a, b| b.cmp(a));
-        let (mut total, mut by_app) = (0, BTreeMap::<String, usize>::new());
-        for (_, size, path) in files {
-            total += size;
-            let of_app = by_app.entry(app_part(&path)).or_default();
+        files.sort();
+        let (mut latest, mut others, mut by_app) = (Vec::new(), Vec::new(), BTreeMap::<String, usize>::new());
+        for file in files {
+            let of_app = by_app.entry(app_part(&file.1)).or_default();
             *of_app += 1;
-            if *of_app > TASKS_PER_APP_MAX || total > BYTES_MAX {
+            if *of_app <= TASKS_PER_APP { &mut latest } else { &mut others }.push(file);
+        }
+        let is_expired = |modified: SystemTime| modified.elapsed().is_ok_and(|age| age > AGE_MAX);
+        let (latest_count, mut bytes) = (latest.len(), 0);
+        for (index, (Reverse(modified), path, size)) in latest.into_iter().chain(others).enumerate() {
+            bytes += size;
+            let is_old = index >= latest_count && is_expired(modified);
+            if is_old || index >= TASKS_MAX || bytes > self.bytes_max {
                 match std::fs::remove_file(path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
@@ -115,69 +147,169 @@ impl KeptOutput {
     }
 }
 
+/// The last [`TASK_BYTES_MAX`] of an output, encoded.
+#[derive(Default)]
+struct EndOfOutput {
+    parts: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl EndOfOutput {
+    /// Encodes a line as `<milliseconds since 1970> o text`, with `e` for stderr. A capital letter means that the line break
+    /// is not part of the output.
+    fn push(&mut self, line: &OutputLine) {
+        let text = line.text.strip_suffix(b"\n");
+        let kind = match (line.is_stderr, text.is_some()) {
+            (false, true) => 'o',
+            (false, false) => 'O',
+            (true, true) => 'e',
+            (true, false) => 'E',
+        };
+        let mut encoded = format!("{} {kind} ", line.at.map_or(0, Timestamp::as_millis)).into_bytes();
+        encoded.extend_from_slice(text.unwrap_or(&line.text));
+        encoded.push(b'\n');
+        self.bytes += encoded.len();
+        match self.parts.back_mut() {
+            Some(part) if part.len() < PART_BYTES => part.append(&mut encoded),
+            _ => self.parts.push_back(encoded),
+        }
+        while self.parts.front().is_some_and(|first| self.bytes - first.len() >= TASK_BYTES_MAX) {
+            self.bytes -= self.parts.pop_front().map_or(0, |first| first.len());
+        }
+    }
+}
+
+fn decode(text: &Bytes) -> Vec<OutputLine> {
+    let decode_line = |line: &[u8]| {
+        let mut fields = line.splitn(3, |byte| *byte == b' ');
+        let at: i64 = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+        let kind = fields.next()?;
+        let line = text.slice_ref(fields.next()?);
+        let is_complete = kind == b"o" || kind == b"e";
+        let text = if is_complete { line } else { line.slice(..line.len().saturating_sub(1)) };
+        let at = (at != 0).then(|| Timestamp::from_millis(at));
+        Some(OutputLine { at, is_stderr: kind.eq_ignore_ascii_case(b"e"), text })
+    };
+    text.split_inclusive(|byte| *byte == b'\n').filter_map(decode_line).collect()
+}
+
 /// `team_web` of `team_web.instance-<uuid>._app.1`
 fn app_part(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.split(".instance-").next().unwrap_or_default().to_owned()
 }
 
-fn modified_millis(metadata: &std::fs::Metadata) -> i64 {
+/// Small files occupy more than their length.
+fn disk_bytes(metadata: &std::fs::Metadata) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
-    metadata.mtime().saturating_mul(1000).saturating_add(metadata.mtime_nsec() / 1_000_000)
-}
-
-fn start_of_last_lines(text: &[u8], lines: u32) -> usize {
-    let Ok(lines) = usize::try_from(lines) else { return 0 };
-    let complete = text.strip_suffix(b"\n").unwrap_or(text);
-    if lines == 0 {
-        return text.len();
-    }
-    let breaks = complete.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
-    breaks.map(|(at, _)| at + 1).nth(lines - 1).unwrap_or(0)
+    metadata.len().max(metadata.blocks().saturating_mul(512))
 }
 
 #[cfg(all(test, not(feature = "sim")))]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
+    use crate::agent::driver::KEPT_OUTPUT_BYTES;
 
-    fn stream(parts: &[&str]) -> OutputStream {
-        let parts: Vec<_> = parts.iter().map(|part| Ok(Bytes::copy_from_slice(part.as_bytes()))).collect();
-        futures_util::stream::iter(parts).boxed()
+    fn line(at: i64, text: &str) -> OutputLine {
+        let text = Bytes::copy_from_slice(text.as_bytes());
+        OutputLine { at: Some(Timestamp::from_millis(at)), is_stderr: at % 2 == 1, text }
     }
 
-    async fn text(kept: &KeptOutput, task: &TaskId, tail: Option<u32>) -> Option<String> {
-        let mut output = kept.read(task, OutputRange { tail, ..OutputRange::default() }).await.unwrap()?;
-        Some(String::from_utf8(output.next().await.unwrap().unwrap().to_vec()).unwrap())
+    fn stream(lines: Vec<OutputLine>) -> OutputStream {
+        futures_util::stream::iter(lines.into_iter().map(|line| Ok(vec![line]))).boxed()
+    }
+
+    async fn read(kept: &KeptOutput, task: &TaskId, range: OutputRange) -> Option<Vec<OutputLine>> {
+        Some(kept.read(task, range).await.unwrap()?.next().await.unwrap().unwrap())
+    }
+
+    fn a_task(app: &str, attempt: usize) -> TaskId {
+        TaskId::new(format!("{app}.instance-1._app.{attempt}"))
     }
 
     #[tokio::test]
-    async fn keeps_latest_output_of_each_app() {
+    async fn returns_saved_lines_with_times_and_streams() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::in_dir(dir.path().join("output"));
-        let task = |app: &str, attempt: usize| TaskId::new(format!("{app}.instance-1._app.{attempt}"));
-        kept.save(&task("calm", 1), stream(&["a\nb\n", "c\n"])).await.unwrap();
-        for attempt in 0..TASKS_PER_APP_MAX + 3 {
+        let kept = KeptOutput::new(dir.path().join("output"), KEPT_OUTPUT_BYTES);
+        let lines = vec![
+            line(10, "a b\n"),
+            line(11, "\n"),
+            line(12, "part"),
+            line(12, " of line\n"),
+            line(13, "end"),
+        ];
+        let task = a_task("web", 1);
+        kept.save(&task, stream(lines.clone())).await.unwrap();
+        assert_eq!(read(&kept, &task, OutputRange::default()).await.unwrap(), lines);
+        let since = OutputRange { since: Some(Timestamp::from_millis(12)), ..OutputRange::default() };
+        assert_eq!(read(&kept, &task, since).await.unwrap(), lines[2..]);
+        let tail = OutputRange { tail: Some(1), ..OutputRange::default() };
+        assert_eq!(read(&kept, &task, tail).await.unwrap(), lines[4..]);
+        assert_eq!(read(&kept, &a_task("web", 2), tail).await, None);
+    }
+
+    #[tokio::test]
+    async fn replaces_output_of_container_that_was_removed_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
+        let (task, unknown, lines) = (a_task("web", 1), a_task("web", 2), vec![line(10, "kept\n")]);
+        kept.save(&task, stream(lines.clone())).await.unwrap();
+        let check = async |task: &TaskId, output: OutputStream| {
+            let output = kept.clone().or_kept(task.clone(), OutputRange::default(), output);
+            output.map(|part| part.map_err(|error| error.to_string())).collect::<Vec<_>>().await
+        };
+        let failed = || futures_util::stream::iter([Err(io::Error::other("no such container"))]).boxed();
+        assert_eq!(check(&task, failed()).await, [Ok(lines.clone())]);
+        assert_eq!(check(&task, stream(Vec::new())).await, [Ok(lines)]);
+        assert_eq!(check(&unknown, failed()).await, [Err("no such container".to_owned())]);
+        let live = [line(11, "live\n"), line(12, "more\n")];
+        assert_eq!(check(&task, stream(live.to_vec())).await, live.map(|line| Ok(vec![line])));
+    }
+
+    #[tokio::test]
+    async fn deletes_output_beyond_budget_but_latest_of_each_app_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = KeptOutput::new(dir.path().to_owned(), 20 * 4096);
+        kept.save(&a_task("calm", 1), stream(vec![line(1, "x\n")])).await.unwrap();
+        for attempt in 0..40 {
             // Files are ordered by their time, which has a limited resolution.
             tokio::time::sleep(Duration::from_millis(5)).await;
-            kept.save(&task("crashes", attempt), stream(&["x\n"])).await.unwrap();
+            kept.save(&a_task("crashes", attempt), stream(vec![line(1, "x\n")])).await.unwrap();
         }
-        assert_eq!(std::fs::read_dir(&kept.dir).unwrap().count(), 1 + TASKS_PER_APP_MAX);
-        assert_eq!(text(&kept, &task("crashes", 0), None).await, None);
-        assert_eq!(text(&kept, &task("crashes", TASKS_PER_APP_MAX + 2), None).await.as_deref(), Some("x\n"));
-        assert_eq!(text(&kept, &task("calm", 1), None).await.as_deref(), Some("a\nb\nc\n"));
-        assert_eq!(text(&kept, &task("calm", 1), Some(2)).await.as_deref(), Some("b\nc\n"));
+        let count = std::fs::read_dir(&kept.dir).unwrap().count();
+        assert!((1 + TASKS_PER_APP..=20).contains(&count), "{count}");
+        let is_kept = async |task: TaskId| read(&kept, &task, OutputRange::default()).await.is_some();
+        assert!(is_kept(a_task("calm", 1)).await && is_kept(a_task("crashes", 39)).await);
+        assert!(!is_kept(a_task("crashes", 0)).await);
+    }
+
+    #[tokio::test]
+    async fn deletes_output_after_a_day_except_latest_of_each_app() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
+        let save = async |attempt| kept.save(&a_task("web", attempt), stream(Vec::new())).await.unwrap();
+        for attempt in 0..10 {
+            save(attempt).await;
+            let file = std::fs::File::open(kept.path(&a_task("web", attempt)).unwrap()).unwrap();
+            let age = AGE_MAX + Duration::from_secs(100 - u64::try_from(attempt).unwrap());
+            file.set_modified(file.metadata().unwrap().modified().unwrap() - age).unwrap();
+        }
+        save(10).await;
+        let is_kept = |attempt: &usize| kept.path(&a_task("web", *attempt)).unwrap().exists();
+        assert_eq!((0..=10).filter(is_kept).collect::<Vec<_>>(), [6, 7, 8, 9, 10]);
     }
 
     #[tokio::test]
     async fn keeps_only_end_of_long_output() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = KeptOutput::in_dir(dir.path().to_owned());
-        let (part, task) = ("x".repeat(64 << 10), TaskId::new("a"));
-        let mut parts = vec![part.as_str(); 100];
-        parts.push("end");
-        kept.save(&task, stream(&parts)).await.unwrap();
-        let text = text(&kept, &task, None).await.unwrap();
-        assert!(text.ends_with("end") && text.len() < 2 * TASK_BYTES_MAX, "{}", text.len());
+        let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
+        let task = TaskId::new("a");
+        let mut lines = vec![line(1, &"x".repeat(1000)); 10_000];
+        lines.push(line(2, "end"));
+        kept.save(&task, stream(lines)).await.unwrap();
+        let size = std::fs::metadata(kept.path(&task).unwrap()).unwrap().len();
+        assert!(size < 2 * TASK_BYTES_MAX as u64, "{size}");
+        assert_eq!(read(&kept, &task, OutputRange::default()).await.unwrap().last(), Some(&line(2, "end")));
     }
 }

@@ -4,8 +4,11 @@
 //! the task id, so that a repeated start finds the existing task. `tests/it/drivers/suite.rs` tests all drivers.
 
 #[cfg(not(feature = "sim"))]
+pub mod artifacts;
+#[cfg(not(feature = "sim"))]
 pub mod cgroup;
 pub mod combined;
+pub mod command;
 #[cfg(not(feature = "sim"))]
 pub mod docker;
 #[cfg(any(test, feature = "testkit", feature = "sim"))]
@@ -16,11 +19,23 @@ mod kept_output;
 mod kill_deadlines;
 pub mod limits;
 #[cfg(not(feature = "sim"))]
+pub mod pod;
+#[cfg(not(feature = "sim"))]
+mod pod_output;
+#[cfg(not(feature = "sim"))]
 pub mod process;
+#[cfg(not(feature = "sim"))]
+mod process_command;
 #[cfg(not(feature = "sim"))]
 mod process_output;
 #[cfg(not(feature = "sim"))]
+mod process_usage;
+#[cfg(not(feature = "sim"))]
 pub(crate) mod task_dir;
+#[cfg(not(feature = "sim"))]
+pub mod task_inputs;
+#[cfg(not(feature = "sim"))]
+pub mod volumes;
 
 use std::io;
 use std::time::Duration;
@@ -32,7 +47,15 @@ use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::domain::{AgentId, Exit, TaskId, TaskLaunch, Timestamp};
+use self::command::RunningCommand;
+use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp};
+use crate::protocol::ExecRequest;
+
+/// Disk space for the output of all ended tasks, unless `--log-budget` sets another one.
+pub const KEPT_OUTPUT_BYTES: u64 = 256 << 20;
+
+/// Subdirectory of a task's directory that belongs to the task's user. The task can write only there.
+pub(crate) const SANDBOX: &str = "sandbox";
 
 pub trait TaskDriver: Send + Sync + 'static {
     /// Name in logs and metrics, such as `docker` or `process`.
@@ -44,7 +67,7 @@ pub trait TaskDriver: Send + Sync + 'static {
     }
 
     /// Starts the task, unless an earlier call has already started it. After `cancellation`, may return
-    /// [`DriverError::Unavailable`], but only if nothing was created.
+    /// [`DriverError::Unavailable`]. Its `had_no_effect` says whether anything was created.
     fn start<'a>(
         &'a self,
         launch: &'a TaskLaunch,
@@ -56,6 +79,15 @@ pub trait TaskDriver: Send + Sync + 'static {
 
     /// Sends TERM to the task, and KILL after `grace`. Returns before the task ends. Succeeds if it has already ended.
     fn stop<'a>(&'a self, handle: &'a TaskHandle, grace: Duration) -> BoxFuture<'a, Result<(), DriverError>>;
+
+    /// Writes the key values in `launch` to the task's files, and sends HUP to its main process.
+    fn reload<'a>(
+        &'a self,
+        _handle: &'a TaskHandle,
+        _launch: &'a TaskLaunch,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        std::future::ready(Err(DriverError::Missing)).boxed()
+    }
 
     /// Runs a shell command in the environment of the task and returns its exit code. For COMMAND health checks.
     fn run_check<'a>(
@@ -74,12 +106,44 @@ pub trait TaskDriver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::Missing)).boxed()
     }
 
+    /// Measures a running task. `None` if that is not possible.
+    fn usage<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
+        std::future::ready(None).boxed()
+    }
+
+    /// Starts a command of a client beside the running task: in its container, or in its sandbox.
+    fn run_command<'a>(
+        &'a self,
+        _handle: &'a TaskHandle,
+        _request: &'a ExecRequest,
+    ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
+        std::future::ready(Err(DriverError::Missing)).boxed()
+    }
+
     /// Removes the files or the container of an ended task.
     fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>>;
 
     /// Lists all tasks of this agent, running or ended, whether or not the agent has a record of them. Includes
     /// tasks that this agent started under an earlier id, before it lost its data.
     fn list(&self) -> BoxFuture<'_, Result<Vec<TaskHandle>, DriverError>>;
+
+    /// Instances that have persistent volumes here, whether or not they still exist.
+    fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+
+    /// Deletes the persistent volumes of an instance.
+    fn remove_volumes<'a>(&'a self, _instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
+        std::future::ready(Ok(())).boxed()
+    }
+}
+
+/// What a task uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Since the start of the task.
+    pub cpu_time: Duration,
+    pub memory_bytes: u64,
 }
 
 /// Selects a part of a task's output. By default, all that is still stored.
@@ -92,8 +156,17 @@ pub struct OutputRange {
     pub since: Option<Timestamp>,
 }
 
-/// Output in the order in which it was written.
-pub type OutputStream = BoxStream<'static, io::Result<Bytes>>;
+/// Lines in the order in which they were written, in groups of any size.
+pub type OutputStream = BoxStream<'static, io::Result<Vec<OutputLine>>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutputLine {
+    /// When it was written, if known.
+    pub at: Option<Timestamp>,
+    pub is_stderr: bool,
+    /// Ends with a line break, unless it is a part of a long line or the last line.
+    pub text: Bytes,
+}
 
 /// Identifies a started task. Saved with the task's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +184,45 @@ pub struct TaskHandle {
     /// Id under which the agent started the task, if it has lost its data and got a new id since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_agent: Option<AgentId>,
+    /// `None` for an app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodHandle>,
+}
+
+/// The started containers of a pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodHandle {
+    pub containers: Vec<TaskHandle>,
+    /// Time between TERM and KILL for the containers that still run when another container has failed.
+    pub kill_grace: Duration,
+}
+
+impl TaskHandle {
+    /// The handle of a process task of which only the task id is known.
+    pub fn new(task: TaskId) -> Self {
+        Self { task, container: None, pid: None, pid_started: None, previous_agent: None, pod: None }
+    }
+
+    /// The handle of a task that may have been started. Enough for drivers to find it.
+    pub fn of_launch(launch: &TaskLaunch) -> Self {
+        let containers: Vec<Self> = launch.containers.iter().map(Self::of_container).collect();
+        let kill_grace = launch.kill_grace;
+        Self {
+            container: launch.container.as_ref().map(|_| String::new()),
+            pod: (!containers.is_empty()).then_some(PodHandle { containers, kill_grace }),
+            ..Self::new(launch.task.clone())
+        }
+    }
+
+    pub fn of_container(container: &PodContainer) -> Self {
+        Self { task: container.task(), ..Self::of_launch(&container.launch) }
+    }
+
+    /// Whether the task needs a container runtime.
+    pub fn needs_runtime(&self) -> bool {
+        let containers = self.pod.iter().flat_map(|pod| &pod.containers);
+        self.container.is_some() || containers.into_iter().any(Self::needs_runtime)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +259,9 @@ pub enum DriverError {
     /// The task, or its output, does not exist.
     #[error("task does not exist")]
     Missing,
+    /// The runtime has ended the task, and not the task itself. Contains the reason.
+    #[error("task has ended: {0}")]
+    Interrupted(&'static str),
     /// Any other error. It may be temporary, but a failed start is not retried.
     #[error("{0}")]
     Failed(String),

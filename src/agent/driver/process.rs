@@ -11,22 +11,27 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::cgroup::Cgroups;
+use super::command::RunningCommand;
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::limits::Limits;
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
-use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, process_output};
+use super::{
+    DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage, process_command,
+    process_output, process_usage,
+};
 use crate::agent::shim::output::OUTPUT_BYTES_MAX;
 use crate::agent::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::agent::shim::running::{AGENT_VARIABLE, find_shims};
 use crate::domain::{self, AgentId, Process, TaskId, TaskLaunch};
 use crate::env;
+use crate::protocol::ExecRequest;
 
 /// Maximum time for a shim to start its task or report an error.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,11 +119,15 @@ impl ProcessDriver {
                 ));
             }
         };
-        let limits = Limits::of(&launch.resources);
+        let limits = Limits::of(&launch.resources, launch.limits);
         let cgroups = self.settings.cgroups.create(&launch.task, &limits).unwrap_or_else(|error| {
             tracing::warn!(task = %launch.task, %error, "failed to create cgroup; the task runs without limits");
             Default::default()
         });
+        let read_only = launch.volumes.iter().filter(|volume| volume.read_only);
+        if read_only.clone().next().is_some() && !rustix::process::geteuid().is_root() {
+            tracing::warn!(task = %launch.task, "the task can write to its volumes of mode RO, because the agent does not run as root");
+        }
         let mut env = launch.env.clone();
         env.insert("MESOS_SANDBOX".to_owned(), dir.join(SANDBOX).display().to_string());
         Ok(LaunchRecord {
@@ -129,6 +138,7 @@ impl ProcessDriver {
             cgroups,
             output_bytes_max: self.settings.output_bytes_max,
             open_files_max: env::open_files::limit_for_tasks(),
+            read_only: read_only.map(|volume| PathBuf::from(&volume.host_path)).collect(),
         })
     }
 
@@ -269,6 +279,21 @@ impl TaskDriver for ProcessDriver {
         self.stop_task(&handle.task, grace).boxed()
     }
 
+    fn reload<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        _launch: &'a TaskLaunch,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        async move {
+            let run: RunRecord =
+                records::read(&self.task_dir(&handle.task)?, records::RUN).ok_or(DriverError::Missing)?;
+            let pid = run.task.as_pid().filter(|_| run.task.exists()).ok_or(DriverError::Missing)?;
+            kill_process(pid, Signal::HUP)
+                .map_err(|error| DriverError::Failed(format!("cannot signal: {error}")))
+        }
+        .boxed()
+    }
+
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -290,6 +315,27 @@ impl TaskDriver for ProcessDriver {
             }
             let read = process_output::read(dir, range).await;
             read.map_err(|error| DriverError::Failed(format!("cannot read the output: {error}")))
+        }
+        .boxed()
+    }
+
+    fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
+        let (task, pid) = (handle.task.clone(), handle.pid);
+        env::blocking(move || process_usage::of_task(&task, pid?)).boxed()
+    }
+
+    fn run_command<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        request: &'a ExecRequest,
+    ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
+        async move {
+            let dir = self.task_dir(&handle.task)?;
+            let run: RunRecord = records::read(&dir, records::RUN).ok_or(DriverError::Missing)?;
+            if !run.task.exists() || dir.join(records::EXIT).exists() {
+                return Err(DriverError::Missing);
+            }
+            process_command::start(&self.settings.shim, &dir, request)
         }
         .boxed()
     }
@@ -324,11 +370,9 @@ fn start_result(task: &TaskId, dir: &Path) -> Option<Result<Started, DriverError
 
 fn handle(task: &TaskId, run: Option<&RunRecord>) -> TaskHandle {
     TaskHandle {
-        task: task.clone(),
-        container: None,
         pid: run.map(|run| run.task.pid),
         pid_started: run.map(|run| run.task.started),
-        previous_agent: None,
+        ..TaskHandle::new(task.clone())
     }
 }
 
@@ -413,7 +457,7 @@ fn run_as_task_user(command: &mut Command, launch: &LaunchRecord, dir: &Path) ->
     Ok(())
 }
 
-fn exit_code(status: std::process::ExitStatus) -> i32 {
+pub(super) fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
     // The exit code of a shell whose command was killed by a signal.
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
-use super::{OutputRange, OutputStream};
+use super::{OutputLine, OutputRange, OutputStream};
 use crate::agent::shim::output::{MARK_BYTES, Mark, marks_path, rotated_path};
 use crate::agent::shim::records;
 use crate::domain::Timestamp;
@@ -42,7 +42,7 @@ pub(super) async fn read(dir: PathBuf, range: OutputRange) -> io::Result<OutputS
             })
             .await;
             match part {
-                Ok(part) if !part.is_empty() => return Some((Ok(Bytes::from(part)), Some(reader))),
+                Ok(part) if !part.is_empty() => return Some((Ok(part), Some(reader))),
                 Ok(_) if !follow || has_ended => return None,
                 Ok(_) => sleep(POLL_INTERVAL).await,
                 Err(error) => return Some((Err(error), None)),
@@ -57,20 +57,13 @@ struct OutputReader {
     dir: PathBuf,
     streams: Vec<StreamReader>,
     /// Lines of each stream that were read but not returned yet.
-    heads: Vec<Option<Line>>,
-}
-
-struct Line {
-    /// Milliseconds since 1970; 0 if unknown.
-    at: i64,
-    text: Vec<u8>,
+    heads: Vec<Option<OutputLine>>,
 }
 
 impl OutputReader {
     fn open(dir: &Path, range: &OutputRange) -> io::Result<Self> {
         let mut reader = Self::at_start(dir)?;
-        let since = range.since.map_or(0, Timestamp::as_millis);
-        let is_early = |line: &Line| line.at != 0 && line.at < since;
+        let is_early = |line: &OutputLine| line.at.is_some() && line.at < range.since;
         let mut skipped = 0;
         if let Some(tail) = range.tail {
             let mut lines = 0_u64;
@@ -90,7 +83,7 @@ impl OutputReader {
     }
 
     fn at_start(dir: &Path) -> io::Result<Self> {
-        let streams = STREAMS.map(|name| StreamReader::open(dir.join(name)));
+        let streams = STREAMS.map(|name| StreamReader::open(dir.join(name), name == "stderr"));
         let streams = streams.into_iter().collect::<io::Result<Vec<_>>>()?;
         Ok(Self { dir: dir.to_owned(), heads: streams.iter().map(|_| None).collect(), streams })
     }
@@ -106,27 +99,29 @@ impl OutputReader {
                 *head = stream.next_line()?;
             }
         }
-        let lines = self.heads.iter().enumerate().filter_map(|(at, head)| Some((head.as_ref()?.at, at)));
-        Ok(lines.min().map(|(_, at)| at))
+        let lines =
+            self.heads.iter().enumerate().filter_map(|(index, head)| Some((head.as_ref()?.at, index)));
+        Ok(lines.min().map(|(_, index)| index))
     }
 
-    fn peek(&mut self) -> io::Result<Option<&Line>> {
+    fn peek(&mut self) -> io::Result<Option<&OutputLine>> {
         let earliest = self.earliest()?;
-        Ok(earliest.and_then(|at| self.heads.get(at)?.as_ref()))
+        Ok(earliest.and_then(|index| self.heads.get(index)?.as_ref()))
     }
 
-    fn next_line(&mut self) -> io::Result<Option<Line>> {
+    fn next_line(&mut self) -> io::Result<Option<OutputLine>> {
         let earliest = self.earliest()?;
-        Ok(earliest.and_then(|at| self.heads.get_mut(at)?.take()))
+        Ok(earliest.and_then(|index| self.heads.get_mut(index)?.take()))
     }
 
     /// Returns an empty part if there is no more output yet.
-    fn next_part(&mut self) -> io::Result<Vec<u8>> {
-        let mut part = Vec::new();
-        while part.len() < PART_BYTES
+    fn next_part(&mut self) -> io::Result<Vec<OutputLine>> {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while bytes < PART_BYTES
             && let Some(line) = self.next_line()?
         {
-            part.extend_from_slice(&line.text);
+            bytes += line.text.len();
+            part.push(line);
         }
         Ok(part)
     }
@@ -135,21 +130,22 @@ impl OutputReader {
 /// Reads the rotated file of a stream, then the current one, then those that follow.
 struct StreamReader {
     path: PathBuf,
+    is_stderr: bool,
     file: Option<MarkedFile>,
     next_files: VecDeque<MarkedFile>,
 }
 
 impl StreamReader {
-    fn open(path: PathBuf) -> io::Result<Self> {
+    fn open(path: PathBuf, is_stderr: bool) -> io::Result<Self> {
         let rotated = MarkedFile::open(&rotated_path(&path))?;
         let mut next_files: VecDeque<MarkedFile> = rotated.into_iter().collect();
-        // If the file was rotated in between, it is the same as the first one.
+        // Skip the current file if it has the same inode as the rotated one.
         let current = MarkedFile::open(&path)?;
         next_files.extend(current.filter(|file| next_files.iter().all(|other| other.inode != file.inode)));
-        Ok(Self { path, file: next_files.pop_front(), next_files })
+        Ok(Self { path, is_stderr, file: next_files.pop_front(), next_files })
     }
 
-    fn next_line(&mut self) -> io::Result<Option<Line>> {
+    fn next_line(&mut self) -> io::Result<Option<OutputLine>> {
         loop {
             let Some(file) = &mut self.file else {
                 self.file = MarkedFile::open(&self.path)?;
@@ -158,8 +154,8 @@ impl StreamReader {
                 }
                 continue;
             };
-            if let Some(line) = file.next_line()? {
-                return Ok(Some(line));
+            if let Some((at, text)) = file.next_line()? {
+                return Ok(Some(OutputLine { at, is_stderr: self.is_stderr, text }));
             }
             if let Some(next) = self.next_files.pop_front() {
                 self.file = Some(next);
@@ -180,8 +176,8 @@ struct MarkedFile {
     marks: Option<BufReader<File>>,
     next_mark: Option<Mark>,
     offset: u64,
-    /// Time of the part at `offset`, in milliseconds since 1970; 0 if unknown.
-    at: i64,
+    /// Time of the part at `offset`.
+    at: Option<Timestamp>,
 }
 
 impl MarkedFile {
@@ -195,10 +191,11 @@ impl MarkedFile {
         let Some(file) = open(path)? else { return Ok(None) };
         let marks = open(&marks_path(path))?.map(BufReader::new);
         let inode = file.metadata()?.ino();
-        Ok(Some(Self { inode, reader: BufReader::new(file), marks, next_mark: None, offset: 0, at: 0 }))
+        Ok(Some(Self { inode, reader: BufReader::new(file), marks, next_mark: None, offset: 0, at: None }))
     }
 
-    fn next_line(&mut self) -> io::Result<Option<Line>> {
+    /// Returns a line with its time.
+    fn next_line(&mut self) -> io::Result<Option<(Option<Timestamp>, Bytes)>> {
         let mut text = Vec::new();
         (&mut self.reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut text)?;
         if text.is_empty() {
@@ -206,7 +203,7 @@ impl MarkedFile {
         }
         self.update_time()?;
         self.offset += text.len() as u64;
-        Ok(Some(Line { at: self.at, text }))
+        Ok(Some((self.at, text.into())))
     }
 
     /// Reads marks up to the current offset.
@@ -216,7 +213,7 @@ impl MarkedFile {
                 self.next_mark = self.read_mark()?;
             }
             match self.next_mark.take_if(|mark| mark.offset <= self.offset) {
-                Some(mark) => self.at = mark.at,
+                Some(mark) => self.at = Some(Timestamp::from_millis(mark.at)),
                 None => return Ok(()),
             }
         }
@@ -239,10 +236,13 @@ mod tests {
     use super::*;
     use crate::agent::shim::output::RotatingFile;
 
+    fn text(lines: &[OutputLine]) -> String {
+        lines.iter().map(|line| std::str::from_utf8(&line.text).unwrap()).collect()
+    }
+
     async fn read_all(dir: &Path, range: OutputRange) -> String {
         let parts: Vec<_> = read(dir.to_owned(), range).await.unwrap().collect().await;
-        let bytes: Vec<u8> = parts.into_iter().flat_map(|part| part.unwrap().to_vec()).collect();
-        String::from_utf8(bytes).unwrap()
+        parts.into_iter().map(|part| text(&part.unwrap())).collect()
     }
 
     fn write(file: &mut RotatingFile, at: i64, text: &str) {
@@ -276,15 +276,15 @@ mod tests {
         write(&mut out, 1, "first\n");
         let range = OutputRange { follow: true, ..OutputRange::default() };
         let mut parts = read(dir.path().to_owned(), range).await.unwrap();
-        let mut text = String::new();
+        let mut shown = String::new();
         for number in 2..9 {
-            text.push_str(std::str::from_utf8(&parts.next().await.unwrap().unwrap()).unwrap());
+            shown.push_str(&text(&parts.next().await.unwrap().unwrap()));
             write(&mut out, number, &format!("line {number}\n"));
         }
         std::fs::write(dir.path().join(records::EXIT), "").unwrap();
         while let Some(part) = parts.next().await {
-            text.push_str(std::str::from_utf8(&part.unwrap()).unwrap());
+            shown.push_str(&text(&part.unwrap()));
         }
-        assert_eq!(text, "first\nline 2\nline 3\nline 4\nline 5\nline 6\nline 7\nline 8\n");
+        assert_eq!(shown, "first\nline 2\nline 3\nline 4\nline 5\nline 6\nline 7\nline 8\n");
     }
 }

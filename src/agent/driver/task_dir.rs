@@ -2,13 +2,12 @@
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::DriverError;
+pub(crate) use super::SANDBOX;
 use crate::domain::TaskId;
 
-/// Subdirectory that belongs to the task's user. The task can write only there.
-pub(crate) const SANDBOX: &str = "sandbox";
 /// File names are limited to 255 bytes, including suffixes.
 const TASK_ID_BYTES_MAX: usize = 240;
 
@@ -41,7 +40,39 @@ pub(crate) fn create_task_dir(dir: &Path) -> io::Result<PathBuf> {
     Ok(sandbox)
 }
 
-/// Succeeds if the directory does not exist.
+/// Returns the real location of a relative path, which need not exist. Archives and tasks can put any link into a sandbox,
+/// so the agent resolves a path with this function before it writes to it or mounts it.
+///
+/// # Errors
+/// If the path or a link in it leads out of the sandbox.
+pub(crate) fn resolve_in_sandbox(sandbox: &Path, path: &Path) -> io::Result<PathBuf> {
+    let outside = || io::Error::other(format!("'{}' leads out of the sandbox", path.display()));
+    let sandbox = sandbox.canonicalize()?;
+    let mut real = sandbox.clone();
+    for part in path.components().filter(|part| *part != Component::CurDir) {
+        let Component::Normal(name) = part else { return Err(outside()) };
+        real.push(name);
+        match real.symlink_metadata() {
+            Ok(metadata) if metadata.is_symlink() => real = real.canonicalize()?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        if !real.starts_with(&sandbox) {
+            return Err(outside());
+        }
+    }
+    Ok(real)
+}
+
+/// Creates the directories above a relative path and returns its real location. That may itself be a link.
+pub(crate) fn create_parents(sandbox: &Path, path: &Path) -> io::Result<PathBuf> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let parent = resolve_in_sandbox(sandbox, parent)?;
+    std::fs::create_dir_all(&parent)?;
+    Ok(parent.join(name))
+}
+
+/// Does nothing if the directory does not exist.
 pub(crate) fn remove(dir: &Path) -> Result<(), DriverError> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -3,11 +3,13 @@
 //! The agent finds the proxy of an earlier run by its socket. If the proxy ends, the agent starts another one, which
 //! gets the current routing table.
 
+mod recent_traffic;
 mod table;
 
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,12 +24,14 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
+use self::recent_traffic::TrafficHistory;
 use self::table::RouteTable;
 use super::process_identity::{self, ProcessIdentity};
 use super::{HostProxy, KernelPorts, PortProbe as _};
 use crate::domain::{AgentId, PortRanges};
 use crate::env;
-use crate::protocol::{Routes, RoutesApplied};
+use crate::protocol::{ProxyReport, RecentTraffic, Routes, RoutesApplied, Traffic};
+use crate::telemetry::{SampledHistogram, Samples, metrics};
 use crate::transport::Connection;
 
 const SOCKET_FILE: &str = "proxy.sock";
@@ -70,6 +74,9 @@ pub struct ProxyClient {
     /// Notified when the table has changes for the proxy.
     changed: Notify,
     report: watch::Sender<RoutesApplied>,
+    traffic: Mutex<TrafficHistory>,
+    /// Random id that identifies this host's proxy in traffic reports.
+    id: String,
 }
 
 /// Keeps the proxy running until this value is dropped. The proxy itself continues without it.
@@ -85,13 +92,7 @@ impl Drop for RunningProxy {
 }
 
 impl RunningProxy {
-    pub fn start(settings: ProxySettings) -> Self {
-        let client = Arc::new(ProxyClient {
-            settings,
-            table: Mutex::default(),
-            changed: Notify::new(),
-            report: watch::Sender::default(),
-        });
+    pub fn start(client: Arc<ProxyClient>) -> Self {
         let running = env::spawn(Arc::clone(&client).run());
         Self { client, running }
     }
@@ -101,6 +102,17 @@ impl RunningProxy {
         self.running.abort();
         let _ = (&mut self.running).await;
         stop_proxy(&self.client.settings.dir).await;
+    }
+}
+
+/// A proxy that does not accept connections yet. Nobody would find it later, so it is killed when this value is dropped.
+struct StartingProxy(Option<Child>);
+
+impl Drop for StartingProxy {
+    fn drop(&mut self) {
+        if let Some(mut process) = self.0.take() {
+            let _may_have_ended = process.start_kill();
+        }
     }
 }
 
@@ -122,8 +134,23 @@ fn process_of(stream: &UnixStream) -> Option<ProcessIdentity> {
 }
 
 impl ProxyClient {
+    pub fn new(settings: ProxySettings) -> Arc<Self> {
+        Arc::new(Self {
+            settings,
+            table: Mutex::default(),
+            changed: Notify::new(),
+            report: watch::Sender::default(),
+            traffic: Mutex::default(),
+            id: env::random_uuid().to_string(),
+        })
+    }
+
     fn table(&self) -> MutexGuard<'_, RouteTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn traffic(&self) -> MutexGuard<'_, TrafficHistory> {
+        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Host at which this machine reaches the service ports.
@@ -199,23 +226,54 @@ impl ProxyClient {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        if let Ok(stream) = UnixStream::connect(&socket).await {
+        let Ok(running) = UnixStream::connect(&socket).await else { return self.start_proxy(&socket).await };
+        if !self.is_outdated(&running) {
             tracing::debug!("found running traffic proxy");
-            return Ok(stream);
+            return Ok(running);
         }
-        let mut proxy = self.spawn(&socket)?;
+        tracing::info!("replacing the traffic proxy, which has another version or address");
+        match self.start_proxy(&socket).await {
+            Ok(stream) => Ok(stream),
+            Err(error) => {
+                tracing::warn!(%error, "failed to replace the traffic proxy; the previous one continues");
+                Ok(running)
+            }
+        }
+    }
+
+    /// Whether the proxy was started from another binary, usually that of an earlier version, or for another address.
+    fn is_outdated(&self, proxy: &UnixStream) -> bool {
+        let Some(process) = process_of(proxy) else { return false };
+        let arguments = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+        let listen = self.settings.listen.to_string();
+        if !arguments.split(|byte| *byte == 0).any(|argument| argument == listen.as_bytes()) {
+            return true;
+        }
+        let id = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let running = id(Path::new(&format!("/proc/{}/exe", process.pid)));
+        let program = id(&self.settings.program);
+        running.is_some() && program.is_some() && running != program
+    }
+
+    /// Starts a proxy, which takes over from a running one, and connects to it.
+    async fn start_proxy(&self, socket: &Path) -> io::Result<UnixStream> {
+        let mut starting = StartingProxy(Some(self.spawn(socket)?));
+        let started = starting.0.as_ref().and_then(Child::id).and_then(|pid| i32::try_from(pid).ok());
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            let error = match UnixStream::connect(&socket).await {
-                Ok(stream) => return Ok(stream),
+            let error = match UnixStream::connect(socket).await {
+                Ok(stream) if process_of(&stream).map(|process| process.pid) == started => {
+                    starting.0 = None;
+                    return Ok(stream);
+                }
+                Ok(_) => io::ErrorKind::TimedOut.into(),
                 Err(error) => error,
             };
-            if let Some(status) = proxy.try_wait()? {
+            if let Some(status) = starting.0.as_mut().map(Child::try_wait).transpose()?.flatten() {
                 let log = self.settings.dir.join(LOG_FILE);
                 return Err(io::Error::other(format!("it ended with {status}; see {}", log.display())));
             }
             if Instant::now() >= deadline {
-                proxy.start_kill()?;
                 return Err(error);
             }
             sleep(POLL_INTERVAL).await;
@@ -256,10 +314,11 @@ impl ProxyClient {
             tokio::select! {
                 () = self.changed.notified() => {}
                 _ = log_checks.tick() => self.limit_log(),
-                received = receiver.receive::<RoutesApplied>() => match received {
-                    Ok(Some(applied)) => {
+                received = receiver.receive::<ProxyReport>() => match received {
+                    Ok(Some(report)) => {
                         response_deadline = None;
-                        self.update(|table| table.on_applied(applied));
+                        self.update(|table| table.on_applied(report.routes));
+                        self.traffic().record(report.traffic, Instant::now());
                     }
                     Ok(None) => return io::ErrorKind::UnexpectedEof.into(),
                     Err(error) => return error,
@@ -319,5 +378,28 @@ impl HostProxy for ProxyClient {
 
     fn report(&self) -> watch::Receiver<RoutesApplied> {
         self.report.subscribe()
+    }
+
+    fn recent_traffic(&self, app: Option<&str>) -> RecentTraffic {
+        let table = self.table();
+        let app_of =
+            |port| table.app(port).map(ToString::to_string).filter(|it| app.is_none_or(|app| app == it));
+        self.traffic().recent(&self.id, Instant::now(), app_of)
+    }
+
+    fn sample(&self, samples: &mut Samples) {
+        let Traffic { services, durations } = self.traffic().latest().cloned().unwrap_or_default();
+        for service in services {
+            let port = service.service_port.to_string();
+            for (result, count) in service.results {
+                samples.set_count(&metrics::PROXY_REQUESTS, &[&port, &result], count);
+            }
+            samples.set_count(&metrics::PROXY_RETRIES, &[&port], service.retries);
+            samples.set_count(&metrics::PROXY_OPEN, &[&port], service.open);
+        }
+        let seconds = |micros| Duration::from_micros(micros).as_secs_f64();
+        let buckets = durations.buckets.into_iter().map(|(bound, count)| (seconds(bound), count)).collect();
+        let (beyond, sum) = (durations.beyond, seconds(durations.sum_micros));
+        samples.set_histogram(&metrics::PROXY_DURATION, SampledHistogram { buckets, beyond, sum });
     }
 }

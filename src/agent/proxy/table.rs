@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::{AgentId, PortRanges};
+use crate::domain::{AgentId, AppId, PortRanges};
 use crate::protocol::{ClosedPort, Fence, Routes, RoutesApplied, ServiceRoutes};
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
@@ -42,7 +42,7 @@ impl Unsent {
 }
 
 impl RouteTable {
-    /// Ignores tables that are older than this one, and changes of a table that this agent run has not received.
+    /// Ignores tables that are older than this one, and changes that arrive before the first full table.
     pub(super) fn merge(&mut self, routes: Routes) {
         match &self.fence {
             Some(current) if !routes.fence.is_at_least(current) => return,
@@ -102,6 +102,10 @@ impl RouteTable {
             && self.applied.fence == self.fence
     }
 
+    pub(super) fn app(&self, service_port: u16) -> Option<&AppId> {
+        self.services.get(&service_port).map(|service| &service.app)
+    }
+
     /// Ports on which the proxy listens.
     pub(super) fn listening_ports(&self) -> PortRanges {
         if self.why_not_running.is_some() {
@@ -151,7 +155,7 @@ impl RouteTable {
     pub(super) fn report(&self) -> RoutesApplied {
         let closed = |service_port, reason: &str| ClosedPort { service_port, reason: reason.to_owned() };
         if let Some(reason) = &self.why_not_running {
-            // Nothing uses an older table, and a new proxy gets this one first.
+            // The current table counts as applied: no proxy uses an older table, and a new proxy starts with this table.
             let closed_ports = self.services.keys().map(|port| closed(*port, reason)).collect();
             return RoutesApplied { fence: self.fence.clone(), busy: Vec::new(), closed_ports };
         }
@@ -167,7 +171,7 @@ impl RouteTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{AppId, ClusterId, TaskId};
+    use crate::domain::{ClusterId, TaskId};
     use crate::protocol::{Endpoint, TrafficMode};
 
     fn fence(term: u64, index: u64) -> Fence {

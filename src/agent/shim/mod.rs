@@ -4,11 +4,13 @@
 //! communicates with the agent through the files in [`records`]. Its standard output is a pipe to the agent. The shim
 //! closes it once these files show that the task has started or failed to start.
 
+mod command;
 pub(crate) mod leftovers;
 pub mod output;
+mod read_only;
 pub(crate) mod records;
 pub(crate) mod running;
-mod user;
+pub(crate) mod user;
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +23,9 @@ use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 use rustix::process::{Resource, Rlimit, WaitOptions, WaitStatus, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
 
+pub use self::command::run_command;
 use self::records::{ExitRecord, LaunchRecord, RunRecord};
 use self::user::User;
 use crate::agent::driver::Ended;
@@ -101,25 +105,44 @@ fn spawn(dir: &Path, launch: &LaunchRecord) -> Result<Child, String> {
     }
     let procs_files = launch.cgroups.open_procs_files();
     let mut procs_files = procs_files.map_err(|error| format!("cannot open the task's cgroup: {error}"))?;
-    let open_files_max = launch.open_files_max;
+    let (open_files_max, read_only) = (launch.open_files_max, launch.read_only.clone());
     let mut command = Command::new(program);
     command.args(arguments).env_clear().envs(&launch.env).current_dir(&sandbox);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    // SAFETY: this process has a single thread, so the closure may do anything. It only makes system calls.
+    // SAFETY: this process has a single thread, so the closure may do anything.
     unsafe {
         command.pre_exec(move || {
             rustix::process::setsid()?;
+            reset_signals()?;
             for procs_file in &mut procs_files {
                 procs_file.write_all(b"0")?;
             }
-            if open_files_max.is_some() {
-                let maximum = getrlimit(Resource::Nofile).maximum;
-                setrlimit(Resource::Nofile, Rlimit { current: open_files_max, maximum })?;
-            }
+            limit_open_files(open_files_max)?;
+            read_only::make_read_only(&read_only)?;
             user.as_ref().map_or(Ok(()), switch_user)
         });
     }
     command.spawn().map_err(|error| start_error(program, launch.user.as_deref(), &error))
+}
+
+/// Gives the program that this process executes next the default reaction to signals that the agent may ignore, such as
+/// SIGHUP after `nohup`. `exec` keeps ignored signals, but resets those with a handler, which Tokio installs.
+fn reset_signals() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _context = runtime.enter();
+    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()] {
+        drop(signal(kind)?);
+    }
+    Ok(())
+}
+
+/// Sets the soft limit. `None` keeps it.
+fn limit_open_files(max: Option<u64>) -> io::Result<()> {
+    if max.is_some() {
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: max, maximum })?;
+    }
+    Ok(())
 }
 
 /// Changes the groups first, since the new user may not have the permission.

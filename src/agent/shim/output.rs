@@ -1,7 +1,7 @@
 //! Copies a task's output to files and rotates them.
 //!
 //! Drops output while the disk is full, so that the task does not block on a full pipe. A file of marks beside each
-//! output file has the times at which its parts were written.
+//! output file records when each chunk was written.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -115,7 +115,9 @@ pub(crate) struct RotatingFile {
 
 impl RotatingFile {
     pub(crate) fn new(path: PathBuf, bytes_max: u64) -> Self {
-        let (file, marks) = (create(&path).ok(), create(&marks_path(&path)).ok());
+        // Creates the marks file first, since readers open it after the output file.
+        let marks = create(&marks_path(&path)).ok();
+        let file = create(&path).ok();
         Self { path, file, marks, written: 0, marks_written: 0, bytes_max, dropped_bytes: 0 }
     }
 
@@ -140,7 +142,7 @@ impl RotatingFile {
         }
     }
 
-    /// Before the output, so that readers know the time of each line.
+    /// Must be called before the output is written, so that readers know the time of each line.
     fn write_mark(&mut self, at: i64) {
         let mark = Mark { at, offset: self.written };
         match self.marks.as_mut().map(|marks| marks.write_all(&mark.to_bytes())) {

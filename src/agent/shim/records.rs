@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,9 +43,12 @@ pub(crate) struct LaunchRecord {
     pub(crate) cgroups: TaskCgroups,
     /// Size at which output files are rotated.
     pub(crate) output_bytes_max: u64,
-    /// Soft limit; `None` for that of the agent.
+    /// Soft limit; `None` keeps the agent's limit.
     #[serde(default)]
     pub(crate) open_files_max: Option<u64>,
+    /// Host directories that the task must not change.
+    #[serde(default)]
+    pub(crate) read_only: Vec<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

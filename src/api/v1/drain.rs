@@ -54,6 +54,21 @@ pub(in crate::api) async fn end(
     show_agent(&context, context.store().snapshot(), agent).await
 }
 
+/// `DELETE /v1/agents/{id}`: removes an agent that is permanently lost. Responds with its last state.
+pub(in crate::api) async fn remove(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &["force"])?;
+    let view = context.read(/* stale */ false).await?;
+    let agent = find_agent(&view, &name)?;
+    let ineligible_agents = context.ineligible_agents(&view);
+    let response = show_agent(&context, view, agent).await?;
+    context.service.remove_agent(&name, query.flag("force", false), &ineligible_agents).await?;
+    Ok(response)
+}
+
 async fn show_agent(context: &Context, view: View, agent: AgentId) -> Result<Response, ApiError> {
     let mut agents = agents_json(context, view, Some(agent)).await;
     Ok(Json(agents.pop()).into_response())

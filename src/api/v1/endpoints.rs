@@ -13,7 +13,7 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::domain::{AgentId, AppId};
-use crate::endpoints::{ClosedPort, Endpoint, RoutingTable, ServiceRoutes, TrafficMode, owner};
+use crate::endpoints::{ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes, TrafficMode};
 use crate::env::blocking;
 use crate::state::ClusterState;
 
@@ -40,27 +40,22 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
             Some(app) => RoutingTable::of_app(&view, app),
             None => RoutingTable::of(&view),
         };
-        let (own, contested): (Vec<&ServiceRoutes>, Vec<_>) = table
-            .services()
-            .partition(|routes| owned_by_other(&view, &routes.app, routes.service_port).is_none());
-        let services = own.into_iter().map(|routes| service_json(&view, routes, closed.as_ref()));
-        let conflict_json = |routes: &ServiceRoutes| {
-            let owner = owned_by_other(&view, &routes.app, routes.service_port).map(AppId::as_str);
-            json!({ "servicePort": routes.service_port, "app": routes.app.as_str(), "usedBy": owner })
+        let is_wanted = |other: &AppId| app.as_ref().is_none_or(|app| app == other);
+        let services = table.services().filter(|routes| is_wanted(&routes.app));
+        let services = services.map(|routes| service_json(&view, routes, closed.as_ref()));
+        let conflicts = table.conflicts().filter(|conflict| is_wanted(conflict.app));
+        let conflict_json = |conflict: PortConflict<'_>| {
+            let (app, used_by) = (conflict.app.as_str(), conflict.used_by.as_str());
+            json!({ "servicePort": conflict.service_port, "app": app, "usedBy": used_by })
         };
         json!({
             "index": view.index,
             "hasProxies": view.has_proxies(),
             "services": services.collect::<Vec<_>>(),
-            "conflicts": contested.into_iter().map(conflict_json).collect::<Vec<_>>(),
+            "conflicts": conflicts.map(conflict_json).collect::<Vec<_>>(),
         })
     };
     Ok(Json(blocking(work).await).into_response())
-}
-
-/// The app that gets the traffic of a service port in place of `app`.
-fn owned_by_other<'a>(state: &'a ClusterState, app: &AppId, port: u16) -> Option<&'a AppId> {
-    owner(state, port).filter(|owner| *owner != app)
 }
 
 fn by_port(closed: Vec<(AgentId, ClosedPort)>) -> ClosedPorts {
@@ -106,29 +101,52 @@ fn service_json(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&Cl
 }
 
 /// Sentences about service ports that another app has or on which proxies do not listen, and about instances that cannot
-/// stop because a proxy may still send them requests. Without the latter two if this master is not the leader.
+/// stop because a proxy may still send them requests. A standby reports only the port conflicts.
 pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
     let ports = state.current(app).map(|content| content.spec.routed_ports()).unwrap_or_default();
-    let conflict = |port: u16| {
-        let owner = owned_by_other(state, app, port)?;
-        Some(format!("service port {port} leads to {owner}, which had it first; choose another one"))
-    };
-    let conflicts = ports.iter().filter_map(|port| conflict(port.service_port));
+    let table = RoutingTable::of_app(state, app);
+    let conflicts = table.conflicts().filter(|conflict| conflict.app == app).map(|conflict| {
+        let PortConflict { service_port, used_by, .. } = conflict;
+        format!("service port {service_port} leads to {used_by}, which had it first; choose another one")
+    });
     let Some(closed) = context.closed_ports().map(by_port) else { return conflicts.collect() };
-    let closed_port = |port: u16| {
-        let agents = closed.get(&port)?;
-        let names = names(state, agents.iter().map(|(agent, _)| agent))?;
-        let (_, reason) = agents.first()?;
-        Some(format!("service port {port} is closed on {names}: {reason}"))
-    };
     let drains = state.app_instances(app).filter_map(|row| row.task.as_ref()?.drain.as_ref());
     let waiting = drains.map(|drain| drain.index).max().and_then(|index| {
         let behind = context.availability.proxies_behind(state, index);
         let names = names(state, behind.iter())?;
         Some(format!("instances cannot stop until {names} has confirmed that it sends them no more requests"))
     });
-    let closed_ports = ports.iter().filter_map(|port| closed_port(port.service_port));
+    let closed_ports = ports.iter().filter_map(|port| closed_port_note(state, &closed, port.service_port));
     conflicts.chain(closed_ports).chain(waiting).collect()
+}
+
+/// A sentence about the service ports that labels of the app exclude from the proxies.
+pub(in crate::api) fn marathon_lb_note(state: &ClusterState, app: &AppId) -> Option<String> {
+    let labels: Vec<&str> = state.current(app)?.spec.marathon_lb_labels().collect();
+    let labels = labels.join(", ");
+    (!labels.is_empty()).then(|| {
+        format!("service ports with the label {labels} are left to marathon-lb; remove it to open them on the agents")
+    })
+}
+
+fn closed_port_note(state: &ClusterState, closed: &ClosedPorts, port: u16) -> Option<String> {
+    let agents = closed.get(&port)?;
+    let names = names(state, agents.iter().map(|(agent, _)| agent))?;
+    let (_, reason) = agents.first()?;
+    Some(format!("service port {port} is closed on {names}: {reason}"))
+}
+
+/// Service ports on which proxies do not listen, as sentences, each with the first app that has the port.
+pub(super) fn closed_port_notes(
+    state: &ClusterState,
+    closed: Vec<(AgentId, ClosedPort)>,
+) -> Vec<(AppId, String)> {
+    let closed = by_port(closed);
+    let note = |port: &u16| {
+        let app = state.apps_with_service_port(*port).first()?;
+        Some((app.clone(), closed_port_note(state, &closed, *port)?))
+    };
+    closed.keys().filter_map(note).collect()
 }
 
 /// The host name of the first agent, and the number of others.

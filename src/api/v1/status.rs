@@ -1,6 +1,7 @@
 //! `GET /v1/status`: the state of the cluster in numbers, and everything that needs attention.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -8,18 +9,24 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::allow_only;
+use super::endpoints::closed_port_notes;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
-use crate::domain::{AppId, Scalar, Strategy, Timestamp};
+use crate::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
+use crate::endpoints::ClosedPort;
 use crate::env::blocking;
 use crate::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, TaskFailure};
 
 /// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
 const EXPLAINED_APPS_MAX: usize = 20;
 /// Maximum number of agents that are listed with their problem.
 const AGENT_PROBLEMS_MAX: usize = 20;
+/// Maximum number of closed service ports that are listed.
+const CLOSED_PORTS_MAX: usize = 20;
+/// How long after the end of its backoff the latest failure of an app is still listed as a problem.
+const RECOVERY: Duration = Duration::from_secs(60);
 
 /// `GET /v1/status`
 pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
@@ -27,52 +34,66 @@ pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let (now, strategy) = (context.now().max(view.now), context.strategy);
-    Ok(Json(blocking(move || status(&view, &ineligible_agents, now, strategy)).await).into_response())
+    let closed_ports = context.closed_ports().unwrap_or_default();
+    let work = move || status(&view, &ineligible_agents, closed_ports, now, strategy);
+    Ok(Json(blocking(work).await).into_response())
 }
 
 fn status(
     state: &ClusterState,
     ineligible_agents: &IneligibleAgents,
+    closed_ports: Vec<(AgentId, ClosedPort)>,
     now: Timestamp,
     strategy: Strategy,
 ) -> Value {
     let mut by_status: BTreeMap<&str, usize> = BTreeMap::new();
-    // CPUs and memory.
+    // CPUs and memory of agents that are not unreachable.
     let (mut totals, mut used) = ([Scalar::default(); 2], [Scalar::default(); 2]);
     let mut problems = Vec::new();
     for row in state.agents.values() {
         let (connection, drain) = (agent_status(row, ineligible_agents), drain_status(state, &row.info.id));
         let is_ready = connection == "ready";
         *by_status.entry(drain.filter(|_| is_ready).unwrap_or(connection)).or_default() += 1;
-        for (sum, amounts) in [(&mut totals, &row.info.totals), (&mut used, &row.used)] {
-            *sum = [sum[0].plus(amounts.cpus), sum[1].plus(amounts.mem)];
+        if connection != "unreachable" {
+            for (sum, amounts) in [(&mut totals, &row.info.totals), (&mut used, &row.used)] {
+                *sum = [sum[0].plus(amounts.cpus), sum[1].plus(amounts.mem)];
+            }
         }
         // A drained agent may be switched off.
         let is_missing = !is_ready && drain != Some("drained");
         let absence = is_missing.then(|| format!("is {connection}"));
-        let messages: Vec<String> = absence.into_iter().chain(row.conditions.all().map(Into::into)).collect();
+        let messages: Vec<String> =
+            absence.into_iter().chain(row.conditions.messages().map(Into::into)).collect();
         if !messages.is_empty() && problems.len() < AGENT_PROBLEMS_MAX {
             problems.push(json!({ "agent": row.info.hostname, "message": messages.join("; ") }));
         }
     }
     let (mut desired, mut serving) = (0, 0);
-    let mut not_ready: Vec<&AppId> = Vec::new();
+    let (mut not_ready, mut deploying_or_failing): (Vec<&AppId>, Vec<&AppId>) = (Vec::new(), Vec::new());
+    let deploying: BTreeSet<AppId> =
+        state.deployments.values().flat_map(|row| row.plan.affected_apps()).collect();
     for (id, _) in state.apps.iter() {
-        let instances = state.current(id).map_or(0, |content| content.spec.instances);
+        let instances = u64::from(state.current(id).map_or(0, |content| content.spec.instances));
         let rows = state.app_instances(id).filter(|row| row.is_counted());
         let ready = rows.filter(|row| row.is_serving(state.health_check_count(row))).count();
-        desired += u64::from(instances);
+        // During an upgrade there may be more than desired.
+        let ready = instances.min(u64::try_from(ready).unwrap_or(u64::MAX));
+        desired += instances;
         serving += ready;
-        if ready < usize::try_from(instances).unwrap_or(usize::MAX) {
+        if ready < instances {
             not_ready.push(id);
+        } else if deploying.contains(id) || recent_failure(state, id, now).is_some() {
+            deploying_or_failing.push(id);
         }
     }
-    let explained = not_ready.iter().take(EXPLAINED_APPS_MAX);
+    let explained = not_ready.iter().chain(&deploying_or_failing).take(EXPLAINED_APPS_MAX);
     problems.extend(explained.filter_map(|id| {
         let explanation = explain(state, id, ineligible_agents, now, strategy)?;
         let message = problem(state, &explanation, now)?;
         Some(json!({ "app": id.as_str(), "message": message }))
     }));
+    let closed_ports = closed_port_notes(state, closed_ports).into_iter().take(CLOSED_PORTS_MAX);
+    problems.extend(closed_ports.map(|(app, note)| json!({ "app": app.as_str(), "message": note })));
     let amounts = |[cpus, mem]: [Scalar; 2]| json!({ "cpus": cpus.to_f64(), "mem": mem.to_f64() });
     json!({
         "index": state.index,
@@ -87,17 +108,28 @@ fn status(
     })
 }
 
-/// Why an app has fewer instances than it should, in one line. `None` while a deployment makes progress.
+/// The latest failure of the current definition, until the app has recovered.
+fn recent_failure<'a>(state: &'a ClusterState, app: &AppId, now: Timestamp) -> Option<&'a TaskFailure> {
+    let (row, current) = (state.apps.get(app)?, state.current(app)?);
+    let pause = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
+    let failure = row.last_failure.as_ref()?;
+    (failure.version >= current.last_config_change && now.since(failure.at) < pause + RECOVERY)
+        .then_some(failure)
+}
+
+/// Why an app has fewer instances than it should, why they fail, or that its upgrade is paused, in one line. `None` while a
+/// deployment makes progress.
 fn problem(state: &ClusterState, explanation: &Explanation, now: Timestamp) -> Option<String> {
     let (app, counts) = (&explanation.app, &explanation.instances);
-    let changed_at = state.current(app)?.last_config_change;
-    let failure = explanation.last_failure.as_ref().filter(|failure| failure.version >= changed_at);
-    let no_agent = explanation.why_no_agent_fits().filter(|_| counts.pending > 0);
-    if state.app_deployments(app).next().is_some() && failure.is_none() && no_agent.is_none() {
+    let failure = recent_failure(state, app, now);
+    let pending = counts.pending + counts.replacements;
+    let no_agent = explanation.why_no_agent_fits().filter(|_| pending > 0);
+    let is_paused = state.is_paused(app);
+    if state.app_deployments(app).next().is_some() && failure.is_none() && no_agent.is_none() && !is_paused {
         return None;
     }
     let states = [
-        (counts.pending, "pending"),
+        (pending, "pending"),
         (counts.starting, "starting"),
         (counts.unhealthy, "not healthy"),
         (counts.unreachable, "unreachable"),
@@ -106,6 +138,7 @@ fn problem(state: &ClusterState, explanation: &Explanation, now: Timestamp) -> O
         states.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}"));
     let desired = format!("{} desired", counts.desired);
     let mut text = std::iter::once(desired).chain(states).collect::<Vec<_>>().join(", ");
+    text.extend(is_paused.then(|| format!("; its upgrade is paused; 'platformd resume {app}' continues it")));
     text.extend(no_agent.map(|why| format!("; {why}")));
     text.extend(failure.map(|failure| {
         let seconds = now.since(failure.at).as_secs();

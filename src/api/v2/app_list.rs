@@ -2,34 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::io::Write as _;
 use std::ops::Bound;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use futures_util::stream;
 use ring::digest::{Digest, SHA256, digest};
 
 use super::apps::{EmbedOptions, app_info_json};
+use super::pods::all_pods;
 use crate::api::accept::accepts_gzip;
 use crate::api::etag::ETag;
 use crate::api::extract::JSON;
-use crate::api::gzip::{self, GzipPart};
+use crate::domain::group::is_in_group;
 use crate::domain::{AppId, AppVersion, Timestamp};
-use crate::state::ClusterState;
 use crate::store::View;
 
-/// Apps per new block. In larger blocks, a changed app costs more; more blocks cost more for each response.
+/// Apps per new block. Larger blocks take longer to rebuild when an app changes; smaller blocks slow down each response.
 const BLOCK_APPS: usize = 64;
 
 const START: &[u8] = b"{\"apps\":";
 const END: &[u8] = b"]}";
 const EMPTY: &[u8] = b"[";
-
-static START_GZIP: LazyLock<GzipPart> = LazyLock::new(|| GzipPart::new(START));
-static END_GZIP: LazyLock<GzipPart> = LazyLock::new(|| GzipPart::new(END));
-static EMPTY_GZIP: LazyLock<GzipPart> = LazyLock::new(|| GzipPart::new(EMPTY));
 
 /// Consecutive apps.
 struct Block {
@@ -38,7 +37,6 @@ struct Block {
     /// Each app follows a comma; the first app of the list follows a bracket.
     text: Bytes,
     digest: Digest,
-    gzip: OnceLock<GzipPart>,
 }
 
 impl Block {
@@ -52,10 +50,6 @@ impl Block {
         let texts = self.apps.iter().zip(starts);
         texts.map(|((id, end), start)| (id, self.text.get(start + 1..*end).unwrap_or_default()))
     }
-
-    fn gzip(&self) -> &GzipPart {
-        self.gzip.get_or_init(|| GzipPart::new(&self.text))
-    }
 }
 
 /// All apps at one log index.
@@ -64,22 +58,34 @@ pub(super) struct AppList {
     embeds: EmbedOptions,
     now: Timestamp,
     blocks: Vec<Arc<Block>>,
+    pods: BTreeSet<AppId>,
+    /// The compressed response, once a client has asked for it.
+    gzip: OnceLock<Bytes>,
 }
 
 impl AppList {
     /// Takes the JSON of unchanged apps from `previous`, which must have the same `embeds`. `now` matters only
     /// for `taskStats`.
     pub(super) fn new(view: View, embeds: EmbedOptions, now: Timestamp, previous: Option<&Self>) -> Self {
-        let mut list = Self { view, embeds, now, blocks: Vec::new() };
+        let mut list =
+            Self { view, embeds, now, blocks: Vec::new(), pods: BTreeSet::new(), gzip: OnceLock::new() };
         let old_blocks = previous.map_or(&[][..], |previous| &previous.blocks);
         let Some(previous) = previous.filter(|_| !old_blocks.is_empty()) else {
             let all = list.view.apps.iter().map(|(id, _)| (id.clone(), None)).collect();
+            list.pods = all_pods(&list.view).map(|pod| pod.app.clone()).collect();
             list.add_blocks(all);
             return list;
         };
-        let changed = changed_apps(&previous.view, &list.view);
+        let changed = list.view.apps_changed_since(&previous.view);
+        let is_pod = |id: &AppId| list.view.current(id).is_some_and(|app| app.spec.pod.is_some());
+        list.pods = previous
+            .pods
+            .difference(&changed)
+            .chain(changed.iter().filter(|id| is_pod(id)))
+            .cloned()
+            .collect();
         for (at, block) in old_blocks.iter().enumerate() {
-            // The first block includes all apps before it, the others those up to the next block.
+            // A block covers the ids up to the start of the next block. The first block also covers all lower ids.
             let from = block.first().filter(|_| at > 0).map_or(Bound::Unbounded, Bound::Included);
             let next = old_blocks.get(at + 1).and_then(|next| next.first());
             let changed = changed.range::<AppId, _>((from, next.map_or(Bound::Unbounded, Bound::Excluded)));
@@ -97,13 +103,14 @@ impl AppList {
         list
     }
 
-    /// Appends apps with their JSON. `None` if it must be encoded, or if the app was removed.
+    /// Appends apps with their cached JSON, which is `None` for new, changed and removed apps.
     fn add_blocks(&mut self, apps: BTreeMap<AppId, Option<&[u8]>>) {
         // A block is split when it has doubled in size.
         let size = if apps.len() > 2 * BLOCK_APPS { BLOCK_APPS } else { 2 * BLOCK_APPS };
         let (mut ends, mut text) = (Vec::new(), Vec::new());
         for (id, known) in apps {
-            let Some(app) = self.view.current(&id) else { continue };
+            let app = self.view.current(&id).filter(|app| self.embeds.pods || app.spec.pod.is_none());
+            let Some(app) = app else { continue };
             text.push(if self.blocks.is_empty() && ends.is_empty() { b'[' } else { b',' });
             match known {
                 Some(known) => text.extend_from_slice(known),
@@ -125,7 +132,7 @@ impl AppList {
 
     fn add_block(&mut self, apps: Vec<(AppId, usize)>, text: Vec<u8>) {
         let digest = digest(&SHA256, &text);
-        self.blocks.push(Arc::new(Block { apps, text: text.into(), digest, gzip: OnceLock::new() }));
+        self.blocks.push(Arc::new(Block { apps, text: text.into(), digest }));
     }
 
     /// Size of the JSON in bytes.
@@ -133,12 +140,29 @@ impl AppList {
         self.blocks.iter().map(|block| block.text.len()).sum()
     }
 
+    /// Each app in a group and its subgroups, with its JSON.
+    pub(super) fn apps_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a AppId, &'a [u8])> {
+        let apps = self.blocks.iter().flat_map(|block| block.texts());
+        apps.filter(move |(id, _)| is_in_group(id.as_str(), group))
+    }
+
+    /// Each pod in a group and its subgroups.
+    pub(super) fn pods_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a AppVersion> {
+        let pods = self.pods.iter().filter(move |id| is_in_group(id.as_str(), group));
+        pods.filter_map(|id| self.view.current(id))
+    }
+
+    /// Changes if any app does, or if `other_content` does.
+    pub(super) fn etag(&self, other_content: &[u8]) -> ETag {
+        let digests = self.blocks.iter().flat_map(|block| block.digest.as_ref());
+        ETag::of(&digests.chain(other_content).copied().collect::<Vec<u8>>())
+    }
+
     /// `{"apps": […]}` with all apps.
     pub(super) fn response(&self, request: &HeaderMap) -> Response {
-        let digests: Vec<u8> = self.blocks.iter().flat_map(|block| block.digest.as_ref()).copied().collect();
-        ETag::of(&digests).respond(request, || {
+        self.etag(&[]).respond(request, || {
             let is_gzip = accepts_gzip(request);
-            let pieces = if is_gzip { self.gzip_pieces() } else { self.pieces() };
+            let pieces = if is_gzip { vec![self.gzip()] } else { self.pieces() };
             let length: usize = pieces.iter().map(Bytes::len).sum();
             let pieces = stream::iter(pieces.into_iter().map(Ok::<_, Infallible>));
             let headers = [
@@ -160,10 +184,14 @@ impl AppList {
         std::iter::once(Bytes::from_static(START)).chain(blocks).chain([Bytes::from_static(END)]).collect()
     }
 
-    fn gzip_pieces(&self) -> Vec<Bytes> {
-        let empty = self.blocks.is_empty().then(|| &*EMPTY_GZIP);
-        let blocks = self.blocks.iter().map(|block| block.gzip()).chain(empty);
-        gzip::join(std::iter::once(&*START_GZIP).chain(blocks).chain([&*END_GZIP]))
+    fn gzip(&self) -> Bytes {
+        let compress = || {
+            let mut encoder = GzEncoder::new(Vec::with_capacity(self.size() / 8), Compression::fast());
+            // Writing to memory does not fail.
+            self.pieces().iter().for_each(|piece| drop(encoder.write_all(piece)));
+            encoder.finish().unwrap_or_default().into()
+        };
+        self.gzip.get_or_init(compress).clone()
     }
 
     /// `{"name": […]}` with the apps for which `is_selected` returns true.
@@ -184,18 +212,4 @@ impl AppList {
         text.extend_from_slice(if separator == b'[' { b"[]}" } else { END });
         ETag::of(&text).respond(request, || ([(header::CONTENT_TYPE, JSON)], text).into_response())
     }
-}
-
-/// Apps whose JSON may differ between two states.
-fn changed_apps(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
-    let apps = new.apps.keys_changed_since(&old.apps);
-    let versions = new.versions.keys_changed_since(&old.versions).into_iter().map(|(app, _)| app);
-    let instances = new.instances.changes_since(&old.instances);
-    let instances = instances.iter().filter_map(|it| it.after.or(it.before)).map(|row| row.app.clone());
-    let deployments = new.deployments.changes_since(&old.deployments);
-    let deployments = deployments.iter().flat_map(|it| it.before.into_iter().chain(it.after));
-    let steps = deployments.flat_map(|row| &row.plan.steps).flat_map(|step| &step.actions);
-    let mut changed: BTreeSet<AppId> = steps.map(|action| action.app.clone()).collect();
-    changed.extend(apps.into_iter().chain(versions).chain(instances));
-    changed
 }

@@ -1,16 +1,21 @@
-//! Keeps the latest [`AppList`]s, so that a request costs as much as has changed since the previous one.
+//! Caches the latest [`AppList`]s, so that a request encodes only the apps that changed since the previous request.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use axum::response::Response;
+
 use super::app_list::AppList;
 use super::apps::EmbedOptions;
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::write_request::warn;
 use crate::domain::Timestamp;
 use crate::env::{self, blocking};
 use crate::store::View;
 
 /// Lists that are kept, one for each combination of `embed` parameters. The least recently used one is dropped.
-const LISTS_MAX: usize = 2;
+const LISTS_MAX: usize = 3;
 
 /// Largest list that is kept, in bytes.
 const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -47,7 +52,7 @@ impl AppLists {
     /// The apps in `view`, or in a later state.
     pub(super) async fn get(&self, view: View, embeds: EmbedOptions, now: Timestamp) -> Arc<AppList> {
         if embeds.task_stats {
-            // These change with time.
+            // Task statistics change with time, so the list is not cached.
             return blocking(move || Arc::new(AppList::new(view, embeds, now, None))).await;
         }
         let slot = self.slot(embeds);
@@ -65,6 +70,20 @@ impl AppLists {
         kept.list = (list.size() <= LIST_BYTES_MAX).then(|| Arc::clone(&list));
         list
     }
+}
+
+/// Responds from the list with `embeds`, on another thread. Adds warnings about the request.
+pub(super) async fn respond_from_list(
+    context: &Context,
+    is_stale: bool,
+    (embeds, warnings): (EmbedOptions, Vec<String>),
+    respond: impl FnOnce(&AppList) -> Result<Response, ApiError> + Send + 'static,
+) -> Result<Response, ApiError> {
+    let view = context.read(is_stale).await?;
+    let list = context.app_lists.get(view, embeds, context.now()).await;
+    let mut response = blocking(move || respond(&list)).await?;
+    warn(&mut response, &warnings);
+    Ok(response)
 }
 
 /// Drops the list in `slot` once it was not used for [`UNUSED_MAX`].

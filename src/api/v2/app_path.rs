@@ -62,7 +62,8 @@ pub(in crate::api) async fn put(
     path: AppPath,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    app_writes::put(&context, &path.as_app().ok_or_else(not_allowed)?, &request).await
+    let result = app_writes::put(&context, &path.as_app().ok_or_else(not_allowed)?, &request).await;
+    result.map_err(|error| app_writes::with_warnings(error, &request))
 }
 
 pub(in crate::api) async fn patch(
@@ -70,7 +71,8 @@ pub(in crate::api) async fn patch(
     path: AppPath,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    app_writes::patch(&context, &path.as_app().ok_or_else(not_allowed)?, &request).await
+    let result = app_writes::patch(&context, &path.as_app().ok_or_else(not_allowed)?, &request).await;
+    result.map_err(|error| app_writes::with_warnings(error, &request))
 }
 
 pub(in crate::api) async fn delete(

@@ -5,7 +5,7 @@ use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::apps::{apps_below, find_app, visible_task_json, visible_tasks};
+use super::apps::{find_app, visible_task_json, visible_tasks};
 use super::tasks::{TasksToKill, kill, prefers_text, text_response};
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
@@ -35,7 +35,11 @@ pub(super) async fn list_group(
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    Ok(tasks_response(&view, &apps_below(&view, group)?, headers))
+    if !view.has_group(group) {
+        return Err(ApiError::missing_group(group));
+    }
+    let apps: Vec<&AppVersion> = view.apps_in_group(group).filter_map(|app| view.current(app)).collect();
+    Ok(tasks_response(&view, &apps, headers))
 }
 
 fn tasks_response(state: &ClusterState, apps: &[&AppVersion], headers: &HeaderMap) -> Response {
@@ -54,7 +58,7 @@ pub(super) async fn kill_all(
     id: &PathId,
     request: &WriteRequest,
 ) -> Result<Response, ApiError> {
-    let view = context.read(false).await?;
+    let view = context.read(/* stale */ false).await?;
     let app = &find_app(&view, id)?.app;
     let host = request.query.get("host").filter(|host| *host != "*");
     let on_host = visible_tasks(&view, app).filter(|(_, task)| host.is_none_or(|host| task.hostname == host));
@@ -69,7 +73,7 @@ pub(super) async fn kill_one(
     task: &TaskId,
     request: &WriteRequest,
 ) -> Result<Response, ApiError> {
-    let view = context.read(false).await?;
+    let view = context.read(/* stale */ false).await?;
     let app = &find_app(&view, id)?.app;
     if !visible_tasks(&view, app).any(|(_, shown)| shown.id == *task) {
         return Err(ApiError::missing(format!("Task '{task}' does not exist")));

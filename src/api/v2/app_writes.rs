@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::wire::app::{AppUpdate, created_json, decode_app, decode_update};
+use crate::api::wire::app::{AppUpdate, created_json, decode_app, decode_update, warnings_about};
 use crate::api::wire::decode::{AppError, parse_body};
 use crate::api::wire::deployment::result_json;
 use crate::api::write_request::{WriteRequest, deployment_response, warn};
@@ -104,6 +104,7 @@ async fn write_changes(
     let changes = Arc::new(changes);
     let mut attempts = 0;
     loop {
+        // Retries with the same idempotency key get the result of the first request.
         if let Some(earlier) = context.service.earlier_result(&options)? {
             return Ok(earlier);
         }
@@ -120,7 +121,13 @@ async fn write_changes(
 
 fn merged(state: &ClusterState, change: &ParsedChange, may_create: bool) -> Result<(AppId, Edit), ApiError> {
     let app = &change.app;
-    if !may_create && matches!(change.change, Change::Merge(_)) && !state.apps.contains(app) {
+    let needs_app = match change.change {
+        Change::Replace(_) => false,
+        Change::Merge(_) => !may_create,
+        // Versions of removed apps are kept only to roll back deployments and groups, not single apps.
+        Change::Rollback(_) => true,
+    };
+    if needs_app && !state.apps.contains(app) {
         return Err(ServiceError::NotFound(format!("App '{app}' does not exist")).into());
     }
     Ok((app.clone(), change.edit(state)?))
@@ -132,14 +139,33 @@ fn parse_id(id: &PathId) -> Result<AppId, ApiError> {
     id.app().ok_or_else(|| ApiError::missing_app(id.as_str()))
 }
 
-fn started_response(status: StatusCode, started: &StartedDeployment) -> Response {
+pub(super) fn started_response(status: StatusCode, started: &StartedDeployment) -> Response {
     deployment_response(status, &result_json(started.version, &started.deployment), started)
 }
 
-fn set_location(response: &mut Response, request: &WriteRequest, app: &AppId) {
-    if let Some(location) = request.location_of(app) {
+pub(super) fn set_location(response: &mut Response, request: &WriteRequest, id: &str) {
+    if let Some(location) = request.location_of(id) {
         response.headers_mut().insert(header::LOCATION, location);
     }
+}
+
+/// Adds warnings about ignored fields to a validation error.
+pub(super) fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
+    if error.status() != StatusCode::UNPROCESSABLE_ENTITY {
+        return error;
+    }
+    let warnings = match request.json_bytes().map(|bytes| parse_body(bytes)) {
+        Ok(Ok(Value::Array(bodies))) => bodies
+            .iter()
+            .flat_map(|body| {
+                let app = body.get("id").and_then(Value::as_str).unwrap_or_default();
+                warnings_about(body).into_iter().map(move |warning| format!("{app}: {warning}"))
+            })
+            .collect(),
+        Ok(Ok(body)) => warnings_about(&body),
+        _ => Vec::new(),
+    };
+    error.with_warnings(warnings)
 }
 
 /// `POST /v2/apps`
@@ -147,6 +173,10 @@ pub(in crate::api) async fn create(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
+    create_app(&context, &request).await.map_err(|error| with_warnings(error, &request))
+}
+
+async fn create_app(context: &Context, request: &WriteRequest) -> Result<Response, ApiError> {
     let decoded = decode_app(&parse_body(request.json_bytes()?)?, "/")?;
     let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
     let app = decoded.id.ok_or_else(missing)?;
@@ -156,7 +186,7 @@ pub(in crate::api) async fn create(
     let spec = started.app.as_ref().map_or(&decoded.spec, |app| &app.spec);
     let body = created_json(&app, spec, started.version, &started.deployment);
     let mut response = deployment_response(StatusCode::CREATED, &body, &started);
-    set_location(&mut response, &request, &app);
+    set_location(&mut response, request, app.as_str());
     warn(&mut response, &decoded.warnings);
     Ok(response)
 }
@@ -177,7 +207,7 @@ pub(super) async fn put(
     let status = if started.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = started_response(status, &started);
     if started.created {
-        set_location(&mut response, request, &app);
+        set_location(&mut response, request, app.as_str());
     }
     warn(&mut response, &warnings);
     Ok(response)
@@ -203,7 +233,7 @@ pub(in crate::api) async fn put_all(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    change_all(&context, &request, true).await
+    change_all(&context, &request, true).await.map_err(|error| with_warnings(error, &request))
 }
 
 /// `PATCH /v2/apps`
@@ -211,7 +241,7 @@ pub(in crate::api) async fn patch_all(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    change_all(&context, &request, false).await
+    change_all(&context, &request, false).await.map_err(|error| with_warnings(error, &request))
 }
 
 async fn change_all(
@@ -232,8 +262,8 @@ async fn change_all(
             let repeated = AppError::NotValid(vec![Violation::new("/id", message)]);
             return Err(repeated.below(&path).into());
         }
-        let mut change = ParsedChange::parse(app, body, is_partial).map_err(|error| error.below(&path))?;
-        warnings.append(&mut change.warnings);
+        let change = ParsedChange::parse(app, body, is_partial).map_err(|error| error.below(&path))?;
+        warnings.extend(change.warnings.iter().map(|warning| format!("{}: {warning}", change.app)));
         changes.push(change);
     }
     let started = write_changes(context, request, changes, may_create).await?;

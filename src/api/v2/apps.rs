@@ -8,19 +8,22 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
+use super::app_lists::respond_from_list;
+use super::encoded_apps::EncodedApp;
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::etag::ETag;
 use crate::api::extract::{JSON, Query};
-use crate::api::wire::app::{AppInfo, Embeds, app_json};
+use crate::api::wire::app::{AppInfo, Embeds, app_json, readiness_results_json};
 use crate::api::wire::counts::{Counts, task_stats};
 use crate::api::wire::selector::Selector;
-use crate::api::wire::task::{TaskContext, task_json};
+use crate::api::wire::task::{TaskContext, ip_addresses, task_addresses, task_json};
 use crate::api::write_request::{unknown_value, warn};
+use crate::domain::group::is_in_group;
 use crate::domain::{AppId, AppVersion, SpecVersion, Timestamp};
 use crate::env::blocking;
 use crate::state::{ClusterState, InstanceRow, TaskRow};
+use crate::store::View;
 
 /// Apps with more instances are encoded on another thread, because that takes longer than a millisecond.
 const INLINE_INSTANCES_MAX: usize = 100;
@@ -28,30 +31,47 @@ const INLINE_INSTANCES_MAX: usize = 100;
 /// Optional parts of an app in a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct EmbedOptions {
+    counts: bool,
+    deployments: bool,
     tasks: bool,
     last_task_failure: bool,
     readiness: bool,
     pub(super) task_stats: bool,
+    /// Whether a list of apps includes pods. Not part of Marathon's API.
+    pub(super) pods: bool,
 }
 
 impl EmbedOptions {
     /// Reads the `embed` parameters. Returns warnings for unknown values, which Marathon ignores.
     fn of(query: &Query) -> (Self, Vec<String>) {
-        let (mut embed_options, mut warnings) = (Self::default(), Vec::new());
+        let mut embed_options = Self { counts: true, deployments: true, ..Self::default() };
+        let mut warnings = Vec::new();
         for embed in query.all("embed") {
             let prefixes = ["group.apps.", "apps.", "app."];
             let name = prefixes.iter().find_map(|prefix| embed.strip_prefix(prefix)).unwrap_or(embed);
-            match name {
-                "tasks" => embed_options.tasks = true,
-                "lastTaskFailure" => embed_options.last_task_failure = true,
-                "failures" => (embed_options.tasks, embed_options.last_task_failure) = (true, true),
-                "readiness" => embed_options.readiness = true,
-                "taskStats" => embed_options.task_stats = true,
-                "counts" | "deployments" => {} // Always included.
-                _ => warnings.push(unknown_value("embed", embed)),
+            if !embed_options.add(name) {
+                warnings.push(unknown_value("embed", embed));
             }
         }
         (embed_options, warnings)
+    }
+
+    /// Adds a part by the name that clients use. Returns whether there is such a part.
+    pub(super) fn add(&mut self, name: &str) -> bool {
+        match name {
+            "counts" => self.counts = true,
+            "deployments" => self.deployments = true,
+            "tasks" => (self.tasks, self.deployments) = (true, true),
+            "lastTaskFailure" => self.last_task_failure = true,
+            "failures" => {
+                (self.tasks, self.last_task_failure, self.deployments) = (true, true, true);
+            }
+            "readiness" => self.readiness = true,
+            "taskStats" => self.task_stats = true,
+            "pods" => self.pods = true,
+            _ => return false,
+        }
+        true
     }
 }
 
@@ -70,7 +90,14 @@ pub(super) fn visible_task_json(
     task: &TaskRow,
     context: TaskContext,
 ) -> Value {
-    task_json(instance, task, state.app_version_of(instance).map(|content| &content.spec), context)
+    let spec = state.app_version_of(instance).map(|content| &content.spec);
+    let mut json = task_json(instance, task, spec, context);
+    if task.started_at.is_some()
+        && let Some(shown) = json.get_mut("ipAddresses")
+    {
+        *shown = ip_addresses(task_addresses(state, &task.agent, spec, &task.status.ip_addresses)).into();
+    }
+    json
 }
 
 pub(super) fn app_info_json(
@@ -85,14 +112,15 @@ pub(super) fn app_info_json(
         let shown = visible_tasks(state, id);
         shown.map(|(row, task)| visible_task_json(state, row, task, TaskContext::default())).collect()
     };
+    let deployments = || state.app_deployments(id).map(|row| row.id.clone()).collect();
     let failure = || state.apps.get(id).and_then(|row| row.last_failure.clone());
     let embeds = Embeds {
-        counts: Some(Counts::of(instances.iter().copied())),
-        deployments: Some(state.app_deployments(id).map(|row| row.id.clone()).collect()),
+        counts: embed_options.counts.then(|| Counts::of(instances.iter().copied())),
+        deployments: embed_options.deployments.then(deployments),
         tasks: embed_options.tasks.then(tasks),
         last_task_failure: embed_options.last_task_failure.then(failure),
         task_stats: embed_options.task_stats.then(|| task_stats(&instances, app, now)),
-        readiness: embed_options.readiness,
+        readiness: embed_options.readiness.then(|| readiness_results_json(state, id)),
     };
     AppInfo { id, app, embeds: &embeds }.json()
 }
@@ -100,24 +128,6 @@ pub(super) fn app_info_json(
 /// All apps in id order.
 pub(super) fn all_apps(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
     state.apps.iter().filter_map(|(id, _)| state.current(id))
-}
-
-/// Start of the ids of all apps below a group.
-fn group_prefix(group: &str) -> String {
-    format!("{}/", group.trim_end_matches('/'))
-}
-
-/// All apps below a group.
-///
-/// # Errors
-/// 404 for a group without apps, except for the root group.
-pub(super) fn apps_below<'a>(state: &'a ClusterState, group: &str) -> Result<Vec<&'a AppVersion>, ApiError> {
-    let prefix = group_prefix(group);
-    let below: Vec<&AppVersion> = all_apps(state).filter(|it| it.app.as_str().starts_with(&prefix)).collect();
-    if below.is_empty() && prefix != "/" {
-        return Err(ApiError::missing(format!("Group '{group}' does not exist")));
-    }
-    Ok(below)
 }
 
 /// # Errors
@@ -136,24 +146,19 @@ pub(in crate::api) async fn list(
     let labels = query.get("label").map(Selector::parse).transpose();
     let labels =
         labels.map_err(|error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()))?;
-    let view = context.read(query.is_stale()).await?;
-    let (embeds, warnings) = EmbedOptions::of(&query);
-    let list = context.app_lists.get(view, embeds, context.now()).await;
-    let work = move || {
+    respond_from_list(&context, query.is_stale(), EmbedOptions::of(&query), move |list| {
         let (id, cmd) = (query.get("id"), query.get("cmd"));
         if id.is_none() && cmd.is_none() && labels.is_none() {
-            return list.response(&headers);
+            return Ok(list.response(&headers));
         }
         let contains = |text: &str, part: &str| text.to_lowercase().contains(&part.to_lowercase());
-        list.selection("apps", &headers, |app| {
+        Ok(list.selection("apps", &headers, |app| {
             id.is_none_or(|part| contains(app.app.as_str(), part))
                 && cmd.is_none_or(|part| contains(app.spec.cmd.as_deref().unwrap_or(""), part))
                 && labels.as_ref().is_none_or(|labels| labels.matches(&app.spec.labels))
-        })
-    };
-    let mut response = blocking(work).await;
-    warn(&mut response, &warnings);
-    Ok(response)
+        }))
+    })
+    .await
 }
 
 /// `GET /v2/apps/{id}`
@@ -166,20 +171,30 @@ pub(super) async fn show(
     let view = context.read(query.is_stale()).await?;
     let (embedded, warnings) = EmbedOptions::of(query);
     let embeds = EmbedOptions { tasks: true, last_task_failure: true, ..embedded };
-    let now = context.now();
     let app = find_app(&view, id)?;
-    let text = if view.app_instances(&app.app).nth(INLINE_INSTANCES_MAX).is_none() {
-        one_app(&view, app, embeds, now)
-    } else {
-        let (view, id) = (Arc::clone(&view), app.app.clone());
-        blocking(move || view.current(&id).map(|app| one_app(&view, app, embeds, now)))
-            .await
-            .unwrap_or_default()
+    let encoded = match context.encoded_apps.get(view.index, &app.app, embeds) {
+        Some(encoded) => encoded,
+        None => encode_app(context, &view, app, embeds).await,
     };
-    let respond = || ([(header::CONTENT_TYPE, JSON)], text.clone()).into_response();
-    let mut response = ETag::of(text.as_bytes()).respond(headers, respond);
+    let respond = || ([(header::CONTENT_TYPE, JSON)], encoded.text.clone()).into_response();
+    let mut response = encoded.tag.clone().respond(headers, respond);
     warn(&mut response, &warnings);
     Ok(response)
+}
+
+async fn encode_app(context: &Context, view: &View, app: &AppVersion, embeds: EmbedOptions) -> EncodedApp {
+    let now = context.now();
+    if view.app_instances(&app.app).nth(INLINE_INSTANCES_MAX).is_some() {
+        let (view, id) = (Arc::clone(view), app.app.clone());
+        let text = blocking(move || view.current(&id).map(|app| one_app(&view, app, embeds, now))).await;
+        return EncodedApp::new(text.unwrap_or_default());
+    }
+    let encoded = EncodedApp::new(one_app(view, app, embeds, now));
+    // The statistics change with time.
+    if !embeds.task_stats {
+        context.encoded_apps.keep(view.index, &app.app, embeds, encoded.clone());
+    }
+    encoded
 }
 
 fn one_app(state: &ClusterState, app: &AppVersion, embeds: EmbedOptions, now: Timestamp) -> String {
@@ -193,18 +208,14 @@ pub(super) async fn list_group(
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
-    let view = context.read(query.is_stale()).await?;
-    let (embeds, warnings) = EmbedOptions::of(query);
-    let list = context.app_lists.get(view, embeds, context.now()).await;
     let (group, headers) = (group.to_owned(), headers.clone());
-    let work = move || {
-        apps_below(&list.view, &group)?;
-        let prefix = group_prefix(&group);
-        Ok::<_, ApiError>(list.selection("*", &headers, |app| app.app.as_str().starts_with(&prefix)))
-    };
-    let mut response = blocking(work).await?;
-    warn(&mut response, &warnings);
-    Ok(response)
+    respond_from_list(context, query.is_stale(), EmbedOptions::of(query), move |list| {
+        if !list.view.has_group(&group) {
+            return Err(ApiError::missing_group(&group));
+        }
+        Ok(list.selection("*", &headers, |app| is_in_group(app.app.as_str(), &group)))
+    })
+    .await
 }
 
 /// `GET /v2/apps/{id}/versions`
@@ -216,6 +227,14 @@ pub(super) async fn versions(context: &Context, id: &PathId, query: &Query) -> R
     Ok(Json(json!({ "versions": versions })).into_response())
 }
 
+/// A version in a path.
+pub(super) fn parse_version(text: &str) -> Result<Timestamp, ApiError> {
+    Timestamp::parse(text).ok_or_else(|| {
+        let message = format!("Invalid timestamp provided '{text}'. Expecting ISO-8601 datetime string.");
+        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, message)
+    })
+}
+
 /// `GET /v2/apps/{id}/versions/{version}`
 pub(super) async fn version(
     context: &Context,
@@ -223,10 +242,7 @@ pub(super) async fn version(
     version: &str,
     query: &Query,
 ) -> Result<Response, ApiError> {
-    let at = Timestamp::parse(version).ok_or_else(|| {
-        let message = format!("Invalid timestamp provided '{version}'. Expecting ISO-8601 datetime string.");
-        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, message)
-    })?;
+    let at = parse_version(version)?;
     let view = context.read(query.is_stale()).await?;
     let app = &find_app(&view, id)?.app;
     let content = view.versions.get(&(app.clone(), SpecVersion(at)));

@@ -17,7 +17,7 @@ use crate::domain::DeploymentId;
 /// `GET /v2/deployments`
 pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let deployments: Vec<Value> = view.deployments.values().map(|row| deployment_json(row)).collect();
+    let deployments: Vec<Value> = view.deployments.values().map(|row| deployment_json(&view, row)).collect();
     Ok(Json(deployments).into_response())
 }
 

@@ -9,8 +9,9 @@ use crate::api::app_path::{AppPath, PathId};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
-use crate::api::v1::endpoints::proxy_notes;
+use crate::api::v1::endpoints::{marathon_lb_note, proxy_notes};
 use crate::api::wire::explain::explanation_json;
+use crate::api::wire::failure::failed_task_json;
 use crate::env::blocking;
 use crate::scheduler;
 
@@ -31,11 +32,20 @@ pub(super) async fn show(
     let (ineligible_agents, strategy) = (context.ineligible_agents(&view), context.strategy);
     let missing = || ApiError::missing_app(id.as_str());
     let app = id.app().ok_or_else(missing)?;
-    let proxy_notes = proxy_notes(context, &view, &app);
+    let mut proxy_notes = proxy_notes(context, &view, &app);
+    proxy_notes.extend(marathon_lb_note(&view, &app));
     let work = move || {
         let mut explanation = scheduler::explain(&view, &app, &ineligible_agents, now, strategy)?;
         explanation.notes.extend(proxy_notes);
-        Some(Json(explanation_json(&explanation)).into_response())
+        let mut fields = explanation_json(&explanation);
+        // A failure caused by an agent has no evidence. If it is the latest failure, older evidence is omitted.
+        let last_failure_at = explanation.last_failure.as_ref().map(|failure| failure.at);
+        let failure = view.latest_failure(&app).filter(|failure| Some(failure.at) >= last_failure_at);
+        fields.insert(
+            "lastFailure".to_owned(),
+            failure.map(|failure| failed_task_json(&view, failure)).unwrap_or_default(),
+        );
+        Some(Json(fields).into_response())
     };
     blocking(work).await.ok_or_else(missing)
 }

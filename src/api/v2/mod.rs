@@ -7,10 +7,16 @@ pub(super) mod app_tasks;
 pub(super) mod app_writes;
 pub(super) mod apps;
 pub(super) mod deployments;
+mod encoded_apps;
+pub(super) mod events;
 pub(super) mod explain;
+mod group_json;
+pub(super) mod groups;
 pub(super) mod info;
 pub(super) mod leader;
+pub(super) mod pods;
 pub(super) mod queue;
 pub(super) mod tasks;
 
 pub use app_lists::AppLists;
+pub use encoded_apps::EncodedApps;

@@ -14,6 +14,7 @@ use crate::api::error::ApiError;
 use crate::api::extract::{Query, path_after};
 use crate::api::headers::INDEX;
 use crate::api::wire::app::app_json;
+use crate::api::wire::pod::pod_json;
 use crate::api::wire::queue::{QueueItem, item_json};
 use crate::api::write_request::{unknown_value, warn};
 use crate::domain::{AppId, Timestamp};
@@ -57,9 +58,10 @@ fn queue_item(
     let content = state.current(app)?;
     let unused_max = if with_offers { UNUSED_OFFERS_MAX } else { 0 };
     let backoff_until = groups.iter().filter_map(|group| group.backing_off_until).max();
+    let is_pod = content.spec.pod.is_some();
     Some(item_json(&QueueItem {
-        app: Value::Object(app_json(app, content)),
-        role: &content.spec.role,
+        app: if is_pod { pod_json(content) } else { Value::Object(app_json(app, content)) },
+        is_pod,
         count: groups.iter().map(|group| group.instances.len()).sum(),
         since: groups.iter().map(PendingGroup::since).min()?,
         backoff: backoff_until.unwrap_or_default().since(now),

@@ -58,7 +58,8 @@ fn requested_states(query: &Query) -> (Vec<&'static str>, Vec<String>) {
 
 /// Live tasks of removed apps. They are shown because they still use resources.
 fn orphaned_tasks(state: &ClusterState) -> impl Iterator<Item = (&InstanceRow, &TaskRow)> {
-    let is_orphaned = |row: &&InstanceRow| !row.expunged && !state.apps.contains(&row.app);
+    let is_orphaned =
+        |row: &&InstanceRow| !row.expunged && !row.app.is_run() && !state.apps.contains(&row.app);
     let rows = state.instances.values().map(|row| &**row).filter(is_orphaned);
     rows.filter_map(|row| Some((row, row.task.as_ref().filter(|task| task.is_live())?)))
 }
@@ -100,7 +101,7 @@ pub(in crate::api) async fn delete(
 ) -> Result<Response, ApiError> {
     let body = parse_body(request.json_bytes()?)?;
     let (ids, warnings) = parse_ids(&body)?;
-    let view = context.read(false).await?;
+    let view = context.read(/* stale */ false).await?;
     let is_shown = |id: &TaskId| view.task(id).is_some_and(|(instance, _)| !instance.expunged);
     let known = ids.into_iter().filter(is_shown).collect();
     let mut response = kill(&context, &view, TasksToKill::Several(known), &request).await?;

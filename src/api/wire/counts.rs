@@ -12,7 +12,7 @@ pub struct Counts {
     pub running: u32,
     /// Tasks with health check results, all of which are good.
     pub healthy: u32,
-    /// A health check fails.
+    /// Tasks with a failing health check.
     pub unhealthy: u32,
 }
 

@@ -104,7 +104,7 @@ pub fn parse_body(bytes: &[u8]) -> Result<Value, BodyError> {
 }
 
 /// The fields of an object that `json!` built.
-pub(super) fn into_map(value: Value) -> Map<String, Value> {
+pub(in crate::api) fn into_map(value: Value) -> Map<String, Value> {
     match value {
         Value::Object(map) => map,
         _ => Map::new(),

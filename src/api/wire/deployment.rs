@@ -2,43 +2,55 @@
 
 use serde_json::{Value, json};
 
-use crate::domain::{Action, DeploymentId, SpecVersion, Step};
-use crate::state::DeploymentRow;
+use super::app::readiness_results_json;
+use crate::domain::{Action, AppId, DeploymentId, SpecVersion, Step};
+use crate::state::{ClusterState, DeploymentRow};
 
 /// `<DEPLOYMENT_ID>` is literal text.
 const LOCKED: &str = "App is locked by one or more deployments. Override with the option '?force=true'. \
                       View details at '/v2/deployments/<DEPLOYMENT_ID>'.";
 
-pub fn deployment_json(row: &DeploymentRow) -> Value {
+pub fn deployment_json(state: &ClusterState, row: &DeploymentRow) -> Value {
     let steps = &row.plan.steps;
     let done = usize::try_from(row.steps_done).unwrap_or(usize::MAX);
     let current: Vec<Value> = match steps.get(done) {
-        Some(step) => step.actions.iter().map(current_action).collect(),
+        Some(step) => step.actions.iter().map(|action| current_action(state, action)).collect(),
         None => Vec::new(),
     };
-    let apps = row.plan.affected_apps();
+    let affected = row.plan.affected_apps();
+    let (pods, apps): (Vec<&AppId>, Vec<&AppId>) = affected.iter().partition(|app| state.is_pod(app));
+    let ids = |apps: Vec<&AppId>| apps.into_iter().map(|app| json!(app.as_str())).collect::<Vec<_>>();
     json!({
         "id": row.id.as_str(),
         "version": row.version.to_string(),
-        "affectedApps": apps.iter().map(crate::domain::id::AppId::as_str).collect::<Vec<_>>(),
-        "affectedPods": [],
-        "steps": steps.iter().map(step_json).collect::<Vec<_>>(),
+        "affectedApps": ids(apps),
+        "affectedPods": ids(pods),
+        "steps": steps.iter().map(|step| step_json(state, step)).collect::<Vec<_>>(),
         "currentActions": current,
         "currentStep": done.saturating_add(1).min(steps.len()),
         "totalSteps": steps.len(),
     })
 }
 
-pub fn step_json(step: &Step) -> Value {
-    json!({"actions": step.actions.iter().map(action).collect::<Vec<_>>()})
+pub fn step_json(state: &ClusterState, step: &Step) -> Value {
+    json!({"actions": step.actions.iter().map(|action| action_json(state, action)).collect::<Vec<_>>()})
 }
 
-fn action(action: &Action) -> Value {
+fn action_json(state: &ClusterState, action: &Action) -> Value {
+    if state.is_pod(&action.app) {
+        let kind = action.kind.as_str().replace("Application", "Pod");
+        return json!({"action": kind, "pod": action.app.as_str()});
+    }
     json!({"action": action.kind.as_str(), "app": action.app.as_str()})
 }
 
-fn current_action(action: &Action) -> Value {
-    json!({"action": action.kind.as_str(), "app": action.app.as_str(), "readinessCheckResults": []})
+fn current_action(state: &ClusterState, action: &Action) -> Value {
+    let mut json = action_json(state, action);
+    if let Some(fields) = json.as_object_mut() {
+        let readiness = readiness_results_json(state, &action.app);
+        fields.insert("readinessCheckResults".to_owned(), json!(readiness));
+    }
+    json
 }
 
 /// Response to a change that started a deployment.
@@ -54,8 +66,10 @@ pub fn locked_json(ids: &[DeploymentId]) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
-    use crate::domain::{ActionKind, AppId, Plan, Timestamp};
+    use crate::domain::{ActionKind, Plan, Timestamp};
 
     fn row(steps_done: u32) -> DeploymentRow {
         let step = |kind| {
@@ -65,9 +79,11 @@ mod tests {
         DeploymentRow {
             id: DeploymentId::new("d1"),
             version: SpecVersion(Timestamp::from_millis(0)),
-            plan: Plan { steps: vec![step(ActionKind::Start), step(ActionKind::Scale)] },
+            plan: Arc::new(Plan { steps: vec![step(ActionKind::Start), step(ActionKind::Scale)] }),
             steps_done,
             changes: Vec::new(),
+            started_at: Timestamp::from_millis(0),
+            is_rollback: false,
         }
     }
 
@@ -80,14 +96,15 @@ mod tests {
             "currentActions": [{"action": "ScaleApplication", "app": "/foo", "readinessCheckResults": []}],
             "currentStep": 2, "totalSteps": 2,
         });
-        assert_eq!(deployment_json(&row(1)), expected);
+        assert_eq!(deployment_json(&ClusterState::default(), &row(1)), expected);
     }
 
     #[test]
     fn reports_last_step_of_finished_deployment() {
-        let done = deployment_json(&row(2));
+        let done = deployment_json(&ClusterState::default(), &row(2));
         assert_eq!((&done["currentStep"], &done["currentActions"]), (&json!(2), &json!([])));
-        let empty = deployment_json(&DeploymentRow { plan: Plan::default(), ..row(0) });
+        let empty =
+            deployment_json(&ClusterState::default(), &DeploymentRow { plan: Arc::default(), ..row(0) });
         assert_eq!((&empty["currentStep"], &empty["totalSteps"]), (&json!(0), &json!(0)));
     }
 

@@ -32,7 +32,7 @@ fn deadline<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DrainDeadline,
     }
 }
 
-/// `status` is that of the drain, see [`crate::scheduler::drain_status`].
+/// `status` comes from [`crate::scheduler::drain_status`].
 pub fn drain_json(progress: &DrainProgress, status: Option<&str>) -> Value {
     let blocked = |it: &BlockedRelocation| json!({ "app": it.app.as_str(), "instances": it.instances, "reason": it.reason });
     let apps = progress.apps.iter().map(|(app, instances)| (app.to_string(), json!(instances)));

@@ -3,8 +3,9 @@
 use serde_json::{Map, Value, json};
 
 use super::app::failure_json;
+use crate::domain::ResourceKind;
 use crate::scheduler::{
-    AgentScore, Explanation, InfeasibleAgent, ReasonSummary, ResourceKind, ScoreComponent, UnmetRequirement,
+    AgentScore, Explanation, InfeasibleAgent, ReasonSummary, ScoreComponent, UnmetRequirement,
 };
 
 /// Maximum number of ineligible agents in a response; `reasons` counts all of them.
@@ -25,7 +26,7 @@ pub(super) fn summary_json(explanation: &Explanation) -> Map<String, Value> {
     let instances = &explanation.instances;
     let mut requested: Map<String, Value> = ResourceKind::ALL
         .into_iter()
-        .map(|kind| (kind.as_str().to_owned(), json!(kind.of(&explanation.requested).to_f64())))
+        .map(|kind| (kind.as_str().to_owned(), json!(explanation.requested.amount(kind).to_f64())))
         .collect();
     requested.insert("ports".to_owned(), json!(explanation.requested_ports));
     let placed = explanation.placed.iter().map(|placed| {

@@ -14,9 +14,9 @@ pub fn millionths(amount: Millionths) -> Value {
     fraction(amount.0, 1_000_000, amount.to_f64())
 }
 
-fn fraction(parts: u64, one: u64, decimal: f64) -> Value {
-    if parts.is_multiple_of(one) {
-        return Value::from(parts / one);
+fn fraction(parts: u64, parts_per_unit: u64, decimal: f64) -> Value {
+    if parts.is_multiple_of(parts_per_unit) {
+        return Value::from(parts / parts_per_unit);
     }
     Number::from_f64(decimal).map_or(Value::Null, Value::Number)
 }

@@ -11,9 +11,9 @@ use crate::scheduler::Funnel;
 /// An app with pending instances.
 #[derive(Clone, Debug)]
 pub struct QueueItem<'a> {
-    /// From `wire::app::app_json`.
+    /// From `wire::app::app_json` or `wire::pod::pod_json`.
     pub app: Value,
-    pub role: &'a str,
+    pub is_pod: bool,
     /// Number of pending instances.
     pub count: usize,
     /// Time at which the oldest of them became pending.
@@ -47,7 +47,6 @@ pub fn item_json(item: &QueueItem<'_>) -> Value {
     }
     let mut body = json!({
         "count": item.count,
-        "role": item.role,
         "delay": {
             // Rounded up, so that the backoff is over for a client that waits this long.
             "timeLeftSeconds": u64::try_from(item.backoff.as_millis().div_ceil(1000)).unwrap_or(u64::MAX),
@@ -55,8 +54,10 @@ pub fn item_json(item: &QueueItem<'_>) -> Value {
         },
         "since": item.since.to_string(),
         "processedOffersSummary": summary,
-        "app": item.app,
     });
+    if let Some(body) = body.as_object_mut() {
+        body.insert(if item.is_pod { "pod" } else { "app" }.to_owned(), item.app.clone());
+    }
     if let Some(body) = body.as_object_mut().filter(|_| item.with_offers) {
         body.insert("lastUnusedOffers".to_owned(), unused_offers_json(funnel, item.now));
     }
@@ -89,7 +90,7 @@ mod tests {
         let funnel = funnel(&cluster.state, &app.id(), &IneligibleAgents::new(), 0).unwrap();
         let item = QueueItem {
             app: json!({"id": "/web"}),
-            role: "*",
+            is_pod: false,
             count: 2,
             since: Timestamp::from_millis(0),
             backoff,
@@ -107,7 +108,6 @@ mod tests {
             .collect();
         let expected = json!({
             "count": 2,
-            "role": "*",
             "delay": expected_delay,
             "since": "1970-01-01T00:00:00.000Z",
             "processedOffersSummary": {

@@ -15,6 +15,8 @@ use crate::domain::Violation;
 const PROBLEMS_MAX: usize = 100;
 /// Warnings per document. They are sent as headers.
 const WARNINGS_MAX: usize = 20;
+/// Least similarity of a field that is suggested for an unknown one, from 0 to 1.
+const SIMILARITY_MIN: f64 = 0.7;
 /// Longest path in a warning.
 const WARNING_PATH_CHARS_MAX: usize = 120;
 
@@ -40,6 +42,21 @@ impl Problems {
         note(&mut self.0.borrow_mut().semantic, path, message);
     }
 
+    /// Warns about a field that is ignored because it is not among the `known` ones.
+    fn warn_unknown(&self, path: &str, name: &str, known: &[&str]) {
+        if self.0.borrow().warnings.len() >= WARNINGS_MAX {
+            return;
+        }
+        let name: String = name.chars().take(WARNING_PATH_CHARS_MAX).collect();
+        let similarity = |known: &str| strsim::normalized_damerau_levenshtein(known, &name);
+        let scored = known.iter().map(|known| (similarity(known), known));
+        let best = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
+        self.warn("unknown field", &format!("{path}/{name}"));
+        if let (Some((_, known)), Some(warning)) = (best, self.0.borrow_mut().warnings.last_mut()) {
+            warning.push_str(&format!("; did you mean '{known}'?"));
+        }
+    }
+
     /// Warns about a field that is accepted but has no effect.
     pub(super) fn warn(&self, what: &str, path: &str) {
         let warnings = &mut self.0.borrow_mut().warnings;
@@ -63,6 +80,11 @@ impl Problems {
         }
         let absent = || AppError::InvalidJson(vec![Violation::new("/", "error.expected.jsobject")]);
         Ok((value.ok_or_else(absent)?, lists.warnings))
+    }
+
+    /// Returns the warnings, whatever the errors are.
+    pub(super) fn into_only_warnings(self) -> Vec<String> {
+        self.0.into_inner().warnings
     }
 
     /// Returns the warnings and ignores violated rules.
@@ -236,7 +258,7 @@ impl<'v, 'p> Fields<'v, 'p> {
         Fields::open(value, self.path_of(name), self.problems)
     }
 
-    /// Rejects a field that is not supported yet, unless it is missing or empty.
+    /// Rejects a field that is not supported yet, unless it is missing or empty. `what` is a plural noun.
     pub(super) fn unsupported(&mut self, name: &'static str, what: &str) {
         let Some(value) = self.value(name) else { return };
         let is_empty = match value {
@@ -245,19 +267,8 @@ impl<'v, 'p> Fields<'v, 'p> {
             _ => false,
         };
         if !is_empty {
-            self.reject_unsupported(name, what);
+            self.violation(name, format!("{what} are not supported by this version yet; remove '{name}'"));
         }
-    }
-
-    /// Also rejects an empty object, for fields whose defaults have an effect.
-    pub(super) fn unsupported_even_empty(&mut self, name: &'static str, what: &str) {
-        if self.value(name).is_some() {
-            self.reject_unsupported(name, what);
-        }
-    }
-
-    fn reject_unsupported(&mut self, name: &'static str, what: &str) {
-        self.violation(name, format!("{what} not supported by this version yet; remove '{name}'"));
     }
 
     /// Rejects unknown fields. For objects that Marathon does not have.
@@ -272,7 +283,7 @@ impl<'v, 'p> Fields<'v, 'p> {
     /// Warns about unknown fields.
     pub(super) fn finish(self) {
         for name in self.map.keys().filter(|name| !self.known.contains(&name.as_str())) {
-            self.problems.warn("unknown field", &self.path_of(name));
+            self.problems.warn_unknown(&self.path, name, &self.known);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value, json};
 
 use super::decode::into_map;
-use crate::domain::{AppId, HealthResult, RunSpec, TaskState, Timestamp};
-use crate::state::{InstanceRow, TaskRow};
+use crate::domain::{AgentId, AppId, HealthResult, RunSpec, TaskState, Timestamp};
+use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Differences between responses that contain tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,10 +15,15 @@ pub struct TaskContext {
     pub service_ports: bool,
 }
 
-/// The visible state: `TASK_UNREACHABLE` replaces the state that the agent reported last.
+/// The visible state: `TASK_UNREACHABLE` and `TASK_KILLING` replace the state that the agent
+/// reported last.
 pub fn state_name(task: &TaskRow) -> &'static str {
     if task.is_live() && task.unreachable_since.is_some() {
         return "TASK_UNREACHABLE";
+    }
+    // Load balancers must stop sending requests before the process gets its signal.
+    if task.is_live() && task.is_stopping() {
+        return TaskState::Killing.as_str();
     }
     task.status.state.as_str()
 }
@@ -43,7 +48,7 @@ pub fn task_json(
         "ipAddresses": ip_addresses(&task.status.ip_addresses),
         "ports": [],
         "servicePorts": service_ports.unwrap_or_default(),
-        "localVolumes": [],
+        "localVolumes": spec.map_or_else(Vec::new, |spec| local_volumes(instance, spec)),
     }));
     if task.is_live() && !task.inactive {
         put_live(&mut map, instance, task);
@@ -59,6 +64,30 @@ fn put_live(map: &mut Map<String, Value>, instance: &InstanceRow, task: &TaskRow
     if let Some(at) = task.started_at {
         map.insert("startedAt".to_owned(), json!(at.to_string()));
     }
+}
+
+/// The volumes of an instance have its UUID, and differ in their paths.
+fn local_volumes(instance: &InstanceRow, spec: &RunSpec) -> Vec<Value> {
+    let app = &instance.app;
+    let uuid = instance.id.uuid(app).unwrap_or_default().to_string();
+    let volume = |path: &str| {
+        let id = format!("{}#{path}#{uuid}", app.joined_with_underscores());
+        json!({"runSpecId": app.as_str(), "containerPath": path, "uuid": uuid, "persistenceId": id})
+    };
+    spec.persistent_volumes().map(|it| volume(&it.container_path)).collect()
+}
+
+/// The addresses that a task has reported, or else its agent's address if it uses host networking.
+pub fn task_addresses<'a>(
+    state: &'a ClusterState,
+    agent: &AgentId,
+    spec: Option<&RunSpec>,
+    reported: &'a [String],
+) -> &'a [String] {
+    if !reported.is_empty() || !spec.is_some_and(RunSpec::is_host_network) {
+        return reported;
+    }
+    state.agents.get(agent).map_or(reported, |agent| agent.info.ip_address.as_slice())
 }
 
 pub fn ip_addresses(addresses: &[String]) -> Vec<Value> {
@@ -131,7 +160,7 @@ fn running_tasks<'a>(app: &AppTasks<'a>) -> Vec<&'a TaskRow> {
         .iter()
         .filter(|instance| !instance.expunged)
         .filter_map(|instance| instance.task.as_ref())
-        .filter(|task| task.status.state == TaskState::Running && task.unreachable_since.is_none())
+        .filter(|task| state_name(task) == TaskState::Running.as_str())
         .collect();
     running.sort_by(|a, b| (&a.hostname, &a.ports).cmp(&(&b.hostname, &b.ports)));
     running
@@ -195,6 +224,7 @@ mod tests {
             task: Some(task),
             expunged: false,
             relocation_reason: None,
+            has_volumes: false,
         }
     }
 
@@ -286,6 +316,7 @@ mod tests {
             spec: RunSpec::default(),
             last_scaling: SpecVersion(NOW.plus(std::time::Duration::from_secs(1))),
             last_config_change: SpecVersion(NOW),
+            keys_index: 0,
         };
         let stats = task_stats(&[&old, &new], &app, NOW.plus(std::time::Duration::from_secs(3)));
         let group = |running: u32| {

@@ -5,7 +5,11 @@ use crate::protocol::{Fence, RoutesApplied};
 
 /// An instance that drains, on an agent with a proxy.
 async fn draining() -> (Cluster, TaskId) {
-    let mut cluster = Cluster::with_agents(1).await;
+    draining_with_dns_ttl(Duration::ZERO).await
+}
+
+async fn draining_with_dns_ttl(ttl: Duration) -> (Cluster, TaskId) {
+    let mut cluster = Cluster::with_dns_ttl(1, ttl).await;
     cluster.store.record(vec![an_agent("a1").with_proxy().register()]);
     let app = an_app("/web").service_ports(&[10_000]);
     cluster.deploy(&app);
@@ -42,6 +46,18 @@ async fn stops_instance_when_proxies_have_finished_its_requests() {
     assert!(is_stopped(&cluster, &task));
     cluster.advance(SECOND).await;
     assert!(cluster.state().instances.is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn instance_serves_while_clients_may_remember_its_address() {
+    let (mut cluster, task) = draining_with_dns_ttl(5 * SECOND).await;
+    let proxies = Arc::clone(&cluster.proxies);
+    report(&cluster, &proxies, cluster.state().index, &[]);
+    cluster.advance_with(3 * SECOND, false).await;
+    assert!(!is_stopped(&cluster, &task));
+    cluster.advance_with(2 * SECOND, false).await;
+    assert!(is_stopped(&cluster, &task));
     cluster.stop().await;
 }
 

@@ -15,7 +15,7 @@ fn on_a1(app: &AppBuilder) -> (TestCluster, Vec<InstanceId>) {
     cluster.deploy(app);
     cluster.settle();
     cluster.register("a2");
-    let ids = cluster.counted("/web");
+    let ids = cluster.counted_instances("/web");
     (cluster, ids)
 }
 
@@ -68,6 +68,21 @@ fn restarts_failed_instance_of_draining_agent_elsewhere() {
 }
 
 #[test]
+fn unreachable_agent_is_drained_once_its_instances_are_replaced() {
+    let (mut cluster, _) = on_a1(&an_app("/web").instances(2));
+    cluster.mark_unreachable("a1");
+    cluster.advance_time(HOUR);
+    cluster.settle();
+    assert_eq!(cluster.counted_instances("/web").len(), 2);
+    drain(&mut cluster, None);
+    assert!(is_drained(&cluster));
+    cluster.register("a1");
+    assert!(!is_drained(&cluster), "the replaced tasks still run");
+    cluster.settle();
+    assert!(is_drained(&cluster));
+}
+
+#[test]
 fn keeps_remaining_instances_after_activation() {
     let (mut cluster, ids) = on_a1(&an_app("/web").instances(3));
     drain(&mut cluster, None);
@@ -75,7 +90,7 @@ fn keeps_remaining_instances_after_activation() {
     cluster.place();
     cluster.record(vec![Command::ActivateAgent { agent: AgentId::new("a1") }]);
     cluster.settle();
-    assert_eq!(cluster.counted("/web"), ids);
+    assert_eq!(cluster.counted_instances("/web"), ids);
 }
 
 #[test]

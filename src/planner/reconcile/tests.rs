@@ -14,7 +14,7 @@ fn one_running(app: &AppBuilder) -> (TestCluster, InstanceId) {
     test_cluster.deploy(app);
     test_cluster.settle();
     test_cluster.register("a2");
-    let id = test_cluster.counted("/web").remove(0);
+    let id = test_cluster.counted_instances("/web").remove(0);
     (test_cluster, id)
 }
 
@@ -32,11 +32,11 @@ fn creates_missing_and_removes_surplus_instances() {
     let mut test_cluster = TestCluster::with_agents(1);
     test_cluster.put(&an_app("/web").instances(2));
     assert_eq!(test_cluster.plan(), 1);
-    assert_eq!(test_cluster.counted("/web").len(), 2);
+    assert_eq!(test_cluster.counted_instances("/web").len(), 2);
     assert_eq!(test_cluster.plan(), 0);
     let extra = test_cluster.create("/web", 1);
     test_cluster.plan();
-    assert_eq!(test_cluster.counted("/web").len(), 2);
+    assert_eq!(test_cluster.counted_instances("/web").len(), 2);
     assert!(!test_cluster.state.instances.contains(&extra[0]), "the youngest pending instance is removed");
 }
 
@@ -54,7 +54,7 @@ fn relaunches_failed_task_in_same_instance() {
     assert_eq!(planned(&test_cluster).intents, []);
     test_cluster.advance_time(MINUTE);
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), std::slice::from_ref(&id));
+    assert_eq!(test_cluster.counted_instances("/web"), std::slice::from_ref(&id));
     assert_eq!(test_cluster.row(&id).task.as_ref().unwrap().attempt, 2);
 }
 
@@ -63,7 +63,7 @@ fn replaces_lost_instance_immediately_by_default() {
     let (mut test_cluster, lost) = one_running(&an_app("/web"));
     test_cluster.mark_unreachable("a1");
     test_cluster.settle();
-    let counted = test_cluster.counted("/web");
+    let counted = test_cluster.counted_instances("/web");
     assert_eq!(counted.len(), 1);
     assert_ne!(counted[0], lost);
     assert!(test_cluster.row(&lost).expunged, "expunged, not removed");
@@ -83,7 +83,7 @@ fn applies_inactive_and_expunge_timeouts() {
     assert_eq!(reconciliation.intents, [Intent::MarkInactive(vec![lost.clone()])]);
     assert_eq!(reconciliation.next_check_at, Some(since.plus(2 * MINUTE)));
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web").len(), 1);
+    assert_eq!(test_cluster.counted_instances("/web").len(), 1);
     assert!(!test_cluster.row(&lost).expunged);
     test_cluster.advance_time(MINUTE);
     test_cluster.settle();
@@ -96,14 +96,16 @@ fn never_replaces_unreachable_instance_when_disabled() {
     test_cluster.mark_unreachable("a1");
     test_cluster.advance_time(1_000 * MINUTE);
     assert_eq!(planned(&test_cluster), Reconciliation::default());
-    assert_eq!(test_cluster.counted("/web"), [lost]);
+    assert_eq!(test_cluster.counted_instances("/web"), [lost]);
 }
 
 #[test]
 fn keeps_original_returning_before_replacement_runs() {
-    for app in
-        [an_app("/web"), an_app("/web").check(), an_app("/web").unreachable_after(Duration::ZERO, MINUTE)]
-    {
+    for app in [
+        an_app("/web"),
+        an_app("/web").health_check(),
+        an_app("/web").unreachable_after(Duration::ZERO, MINUTE),
+    ] {
         let (mut test_cluster, lost) = one_running(&app);
         test_cluster.mark_unreachable("a1");
         test_cluster.plan();
@@ -112,35 +114,35 @@ fn keeps_original_returning_before_replacement_runs() {
         assert_eq!(test_cluster.state.instances.len(), 2, "a replacement is staging");
         test_cluster.register("a1");
         test_cluster.settle();
-        assert_eq!(test_cluster.counted("/web"), [lost]);
+        assert_eq!(test_cluster.counted_instances("/web"), [lost]);
         assert_eq!(test_cluster.state.instances.len(), 1, "exactly one instance remains");
     }
 }
 
 #[test]
 fn keeps_replacement_when_original_returns_late() {
-    for app in [an_app("/web"), an_app("/web").check()] {
+    for app in [an_app("/web"), an_app("/web").health_check()] {
         let (mut test_cluster, lost) = one_running(&app);
         test_cluster.mark_unreachable("a1");
         test_cluster.settle();
-        let replacement = test_cluster.counted("/web");
+        let replacement = test_cluster.counted_instances("/web");
         test_cluster.register("a1");
         test_cluster.settle();
-        assert_eq!(test_cluster.counted("/web"), replacement);
+        assert_eq!(test_cluster.counted_instances("/web"), replacement);
         assert!(!test_cluster.state.instances.contains(&lost), "exactly one instance remains");
     }
 }
 
 #[test]
 fn keeps_original_when_replacement_is_unhealthy() {
-    let (mut test_cluster, lost) = one_running(&an_app("/web").check());
+    let (mut test_cluster, lost) = one_running(&an_app("/web").health_check());
     test_cluster.mark_unreachable("a1");
     test_cluster.settle();
-    let replacement = test_cluster.counted("/web").remove(0);
+    let replacement = test_cluster.counted_instances("/web").remove(0);
     test_cluster.report_health(&replacement, false);
     test_cluster.register("a1");
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), [lost]);
+    assert_eq!(test_cluster.counted_instances("/web"), [lost]);
 }
 
 #[test]
@@ -148,10 +150,14 @@ fn keeps_original_returning_before_expunge() {
     let (mut test_cluster, lost) = one_running(&an_app("/web").unreachable_after(Duration::ZERO, MINUTE));
     test_cluster.mark_unreachable("a1");
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web").len(), 1);
+    assert_eq!(test_cluster.counted_instances("/web").len(), 1);
     test_cluster.register("a1");
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), [lost], "the youngest is removed, which is the replacement");
+    assert_eq!(
+        test_cluster.counted_instances("/web"),
+        [lost],
+        "the youngest is removed, which is the replacement"
+    );
 }
 
 #[test]
@@ -176,7 +182,7 @@ fn removes_instances_of_deleted_app_on_late_return() {
     let deployment = test_cluster.remove(&app);
     test_cluster.record(vec![crate::state::Command::CancelDeployment { deployment }]);
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), []);
+    assert_eq!(test_cluster.counted_instances("/web"), []);
     test_cluster.register("a1");
     test_cluster.settle();
     assert!(test_cluster.state.instances.is_empty());

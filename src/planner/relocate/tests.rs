@@ -11,7 +11,7 @@ fn on_first_agent(app: &AppBuilder) -> (TestCluster, Vec<InstanceId>) {
     test_cluster.deploy(app);
     test_cluster.settle();
     test_cluster.register("a2");
-    let ids = test_cluster.counted(app.id().as_str());
+    let ids = test_cluster.counted_instances(app.id().as_str());
     (test_cluster, ids)
 }
 
@@ -21,7 +21,7 @@ fn request_relocation(test_cluster: &mut TestCluster, ids: &[InstanceId]) {
 }
 
 fn agents_of(test_cluster: &TestCluster, app: &str) -> Vec<AgentId> {
-    let rows = test_cluster.counted(app).into_iter();
+    let rows = test_cluster.counted_instances(app).into_iter();
     rows.filter_map(|id| Some(test_cluster.row(&id).task.as_ref()?.agent.clone())).collect()
 }
 
@@ -46,14 +46,14 @@ fn keeps_instance_running_while_replacement_is_pending() {
     let mut test_cluster = TestCluster::with_agents(1);
     test_cluster.deploy(&an_app("/web").instances(2));
     test_cluster.settle();
-    let ids = test_cluster.counted("/web");
+    let ids = test_cluster.counted_instances("/web");
     request_relocation(&mut test_cluster, &ids);
     test_cluster.settle();
     assert_eq!(serving(&test_cluster.state), 2);
     assert_eq!(test_cluster.state.instances.values().filter(|row| row.is_pending()).count(), 2);
     test_cluster.record(vec![Command::CancelRelocation { instances: ids.clone() }]);
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), ids);
+    assert_eq!(test_cluster.counted_instances("/web"), ids);
     assert_eq!(test_cluster.state.instances.len(), 2);
 }
 
@@ -88,7 +88,7 @@ fn cancels_relocation_when_task_ends() {
     assert_eq!(test_cluster.row(&ids[0]).relocation_reason, None);
     test_cluster.advance_time(std::time::Duration::from_secs(3600));
     test_cluster.settle();
-    assert_eq!((test_cluster.counted("/web").len(), serving(&test_cluster.state)), (2, 2));
+    assert_eq!((test_cluster.counted_instances("/web").len(), serving(&test_cluster.state)), (2, 2));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn relocates_unique_instances_without_downtime() {
     let mut test_cluster = TestCluster::with_agents(2);
     test_cluster.deploy(&app);
     test_cluster.settle();
-    let ids = test_cluster.counted("/web");
+    let ids = test_cluster.counted_instances("/web");
     request_relocation(&mut test_cluster, &ids);
     test_cluster.settle();
     // Each instance could only move to the agent of the other one.
@@ -114,5 +114,5 @@ fn stops_relocating_instances_first_when_scaling_down() {
     request_relocation(&mut test_cluster, &ids[1..2]);
     test_cluster.deploy(&an_app("/web").instances(2));
     test_cluster.settle();
-    assert_eq!(test_cluster.counted("/web"), [ids[0].clone(), ids[2].clone()]);
+    assert_eq!(test_cluster.counted_instances("/web"), [ids[0].clone(), ids[2].clone()]);
 }

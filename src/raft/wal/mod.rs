@@ -21,7 +21,7 @@ pub(crate) enum Record {
     Header(Header),
     Vote(VoteRecord),
     Entry(EntryRecord),
-    /// Deletes all entries after this one, or all entries if there is none.
+    /// Deletes all entries after this one, or all entries for `None`.
     TruncateAfter(Option<LogIdRecord>),
     /// Deletes all entries up to this one, because a snapshot contains them.
     Purge(LogIdRecord),

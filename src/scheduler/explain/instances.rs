@@ -61,14 +61,24 @@ fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterato
 
 pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Vec<String> {
     let notes = [
+        paused(state, app),
         earlier_step(state, app),
         leaving_agents(live),
         outdated(state, live),
         failing_checks(state, live),
+        awaiting_replacement(live),
+        failing_readiness_checks(live),
         without_requests(state, live),
-        on_unreachable_agents(state, live),
+        on_unreachable_agents(state, app, live),
+        awaiting_volumes(state, app),
     ];
     notes.into_iter().flatten().chain(blocked_tasks(state, live)).collect()
+}
+
+fn paused(state: &ClusterState, app: &AppId) -> Option<String> {
+    let pause = state.apps.get(app)?.rollout.as_ref()?.paused.as_ref()?;
+    let by = pause.by.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
+    Some(format!("The upgrade is paused{by} since {}. 'platformd resume {app}' continues it.", pause.since))
 }
 
 /// The deployment has to finish another step before it changes the app.
@@ -78,7 +88,7 @@ fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
         let current = usize::try_from(deployment.steps_done).ok()?;
         let steps = &deployment.plan.steps;
         let step = steps.get(current).filter(|step| !concerns(step))?;
-        let own = steps.iter().skip(current).position(concerns)?;
+        let steps_ahead = steps.iter().skip(current).position(concerns)?;
         let other = &step.actions.first()?.app;
         let more = match step.actions.len() {
             0 | 1 => String::new(),
@@ -87,7 +97,7 @@ fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
         Some(format!(
             "Deployment {} changes this app in step {} of {}. Step {} is in progress, for {other}{more}.",
             deployment.id,
-            current + own + 1,
+            current + steps_ahead + 1,
             steps.len(),
             current + 1
         ))
@@ -120,46 +130,66 @@ fn outdated(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
 }
 
 fn failing_checks(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
-    let tasks: Vec<_> = unhealthy(state, live).filter_map(|row| row.task.as_ref()).collect();
+    let tasks = unhealthy(state, live).filter_map(|row| row.task.as_ref());
+    let tasks: Vec<_> = tasks.filter(|task| !awaits_readiness(task)).collect();
     let results = tasks.iter().flat_map(|task| task.status.health.iter().map(move |result| (task, result)));
     let failures = results.filter_map(|(task, result)| {
         Some((result.last_failure?, &task.id, result.last_failure_cause.as_deref()?))
     });
     let latest = match failures.max() {
-        Some((at, task, cause)) => format!("The latest failure was at {at}, of {task}: {cause}"),
+        Some((at, task, cause)) => format!("The latest failure was in task {task} at {at}: {cause}"),
         None => "No check has passed or failed yet.".to_owned(),
     };
     let instances = pluralize(tasks.len(), "running instance does", "running instances do");
     (!tasks.is_empty()).then(|| format!("{instances} not pass all health checks. {latest}"))
 }
 
+/// Whether only the readiness check has not passed yet.
+fn awaits_readiness(task: &TaskRow) -> bool {
+    let is_pending = task.status.readiness.as_ref().is_some_and(|result| !result.is_ready);
+    is_pending && task.is_healthy() != Some(false)
+}
+
+fn failing_readiness_checks(live: &[&InstanceRow]) -> Option<String> {
+    let tasks = live.iter().filter(|row| is_reachable(row)).filter_map(|row| row.task.as_ref());
+    let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
+    let count = tasks.filter(is_running).filter(|task| awaits_readiness(task)).count();
+    let instances = pluralize(count, "running instance has", "running instances have");
+    (count > 0).then(|| format!("{instances} not passed the readiness check yet."))
+}
+
+fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {
+    let tasks = live.iter().filter(|row| is_reachable(row)).filter_map(|row| row.task.as_ref());
+    let count = tasks.filter(|task| task.failed_check().is_some() && !task.is_stopping()).count();
+    let instances = pluralize(count, "unhealthy instance waits", "unhealthy instances wait");
+    (count > 0).then(|| format!("{instances} until the replacements of others are healthy."))
+}
+
 /// Instances without health checks that the traffic proxies do not use yet.
 fn without_requests(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
-    let mut ports = live.iter().filter(|row| is_reachable(row)).filter_map(|row| {
-        let is_running = |task: &&TaskRow| task.status.state == TaskState::Running && !task.is_stopping();
-        let task = row.task.as_ref().filter(is_running).filter(|task| !task.status.ready)?;
-        let spec = &state.app_version_of(row).filter(|content| content.spec.health_checks.is_empty())?.spec;
-        let port = task.ports.get(spec.routed_ports().first()?.host_port_index)?;
-        Some(format!("{}:{port}", task.hostname))
-    });
-    let first = ports.next()?;
-    let instances = pluralize(ports.count() + 1, "running instance gets", "running instances get");
+    let reachable = live.iter().filter(|row| is_reachable(row));
+    let mut addresses = reachable.filter_map(|row| state.unready_address(row));
+    let first = addresses.next()?;
+    let instances = pluralize(addresses.count() + 1, "running instance gets", "running instances get");
     let seconds = MIN_READY.as_secs();
     Some(format!(
         "{instances} no requests at the service port yet. Without health checks, an instance must run for {seconds} s \
-         and accept connections, here on {first}."
+         and accept connections on its port, in this case {first}."
     ))
 }
 
-fn on_unreachable_agents(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
+fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Option<String> {
     let tasks = live.iter().filter(|row| row.goal == Goal::Running).filter_map(|row| {
         let task = row.task.as_ref()?;
         Some((task.unreachable_since?, task, *row))
     });
     let count = tasks.clone().count();
     let (since, task, row) = tasks.min_by_key(|(since, ..)| *since)?;
-    let replacement = match state.app_version_of(row)?.spec.unreachable {
+    let replacement = match state.app_version_of(row)?.spec.unreachable_strategy() {
         _ if task.inactive => "has been requested".to_owned(),
+        UnreachableStrategy::Disabled if state.is_resident(row) => {
+            format!("would have no data, so the app waits for {}. {}", task.hostname, wipe_advice(app, task))
+        }
         UnreachableStrategy::Disabled => {
             "is never created, because unreachableStrategy is disabled".to_owned()
         }
@@ -168,6 +198,23 @@ fn on_unreachable_agents(state: &ClusterState, live: &[&InstanceRow]) -> Option<
     let instances = pluralize(count, "instance is", "instances are");
     let host = &task.hostname;
     Some(format!("{instances} unreachable, on {host} since {since}. A replacement {replacement}."))
+}
+
+/// Pending instances whose data is on a certain agent.
+fn awaiting_volumes(state: &ClusterState, app: &AppId) -> Option<String> {
+    let tasks: Vec<&TaskRow> = state.app_instances(app).filter_map(InstanceRow::returning_task).collect();
+    let task = tasks.first()?;
+    let instances = pluralize(tasks.len(), "instance waits", "instances wait");
+    Some(format!(
+        "{instances} for the agent with its persistent volumes: {} on {}. {}.",
+        task.id,
+        task.hostname,
+        wipe_advice(app, task)
+    ))
+}
+
+fn wipe_advice(app: &AppId, task: &TaskRow) -> String {
+    format!("To start it elsewhere with empty volumes, send DELETE /v2/apps{app}/tasks/{}?wipe=true", task.id)
 }
 
 /// Tasks whose agent cannot start them.

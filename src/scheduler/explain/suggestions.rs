@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::unmet_requirement::{ResourceKind, UnmetRequirement, list};
-use super::{Group, InfeasibleAgent, group_by_reason, pluralize};
-use crate::domain::{AgentId, AppVersion, Millionths, RunSpec, Scalar};
+use super::unmet_requirement::{UnmetRequirement, list};
+use super::{AgentGroup, InfeasibleAgent, group_by_reason, pluralize};
+use crate::domain::{AgentId, AppVersion, Millionths, ResourceKind, RunSpec, Scalar};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{IneligibleReason, ports};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// At most one suggestion per unmet requirement, sorted by the number of agents that it makes eligible, largest first. The last
-/// suggestion is to add an agent.
+/// suggestion is to add an agent, if that helps.
 ///
 /// Considers only agents with a single unmet requirement, so that each suggestion is sufficient by itself.
 pub(super) fn suggestions(
@@ -20,13 +20,14 @@ pub(super) fn suggestions(
     requirements: &Requirements,
     ineligible: &[InfeasibleAgent],
     live: &[&InstanceRow],
+    another_agent_helps: bool,
 ) -> Vec<String> {
     let app = App { state, content, live };
     let close: Vec<InfeasibleAgent> =
         ineligible.iter().filter(|agent| agent.unmet.len() == 1).cloned().collect();
     let stop_first = app.stop_outdated_first(ineligible);
     // Smaller instances would replace the outdated ones in the same way, so they do not help.
-    let is_useful = |group: &Group<'_>| {
+    let is_useful = |group: &AgentGroup<'_>| {
         let is_shortage =
             group.first().is_some_and(|(_, unmet)| matches!(unmet, UnmetRequirement::Resource { .. }));
         stop_first.is_none() || !is_shortage
@@ -35,7 +36,8 @@ pub(super) fn suggestions(
     let mut found: Vec<(usize, String)> = groups.filter_map(|group| app.suggestion(&group)).collect();
     found.extend(stop_first.clone());
     found.sort_by_key(|(agents, _)| Reverse(*agents));
-    found.into_iter().map(|(_, text)| text).chain([add_agent(&content.spec, requirements)]).collect()
+    let add_agent = another_agent_helps.then(|| add_agent(&content.spec, requirements));
+    found.into_iter().map(|(_, text)| text).chain(add_agent).collect()
 }
 
 struct App<'a> {
@@ -52,7 +54,7 @@ impl App<'_> {
     }
 
     /// The highest `minimumHealthCapacity` that lets a serving instance stop before its replacement starts. `None` if
-    /// the present one does, or if no instance serves.
+    /// the current value already allows that, or if no instance serves.
     fn lower_health_capacity(&self) -> Option<Millionths> {
         let is_serving = |row: &&&InstanceRow| row.is_serving(self.state.health_check_count(row));
         let serving = u32::try_from(self.live.iter().filter(is_serving).count()).unwrap_or(u32::MAX);
@@ -81,23 +83,22 @@ impl App<'_> {
     }
 
     /// Lowers the amount of a resource. Running instances are replaced by smaller ones, too.
-    fn lower_resource(&self, group: &Group<'_>) -> Option<(usize, String)> {
+    fn lower_resource(&self, group: &AgentGroup<'_>) -> Option<(usize, String)> {
         let amounts = group.iter().filter_map(|(agent, unmet)| {
             let UnmetRequirement::Resource { kind, requested, free } = unmet else { return None };
             let own: Vec<Scalar> =
-                self.tasks_on(&agent.info.id).map(|(_, task)| kind.of(&task.resources)).collect();
+                self.tasks_on(&agent.info.id).map(|(_, task)| task.resources.amount(*kind)).collect();
             let available = own.iter().fold(*free, |sum, amount| sum.plus(*amount)).thousandths();
             let share = available / (own.len() as u64 + 1);
-            // Rounded down to two decimals if it is divided.
-            let share = if own.is_empty() { share } else { share / 10 * 10 };
             Some((Scalar::from_thousandths(share), *kind, *requested))
         });
         let amounts: Vec<(Scalar, ResourceKind, Scalar)> = amounts.collect();
         let (max, kind, requested) = *amounts.iter().max_by_key(|(amount, ..)| *amount)?;
+        let max = round_down(max, kind);
         if max == Scalar::ZERO && matches!(kind, ResourceKind::Cpus | ResourceKind::Mem) {
             return None;
         }
-        let agents = amounts.iter().filter(|(amount, ..)| *amount == max).count();
+        let agents = amounts.iter().filter(|(amount, ..)| *amount >= max).count();
         let condition = match self.lower_health_capacity() {
             Some(capacity) => format!(" and minimumHealthCapacity to {}", capacity.to_f64()),
             None if self.live.is_empty() => String::new(),
@@ -109,7 +110,7 @@ impl App<'_> {
     }
 
     /// A change for agents with the same unmet requirement, and the number of agents that it makes eligible.
-    fn suggestion(&self, group: &Group<'_>) -> Option<(usize, String)> {
+    fn suggestion(&self, group: &AgentGroup<'_>) -> Option<(usize, String)> {
         let (first_agent, first) = *group.first()?;
         let agents = group.len();
         let would_fit = format!("{} would fit", pluralize(agents, "agent", "agents"));
@@ -146,9 +147,24 @@ impl App<'_> {
     }
 }
 
+/// An amount that a person would write: 7500 instead of 7564.666 MiB, or 3.9 instead of 3.999 CPUs.
+fn round_down(amount: Scalar, kind: ResourceKind) -> Scalar {
+    let thousandths = amount.thousandths();
+    let step = match (kind, thousandths) {
+        (ResourceKind::Cpus, ..1_000) => 10,
+        (ResourceKind::Cpus, _) => 100,
+        // Whole gibibytes and their halves are common.
+        (_, 1_000_000..) if thousandths.is_multiple_of(512_000) => 1,
+        (_, 10_000_000..) => 1_000_000,
+        (_, 1_000_000..) => 100_000,
+        _ => 1_000,
+    };
+    Scalar::from_thousandths(thousandths / step * step)
+}
+
 fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
     let requested = requirements.resources(&[]);
-    let amounts = ResourceKind::ALL.map(|kind| (kind, kind.of(&requested)));
+    let amounts = ResourceKind::ALL.map(|kind| (kind, requested.amount(kind)));
     let mut needs: Vec<String> = amounts
         .into_iter()
         .filter(|(_, amount)| *amount > Scalar::ZERO)
@@ -167,4 +183,19 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
     needs.extend(requirements.needs_containers.then(|| "Docker".to_owned()));
     let constraints = if spec.constraints.is_empty() { "" } else { " that satisfies the constraints" };
     format!("Add an agent{constraints} with {}.", needs.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_amounts_that_people_write() {
+        let rounded = |amount: f64, kind| round_down(Scalar::from_f64(amount).unwrap(), kind).to_f64();
+        let mem =
+            [7_564.666, 128.5, 2_048.0, 1_999.0, 15_872.0, 31_999.0].map(|it| rounded(it, ResourceKind::Mem));
+        assert_eq!(mem, [7_500.0, 128.0, 2_048.0, 1_900.0, 15_872.0, 31_000.0]);
+        let cpus = [3.999, 0.855, 8.5, 12.0].map(|it| rounded(it, ResourceKind::Cpus));
+        assert_eq!(cpus, [3.9, 0.85, 8.5, 12.0]);
+    }
 }

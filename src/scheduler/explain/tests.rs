@@ -7,7 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::domain::{
-    AgentConditions, AgentId, AppVersion, PortRanges, Scalar, Strategy, TaskState, TaskStatus,
+    AgentConditions, AgentId, AppVersion, PortRanges, ReadinessResult, Scalar, Strategy, TaskState,
+    TaskStatus,
 };
 use crate::scheduler::free_capacity::FreeCapacity;
 use crate::scheduler::{IneligibleReason, SchedulingView, feasibility};
@@ -110,6 +111,18 @@ fn names_closest_agent_with_all_its_reasons() {
         ]
     );
     assert_eq!(explanation.suggestions, ["Add an agent with 9 CPUs, 500 MiB of memory."]);
+}
+
+#[test]
+fn names_agent_where_fixed_port_is_in_use_before_one_that_does_not_offer_it() {
+    let app = an_app("/web").exact_ports(&[31_001]);
+    let mut cluster = cluster(vec![an_agent("a1").ports(31_002, 31_003), an_agent("a2")], &app);
+    let ports = PortRanges::new([(31_001, 31_001)]);
+    cluster.record(vec![Command::SetHeldPorts { agent: AgentId::new("a2"), ports }]);
+    assert_eq!(
+        messages(&explain_app(&cluster, &app)),
+        ["2 agents cannot provide the fixed host ports (31001 in use, on a2.local)"]
+    );
 }
 
 #[test]
@@ -232,7 +245,7 @@ fn counts_instances_by_state() {
 
 #[test]
 fn reports_latest_health_check_failure() {
-    let app = an_app("/web").instances(2).check();
+    let app = an_app("/web").instances(2).health_check();
     let mut cluster = TestCluster::with_agents(1);
     cluster.put(&app);
     let healthy = cluster.run_one("/web");
@@ -248,6 +261,27 @@ fn reports_latest_health_check_failure() {
     cluster.fail_check(&unhealthy, "connection refused");
     let notes = explain_app(&cluster, &app).notes;
     assert!(notes[0].ends_with(": connection refused"), "{notes:?}");
+    cluster.fail_health_check(&healthy, "connection refused");
+    let notes = explain_app(&cluster, &app).notes;
+    assert_eq!(notes[1], "1 unhealthy instance waits until the replacements of others are healthy.");
+}
+
+#[test]
+fn reports_pending_readiness_check() {
+    let app = an_app("/web");
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.put(&app);
+    let id = cluster.run_one("/web");
+    let task = cluster.row(&id).task.clone().unwrap();
+    let mut check = |is_ready| {
+        let readiness = Some(Box::new(ReadinessResult { is_ready, last_response: None }));
+        let status = TaskStatus { readiness, ready: is_ready, ..task.status.clone() };
+        let statuses = vec![(task.id.clone(), status)];
+        cluster.record(vec![Command::RecordStatuses { agent: task.agent.clone(), statuses }]);
+        explain_app(&cluster, &app).notes
+    };
+    assert_eq!(check(false), ["1 running instance has not passed the readiness check yet."]);
+    assert_eq!(check(true), [""; 0]);
 }
 
 #[test]
@@ -266,7 +300,7 @@ fn reports_instances_that_do_not_listen() {
         notes[0].starts_with("1 running instance gets no requests at the service port yet."),
         "{notes:?}"
     );
-    assert!(notes[0].ends_with(&format!("here on {}:{}.", task.hostname, task.ports[0])), "{notes:?}");
+    assert!(notes[0].ends_with(&format!("in this case {}:{}.", task.hostname, task.ports[0])), "{notes:?}");
 }
 
 #[test]
@@ -311,6 +345,18 @@ fn reports_that_outdated_instances_keep_their_resources() {
     cluster.settle();
     let expected = InstanceCounts { desired: 2, running: 2, ..InstanceCounts::default() };
     assert_eq!(explain_app(&cluster, &new).instances, expected);
+}
+
+#[test]
+fn ignores_requirements_of_earlier_definition() {
+    let app = an_app("/web").cpus(100.0);
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.deploy(&app);
+    cluster.settle();
+    assert_eq!(explain_app(&cluster, &app).eligible, 0);
+    cluster.deploy(&app.clone().cpus(1.0));
+    let explanation = explain_app(&cluster, &app);
+    assert_eq!((explanation.eligible, explanation.suggestions), (1, Vec::new()));
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Requirements of one more instance of an app that an agent does not meet.
 
-use crate::domain::{AgentId, AppVersion, Operator, Resources, Scalar, Timestamp, is_hostname};
+use std::borrow::Cow;
+
+use crate::domain::{AgentId, AppVersion, Operator, ResourceKind, Resources, Scalar, Timestamp, is_hostname};
 use crate::scheduler::constraints::ConstraintSet;
 use crate::scheduler::free_capacity::AgentCapacity;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::view::drain_reason;
 use crate::scheduler::{IneligibleAgents, IneligibleReason, feasibility, ports};
-use crate::state::{AgentAvailability, AgentRow, ClusterState};
+use crate::state::{AgentAvailability, AgentRow, ClusterState, TaskRow};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnmetRequirement {
@@ -26,6 +28,12 @@ pub enum UnmetRequirement {
     },
     /// An instance of the app is being moved off the agent.
     Relocating,
+    /// The app has `everyAgent` set, and this agent already runs an instance.
+    HasInstance,
+    /// The instance returns to the agent that has its persistent volumes.
+    VolumesElsewhere {
+        hostname: String,
+    },
     /// Enough is free, but reserved for roles that the app does not accept.
     Reserved {
         accepted: String,
@@ -46,37 +54,6 @@ pub enum UnmetRequirement {
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResourceKind {
-    Cpus,
-    Mem,
-    Disk,
-    Gpus,
-}
-
-impl ResourceKind {
-    pub const ALL: [Self; 4] = [Self::Cpus, Self::Mem, Self::Disk, Self::Gpus];
-
-    /// The name in app definitions.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Cpus => "cpus",
-            Self::Mem => "mem",
-            Self::Disk => "disk",
-            Self::Gpus => "gpus",
-        }
-    }
-
-    pub fn of(self, resources: &Resources) -> Scalar {
-        match self {
-            Self::Cpus => resources.cpus,
-            Self::Mem => resources.mem,
-            Self::Disk => resources.disk,
-            Self::Gpus => resources.gpus,
-        }
-    }
-}
-
 /// Checks agents for one more instance of an app.
 pub(super) struct AgentCheck<'a> {
     state: &'a ClusterState,
@@ -85,6 +62,8 @@ pub(super) struct AgentCheck<'a> {
     /// One set for each constraint, so that each is reported by itself.
     constraints: Vec<ConstraintSet>,
     ineligible_agents: &'a IneligibleAgents,
+    /// The latest task of the pending instance, if it returns to the agent with its volumes.
+    returning: Option<&'a TaskRow>,
 }
 
 impl<'a> AgentCheck<'a> {
@@ -93,19 +72,32 @@ impl<'a> AgentCheck<'a> {
         content: &'a AppVersion,
         requirements: &'a Requirements,
         ineligible_agents: &'a IneligibleAgents,
+        returning: Option<&'a TaskRow>,
     ) -> Self {
-        let constraints = content.spec.constraints.iter().map(|constraint| {
+        // Constraints were checked when the volumes were created.
+        let constraints = content.spec.constraints.iter().filter(|_| returning.is_none());
+        let constraints = constraints.map(|constraint| {
             let mut content = content.clone();
             content.spec.constraints = vec![constraint.clone()];
             ConstraintSet::of(state, &content)
         });
-        Self { state, content, requirements, constraints: constraints.collect(), ineligible_agents }
+        Self {
+            state,
+            content,
+            requirements,
+            constraints: constraints.collect(),
+            ineligible_agents,
+            returning,
+        }
     }
 
-    /// All unmet requirements; empty if the agent is eligible. Free resources of an unreachable agent are
-    /// those that it would have after it returned.
+    /// All unmet requirements; empty if the agent is eligible. The resources of an unreachable agent are checked as
+    /// if it had reconnected.
     pub(super) fn unmet(&self, agent: &AgentRow) -> Vec<UnmetRequirement> {
         let (info, conditions) = (&agent.info, &agent.conditions);
+        if let Some(task) = self.returning.filter(|task| task.agent != info.id) {
+            return vec![UnmetRequirement::VolumesElsewhere { hostname: task.hostname.clone() }];
+        }
         let mut unmet = Vec::new();
         if let AgentAvailability::Unreachable { since } = agent.availability {
             unmet.push(UnmetRequirement::Unreachable { since });
@@ -128,10 +120,15 @@ impl<'a> AgentCheck<'a> {
                 has_own_instance: self.is_unique_host_taken(position, &info.id),
             }));
         }
-        if self.requirements.relocating_from.contains(&info.id) {
-            unmet.push(UnmetRequirement::Relocating);
+        if self.requirements.occupied.contains(&info.id) {
+            let has_one = self.requirements.one_per_agent;
+            unmet.push(if has_one { UnmetRequirement::HasInstance } else { UnmetRequirement::Relocating });
         }
-        self.add_shortages(&AgentCapacity::of_any(agent, false, AgentRow::available), &mut unmet);
+        let mut released = Cow::Borrowed(agent);
+        if let Some(task) = self.returning {
+            released.to_mut().release(task);
+        }
+        self.add_shortages(&AgentCapacity::of_any(&released, false, AgentRow::available), &mut unmet);
         unmet
     }
 
@@ -148,7 +145,7 @@ impl<'a> AgentCheck<'a> {
         let (requested, free) =
             (self.requirements.resources(&[]), capacity.available_to(&self.requirements.accepted));
         for kind in ResourceKind::ALL {
-            let (requested, free) = (kind.of(&requested), kind.of(&free));
+            let (requested, free) = (requested.amount(kind), free.amount(kind));
             if requested > free {
                 unmet.push(UnmetRequirement::Resource { kind, requested, free });
             }
@@ -181,6 +178,8 @@ impl UnmetRequirement {
             Self::CannotStartContainers(_) => "cannotStartContainers",
             Self::Constraint { .. } => "constraint",
             Self::Relocating => "relocating",
+            Self::HasInstance => "hasInstance",
+            Self::VolumesElsewhere { .. } => "volumesElsewhere",
             Self::Reserved { .. } => "reserved",
             Self::Resource { kind, .. } => kind.as_str(),
             Self::Ports { .. } => "ports",
@@ -214,8 +213,15 @@ impl UnmetRequirement {
                 return format!("already {run} an instance (UNIQUE allows one per hostname)");
             }
             Self::Constraint { .. } => return "cannot satisfy a constraint".to_owned(),
+            Self::HasInstance => {
+                return format!("already {} an instance", if agents == 1 { "runs" } else { "run" });
+            }
             Self::Relocating => {
                 return format!("{has} a relocating instance of the app");
+            }
+            Self::VolumesElsewhere { hostname } => {
+                let does = if agents == 1 { "does" } else { "do" };
+                return format!("{does} not have the instance's persistent volumes, which are on {hostname}");
             }
             Self::FixedPorts { .. } => return "cannot provide the fixed host ports".to_owned(),
             Self::Reserved { .. } => "reserved too much for other roles",
@@ -228,7 +234,7 @@ impl UnmetRequirement {
         format!("{has} {shortage}")
     }
 
-    /// Details of this agent, which has the smallest shortage of `agents` agents.
+    /// Details for a message about `agents` agents. `self` is the smallest shortage among them.
     pub(super) fn details(&self, agents: usize) -> Option<String> {
         let at_most = if agents == 1 { "" } else { "at most " };
         Some(match self {
@@ -238,7 +244,11 @@ impl UnmetRequirement {
             Self::Ineligible(IneligibleReason::NotReconnected) => {
                 "not reconnected to the new leader yet".to_owned()
             }
-            Self::Ineligible(_) | Self::Relocating | Self::Constraint { has_own_instance: true, .. } => {
+            Self::Ineligible(_)
+            | Self::Relocating
+            | Self::HasInstance
+            | Self::VolumesElsewhere { .. }
+            | Self::Constraint { has_own_instance: true, .. } => {
                 return None;
             }
             Self::Unreachable { since } => format!("since {since}"),
@@ -261,7 +271,7 @@ impl UnmetRequirement {
     /// Whether the agent meets the requirement after a task with these resources has ended.
     pub(super) fn is_met_with(&self, freed: &Resources) -> bool {
         match self {
-            Self::Resource { kind, requested, free } => *requested <= free.plus(kind.of(freed)),
+            Self::Resource { kind, requested, free } => *requested <= free.plus(freed.amount(*kind)),
             Self::Ports { requested, free } => {
                 *requested <= free + usize::try_from(freed.ports.count()).unwrap_or(usize::MAX)
             }
@@ -277,6 +287,8 @@ impl UnmetRequirement {
         let (requested, free) = match self {
             Self::Resource { requested, free, .. } => (requested.thousandths(), free.thousandths()),
             Self::Ports { requested, free } => (*requested as u64, *free as u64),
+            // Ports in use can become free, so they are a smaller shortage than ports that are not offered.
+            Self::FixedPorts { not_offered, .. } if not_offered.is_empty() => return 999,
             _ => return 1_000,
         };
         requested.saturating_sub(free).saturating_mul(1_000).checked_div(requested).unwrap_or(0)

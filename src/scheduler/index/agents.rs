@@ -11,7 +11,7 @@ use crate::domain::{
 use crate::scheduler::hash_map::FixedHashMap;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{ports, rank};
-use crate::state::{AgentRow, Placement};
+use crate::state::{AgentRow, Placement, TaskRow};
 
 /// An attribute with more values than this does not divide agents into classes. Constraints on it are checked
 /// for each agent, like those on the hostname.
@@ -71,7 +71,7 @@ impl Agent {
 /// Agents with the same values of all class attributes, for which constraints give the same result.
 #[derive(Clone, Debug)]
 pub(super) struct Class {
-    /// The agent for which the class was created. It may have left since.
+    /// The agent for which the class was created. It may have left the class since.
     pub(super) example: Arc<AgentInfo>,
     pub(super) takes_containers: bool,
     pub(super) tree: Tree,
@@ -83,6 +83,15 @@ pub(super) struct Class {
 
 /// Whether agents run containers, and their values of the class attributes.
 type ClassKey = (bool, Vec<Option<String>>);
+
+/// The result for an instance that returns to the agent with its volumes.
+pub(super) enum Returning {
+    Placed(Box<Placement>),
+    /// Another instance returns to the same agent. The next cycle can place this one.
+    Later,
+    /// The agent has no room, or gets no tasks now.
+    Blocked,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agents {
@@ -114,7 +123,7 @@ impl Agents {
         &self.agents[number as usize]
     }
 
-    /// The number of an agent. Adds the agent if it is new.
+    /// The agent's position in `agents`. Adds the agent if it is new.
     pub(super) fn number(&mut self, id: &AgentId) -> u32 {
         if let Some(number) = self.numbers.get(id) {
             return *number;
@@ -192,6 +201,31 @@ impl Agents {
         }
     }
 
+    /// Places an instance on the agent of its latest task, which keeps that task's resources for it.
+    pub(super) fn place_returning(
+        &mut self,
+        requirements: &Requirements,
+        instance: &InstanceId,
+        task: &TaskRow,
+    ) -> Returning {
+        let number = self.number(&task.agent);
+        let agent = &mut self.agents[number as usize];
+        let Some(row) = agent.row.clone() else { return Returning::Blocked };
+        if agent.is_assumed {
+            return Returning::Later; // The resources below do not include other placements of this cycle.
+        }
+        let mut released = AgentRow::clone(&row);
+        released.release(task);
+        (agent.available, agent.pools) = (released.available(), released.pools());
+        let can_run = !requirements.needs_containers || row.takes_containers();
+        if !can_run || !agent.has_room(requirements) {
+            self.record(number, Some(&row));
+            return Returning::Blocked;
+        }
+        let attempt = task.attempt.saturating_add(1);
+        Returning::Placed(Box::new(self.place(number, requirements, instance.clone(), attempt)))
+    }
+
     /// Places an instance on an agent that [has room](Agent::has_room) for it.
     pub(super) fn place(
         &mut self,
@@ -207,7 +241,8 @@ impl Agents {
         } else {
             let free = ResourcePools::available_of(agent.pools.as_ref(), &agent.available, accepted);
             let seed = ports::seed_of(&TaskId::of(&instance, attempt));
-            let ports = ports::assign(&requirements.ports, &free.ports, seed);
+            let freed = agent.row.as_ref().map(|row| row.freed_ports.as_slice()).unwrap_or_default();
+            let ports = ports::assign(&requirements.ports, &free.ports, freed, seed);
             assert!(ports.is_some(), "{} has no {:?} in {}", agent.id, requirements.ports, free.ports);
             ports.unwrap_or_default()
         };
@@ -252,7 +287,7 @@ impl Agents {
     /// Records that an agent may have become eligible for an app, or better for it.
     pub(super) fn record_improvement(&mut self, number: u32) {
         if self.improved.len() >= self.agents.len() / 4 + IMPROVED_MIN {
-            // One more, so that all earlier positions become invalid.
+            // Skip one position, so that all earlier positions become invalid.
             self.improved_start += self.improved.len() as u64 + 1;
             self.improved.clear();
         }

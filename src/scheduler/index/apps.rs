@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::search::{InstancesByAgent, Order, Search};
-use crate::domain::{AppVersion, InstanceId, SpecVersion, Strategy, Timestamp};
+use crate::domain::{AppId, AppVersion, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::scheduler::constraints::ConstraintSet;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::scorer::Scorer;
-use crate::state::{AppRow, ClusterState};
+use crate::state::ClusterState;
 
 /// Sort key of a pending instance: time since which it is pending, and its id.
 pub(super) type QueueKey = (Timestamp, InstanceId);
@@ -16,22 +16,32 @@ pub(super) type QueueKey = (Timestamp, InstanceId);
 pub(super) struct App {
     /// `None` if the app does not exist.
     pub(super) version: Option<SpecVersion>,
-    /// End of the backoff after failures.
-    pub(super) backoff_until: Option<Timestamp>,
+    /// The first version with the current configuration.
+    config: SpecVersion,
+    /// When the backoff after failures ends: first for earlier configurations, then for the current configuration.
+    backoffs_until: [Option<Timestamp>; 2],
     /// Instances of all versions.
     pub(super) instances: InstancesByAgent,
-    pub(super) groups: BTreeMap<SpecVersion, Group>,
+    pub(super) groups: BTreeMap<SpecVersion, PendingInstances>,
     /// Whether the app is in `PlacementIndex::changed`.
     pub(super) is_changed: bool,
 }
 
 impl App {
-    pub(super) fn record(&mut self, row: Option<&AppRow>) {
-        self.version = row.map(|row| row.version);
-        self.backoff_until = row.and_then(|row| row.delay).map(|delay| delay.until());
+    pub(super) fn record(&mut self, state: &ClusterState, id: &AppId) {
+        self.version = state.version_to_launch(id);
+        self.config = state.current(id).map(|current| current.last_config_change).unwrap_or_default();
+        let versions = [SpecVersion::default(), self.version.unwrap_or_default()];
+        self.backoffs_until = versions.map(|version| Some(state.launch_delay(id, version)?.until()));
     }
 
-    /// Drops demands whose constraints count instances, so that they are counted again. Whether there were any.
+    pub(super) fn backoff_until(&self, version: SpecVersion) -> Option<Timestamp> {
+        let [old, current] = self.backoffs_until;
+        if version < self.config { old } else { current }
+    }
+
+    /// Drops demands whose constraints count instances, so that the instances are counted again. Returns whether it
+    /// dropped any demand.
     pub(super) fn drop_instance_counts(&mut self) -> bool {
         let mut dropped = false;
         for group in self.groups.values_mut() {
@@ -45,12 +55,12 @@ impl App {
 
 /// Pending instances of one version of an app.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Group {
+pub(super) struct PendingInstances {
     /// Pending instances with the number of their next attempt.
     pub(super) pending: BTreeMap<QueueKey, u32>,
     /// The group's key in the queue, and its number of pending instances at that time.
     pub(super) queued: Option<(QueueKey, usize)>,
-    /// `None` until instances are pending, and after changes that require a new one.
+    /// `None` until instances are pending, and after changes that invalidate the demand.
     pub(super) demand: Option<Demand>,
 }
 
@@ -58,7 +68,7 @@ pub(super) struct Group {
 #[derive(Clone, Debug)]
 pub(super) struct Demand {
     pub(super) requirements: Requirements,
-    /// The scorer in it counts no instances yet.
+    /// For `Order::Scored`, the scorer has no instance counts; each new search adds them to a copy.
     pub(super) order: Order,
     /// Instances of older versions do not count for its constraints.
     pub(super) counts_from: SpecVersion,

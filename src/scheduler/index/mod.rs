@@ -28,15 +28,16 @@ mod update;
 
 use std::collections::BTreeSet;
 
-use self::agents::Agents;
+use self::agents::{Agents, Returning};
 use self::apps::{App, Demand};
 use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
 use super::hash_map::FixedHashMap;
+use super::requirements::Requirements;
 use super::scorer::Scorer;
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
-use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, Table};
+use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
 
 /// Maximum entries that searches keep for the next cycle, about 10 MiB. If there are more, all are dropped.
 const SEARCH_ENTRIES_MAX: usize = 1 << 18;
@@ -46,11 +47,13 @@ const SEARCH_ENTRIES_MAX: usize = 1 << 18;
 pub struct PlacementIndex {
     agents: Agents,
     apps: FixedHashMap<AppId, App>,
-    /// Groups with pending instances, the longest pending first.
+    /// App versions with pending instances, the longest pending first.
     queue: BTreeSet<(Timestamp, InstanceId, AppId, SpecVersion)>,
-    /// Number of pending instances in these groups.
+    /// Number of pending instances in `queue`.
     pending: usize,
-    /// Apps whose groups the next update refreshes.
+    /// Pending instances that return to the agents with their volumes.
+    returning: BTreeSet<InstanceId>,
+    /// Apps whose queue entries the next update refreshes.
     changed: Vec<AppId>,
     /// Placements of the last cycle.
     assumed: FixedHashMap<InstanceId, Assumption>,
@@ -76,6 +79,7 @@ struct IndexedState {
     index: u64,
     agents: Table<AgentId, AgentRow>,
     apps: Table<AppId, AppRow>,
+    runs: Table<AppId, RunRow>,
     versions: Table<(AppId, SpecVersion), AppVersion>,
     instances: Table<InstanceId, InstanceRow>,
 }
@@ -87,6 +91,7 @@ impl IndexedState {
             index: state.index,
             agents: state.agents.clone(),
             apps: state.apps.clone(),
+            runs: state.runs.clone(),
             versions: state.versions.clone(),
             instances: state.instances.clone(),
         }
@@ -124,6 +129,7 @@ impl PlacementIndex {
         self.update(state);
         self.agents.exclude(excluded);
         let mut report = CycleReport::default();
+        self.place_returning(state, now, max, &mut report);
         let queue = std::mem::take(&mut self.queue);
         for (.., app, version) in &queue {
             if report.placements.len() >= max {
@@ -138,18 +144,53 @@ impl PlacementIndex {
             groups.filter_map(|group| group.demand.as_mut()).for_each(|demand| demand.search = None);
             self.search_entries = 0;
         }
-        report.left = self.pending - report.placements.len();
+        report.left = self.pending() - report.placements.len();
         report
     }
 
     /// Whether instances are pending in the state of the last update.
     pub fn has_pending(&self) -> bool {
-        self.pending > 0
+        self.pending() > 0
     }
 
     /// Number of instances that are pending in the state of the last update.
     pub fn pending(&self) -> usize {
-        self.pending
+        self.pending + self.returning.len()
+    }
+
+    /// Places instances on the agents that have their volumes, before others can take their ports. Constraints were checked
+    /// when the volumes were created.
+    fn place_returning(
+        &mut self,
+        state: &ClusterState,
+        now: Timestamp,
+        max: usize,
+        report: &mut CycleReport,
+    ) {
+        for id in &self.returning {
+            let Some(row) = state.instances.get(id) else { continue };
+            let Some((task, content)) = row.returning_task().zip(state.app_version_of(row)) else { continue };
+            let delay = state.launch_delay(&row.app, row.version).map(|delay| delay.until());
+            if let Some(until) = delay.filter(|until| *until > now) {
+                report.check_at(until);
+                report.add_pending(&row.app, 1).backing_off_until = Some(until);
+                continue;
+            }
+            let requirements = Requirements::of_spec(&content.spec);
+            let placement = if report.placements.len() < max {
+                self.agents.place_returning(&requirements, id, task)
+            } else {
+                Returning::Later
+            };
+            match placement {
+                Returning::Placed(placement) => report.placements.push(*placement),
+                Returning::Later => report.check_at(now),
+                Returning::Blocked => {
+                    report.add_pending(&row.app, 1);
+                    report.blocked.push((row.app.clone(), row.version));
+                }
+            }
+        }
     }
 
     /// Places as many instances of one version as fit, until the report has `max` placements.
@@ -162,9 +203,10 @@ impl PlacementIndex {
         report: &mut CycleReport,
     ) {
         let Some(app) = self.apps.get_mut(id) else { unreachable!("{id} is queued but not indexed") };
+        let backoff_until = app.backoff_until(version);
         let Some(group) = app.groups.get_mut(&version) else { unreachable!("{id} {version:?} is queued") };
         let pending = group.pending.len();
-        if let Some(until) = app.backoff_until.filter(|until| *until > now) {
+        if let Some(until) = backoff_until.filter(|until| *until > now) {
             report.check_at(until);
             report.add_pending(id, pending).backing_off_until = Some(until);
             return;
@@ -259,7 +301,7 @@ impl PlacementIndex {
         Search::new(Context::new(&self.agents, demand, &app.instances), order)
     }
 
-    /// Counts the present instances in a scorer.
+    /// Adds to `scorer` the instances of the app and of the apps that its affinities name.
     fn count_instances(&self, app: &App, mut scorer: Scorer) -> Scorer {
         for (agent, instances) in &app.instances {
             if let Some(info) = self.agents.get(*agent).info() {

@@ -61,7 +61,7 @@ fn place_one(
 ) -> Option<Placement> {
     let state = view.state;
     let mut requirements = Requirements::of(state, content);
-    requirements.constraints.add_placements(state, content, placements);
+    requirements.add_placements(state, content, placements);
     let instances_on = |agent: &AgentId| {
         let rows = state.app_instances(&content.app).filter_map(|row| row.task.as_ref());
         let recorded = rows.filter(|task| task.is_live() && task.agent == *agent).count();
@@ -90,8 +90,8 @@ fn place_one(
     })?;
     let attempt = instance.task.as_ref().map_or(0, |task| task.attempt) + 1;
     let seed = ports::seed_of(&TaskId::of(&instance.id, attempt));
-    let ports =
-        ports::assign(&requirements.ports, &best.available_to(&requirements.accepted).ports, seed).unwrap();
+    let free = best.available_to(&requirements.accepted);
+    let ports = ports::assign(&requirements.ports, &free.ports, &best.agent.freed_ports, seed).unwrap();
     let resources = requirements.resources(&ports);
     let reserved_part = best
         .pools

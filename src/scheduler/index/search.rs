@@ -5,8 +5,9 @@
 //! the search replaces it by its children.
 //!
 //! With `Order::Spread`, placements only lower scores. With other orders they can raise them; `record_placement`
-//! then adds the agent again. So the score of a candidate is never too low; one that is too high is corrected
-//! when the candidate becomes the first. Agents that improve for other reasons are in the log of improvements,
+//! then adds the agent again. So the score of a candidate is never too low; a score that is too high is corrected
+//! when the candidate reaches the top of the heap. Agents that improve for other reasons are in the log of
+//! improvements,
 //! from which the search adds them when it continues in a later cycle. An app that fits nowhere therefore costs
 //! only a check of these agents.
 
@@ -97,7 +98,7 @@ pub(super) struct Search {
     buckets: Vec<Bucket>,
     /// Positions of buckets by class; `None` for classes that are never eligible.
     bucket_of_class: Vec<Option<usize>>,
-    /// Positions of buckets by the bucket of the class and the value ids of spreads.
+    /// For `Order::Scored`: positions in `buckets`, keyed by the class's bucket and the agent's spread value ids.
     bucket_of_values: BTreeMap<(usize, Box<[u32]>), usize>,
     /// Agents that a constraint rejected and may allow later.
     rejected: Vec<u32>,
@@ -273,7 +274,9 @@ impl Search {
         let agent = context.agents.get(number);
         let bucket = self.bucket_of_class.get(agent.class).copied().flatten()?;
         let on_agent = context.instances.get(&number).copied().unwrap_or_default();
-        if on_agent.relocating > 0 || !agent.has_room(context.requirements) {
+        let is_occupied =
+            on_agent.relocating > 0 || (context.requirements.one_per_agent && on_agent.live > 0);
+        if is_occupied || !agent.has_room(context.requirements) {
             return None;
         }
         let target = Target::Agent { id: Reverse(agent.id.clone()), number };

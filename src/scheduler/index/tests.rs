@@ -32,7 +32,7 @@ fn some_agent((_, id, a, b): Dice) -> AgentBuilder {
         .run(u64::from(b));
     let agent = if a % 5 == 0 { agent } else { agent.attribute("rack", &format!("r{}", b % 4)) };
     let agent = match a.wrapping_add(b) % 7 {
-        // Reservations are at most what the agent has: others are refused when they register.
+        // Reservations are at most what the agent has; otherwise its registration is refused.
         0 => agent.keep("db", 0.5, 64.0, (a % 6 > 0).then_some((31_001, 31_001))),
         1 => agent.keep("db", f64::from(a % 7) / 2.0 + 0.5, 32.0, None).keep("ml", 0.0, 32.0, None),
         2 => agent.keep("ml", 0.25, 64.0, Some((31_000, 31_000))),

@@ -7,10 +7,13 @@ use crate::scheduler::requirements::Requirements;
 /// Position of the root. Node `i` has the children `2i` and `2i + 1`.
 pub(super) const ROOT: usize = 1;
 
-/// The largest amounts at or below a node, in order: cpus, memory, disk, gpus, ports, the number of
-/// standard slices (one CPU with 4 GiB, so that an agent with many CPUs and another one with much memory
-/// do not add up to one with both), the score, and the score for bin-packing plus 1, so that it is 0 without
-/// agents.
+/// The largest amounts at or below a node, in this order:
+///
+/// * CPUs, memory, disk, GPUs and ports.
+/// * Slices of one CPU with 4 GiB. Without them, an agent with many CPUs and another with much memory would
+///   look like one agent that has both.
+/// * The score.
+/// * The bin-packing score plus 1. The value 0 marks a subtree without agents.
 ///
 /// Free amounts are rounded up and requested ones down, so that no agent with enough room is skipped.
 /// Memory and disk are in MiB, because 4 TiB in thousandths do not fit into 32 bits.
@@ -112,7 +115,7 @@ impl Tree {
         &self.nodes[at]
     }
 
-    /// The number of the leaf at a position, if it is one.
+    /// The number of the leaf at a position, or `None` for an inner node.
     pub(super) fn leaf_at(&self, at: usize) -> Option<usize> {
         at.checked_sub(self.capacity())
     }

@@ -6,30 +6,32 @@ use crate::domain::{AgentId, AppId, InstanceId, SpecVersion, Timestamp};
 use crate::scheduler::constraints;
 use crate::state::{ClusterState, InstanceRow};
 
-/// The index is rebuilt if it has more agents than twice those of the state plus this number.
+/// Removed agents stay in the index. It is rebuilt above `2 * agents in the state + REMOVED_AGENTS_MAX` agents.
 const REMOVED_AGENTS_MAX: usize = 1_024;
 
 /// The properties of an instance that the index depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Usage<'a> {
+struct IndexedInstance<'a> {
     version: SpecVersion,
-    /// For a pending instance, the time since which it is pending and the number of its next attempt.
+    /// For a pending instance, the time since which it is pending and the number of its next attempt. `None` if it returns
+    /// to its agent.
     pending: Option<(Timestamp, u32)>,
-    /// Agent on which the instance uses resources.
+    /// Agent on which the instance runs, or to which it returns.
     agent: Option<&'a AgentId>,
     is_relocating: bool,
     /// Whether the app's constraints count it.
     is_counted: bool,
 }
 
-impl<'a> Usage<'a> {
+impl<'a> IndexedInstance<'a> {
     fn of(row: &'a InstanceRow) -> Self {
-        let task = row.task.as_ref();
+        let (task, returning) = (row.task.as_ref(), row.returning_task());
         let attempt = task.map_or(0, |task| task.attempt).saturating_add(1);
+        let is_pending = row.is_pending() && returning.is_none();
         Self {
             version: row.version,
-            pending: row.is_pending().then_some((row.pending_since, attempt)),
-            agent: task.filter(|task| task.is_live()).map(|task| &task.agent),
+            pending: is_pending.then_some((row.pending_since, attempt)),
+            agent: task.filter(|task| task.is_live()).or(returning).map(|task| &task.agent),
             is_relocating: row.is_relocating(),
             is_counted: constraints::counted_task(row).is_some(),
         }
@@ -88,15 +90,17 @@ impl PlacementIndex {
                 mark_changed(&mut self.changed, id, app);
             }
         }
-        for change in state.apps.changes_since(&old.apps) {
-            if let Some(app) = self.apps.get_mut(change.key) {
+        let apps = state.apps.changes_since(&old.apps).into_iter().map(|change| change.key);
+        let runs = state.runs.changes_since(&old.runs).into_iter().map(|change| change.key);
+        for id in apps.chain(runs) {
+            if let Some(app) = self.apps.get_mut(id) {
                 let version = app.version;
-                app.record(change.after.map(|row| &**row));
+                app.record(state, id);
                 if app.version != version {
-                    // `GROUP_BY` depends on the number of instances of the current version.
+                    // `GROUP_BY` depends on the desired number of instances, which the current version sets.
                     app.drop_instance_counts();
                 }
-                mark_changed(&mut self.changed, change.key, app);
+                mark_changed(&mut self.changed, id, app);
             }
         }
     }
@@ -104,20 +108,24 @@ impl PlacementIndex {
     fn update_instances(&mut self, old: &IndexedState, state: &ClusterState) {
         let mut all_assumed = std::mem::take(&mut self.assumed);
         for change in state.instances.changes_since(&old.instances) {
+            match change.after.filter(|row| row.returning_task().is_some()) {
+                Some(_) => self.returning.insert(change.key.clone()),
+                None => self.returning.remove(change.key),
+            };
             let assumed = all_assumed.remove(change.key);
             let before = match &assumed {
-                Some(assumed) => Some(Usage::of_assumed(assumed)),
-                None => change.before.map(|row| Usage::of(row)),
+                Some(assumed) => Some(IndexedInstance::of_assumed(assumed)),
+                None => change.before.map(|row| IndexedInstance::of(row)),
             };
-            let after = change.after.map(|row| Usage::of(row));
+            let after = change.after.map(|row| IndexedInstance::of(row));
             if let Some(row) = change.after.or(change.before) {
                 self.replace(state, &row.app, change.key, before, after);
             }
         }
         // Placements that were not recorded: the instances are still pending.
         for (id, assumed) in &all_assumed {
-            let after = state.instances.get(id).map(|row| Usage::of(row));
-            self.replace(state, &assumed.app, id, Some(Usage::of_assumed(assumed)), after);
+            let after = state.instances.get(id).map(|row| IndexedInstance::of(row));
+            self.replace(state, &assumed.app, id, Some(IndexedInstance::of_assumed(assumed)), after);
         }
         all_assumed.clear();
         self.assumed = all_assumed;
@@ -128,12 +136,12 @@ impl PlacementIndex {
         state: &ClusterState,
         app: &AppId,
         instance: &InstanceId,
-        before: Option<Usage<'_>>,
-        after: Option<Usage<'_>>,
+        before: Option<IndexedInstance<'_>>,
+        after: Option<IndexedInstance<'_>>,
     ) {
         if before != after {
-            before.into_iter().for_each(|usage| self.add_or_remove(state, app, instance, usage, false));
-            after.into_iter().for_each(|usage| self.add_or_remove(state, app, instance, usage, true));
+            before.into_iter().for_each(|indexed| self.add_or_remove(state, app, instance, indexed, false));
+            after.into_iter().for_each(|indexed| self.add_or_remove(state, app, instance, indexed, true));
         }
     }
 
@@ -143,42 +151,42 @@ impl PlacementIndex {
         state: &ClusterState,
         id: &AppId,
         instance: &InstanceId,
-        usage: Usage<'_>,
+        indexed: IndexedInstance<'_>,
         is_added: bool,
     ) {
-        if usage.pending.is_none() && usage.agent.is_none() {
+        if indexed.pending.is_none() && indexed.agent.is_none() {
             return;
         }
         let app = self.apps.entry(id.clone()).or_insert_with(|| {
             let mut app = App::default();
-            app.record(state.apps.get(id).map(|row| &**row));
+            app.record(state, id);
             app
         });
         mark_changed(&mut self.changed, id, app);
-        if let Some((since, attempt)) = usage.pending {
-            let pending = &mut app.groups.entry(usage.version).or_default().pending;
+        if let Some((since, attempt)) = indexed.pending {
+            let pending = &mut app.groups.entry(indexed.version).or_default().pending;
             let key = (since, instance.clone());
             let old = if is_added { pending.insert(key, attempt) } else { pending.remove(&key) };
             assert_eq!(old.is_some(), !is_added, "{instance} is pending since {since:?}: {old:?}");
         }
-        let Some(agent) = usage.agent else { return };
+        let Some(agent) = indexed.agent else { return };
         let number = self.agents.number(agent);
         let on_agent = app.instances.entry(number).or_default();
         if is_added {
             on_agent.live += 1;
-            on_agent.relocating += u32::from(usage.is_relocating);
+            on_agent.relocating += u32::from(indexed.is_relocating);
         } else {
             assert!(on_agent.live > 0, "{instance} is on {agent}, which has no instance of {id}");
             on_agent.live -= 1;
-            on_agent.relocating -= u32::from(usage.is_relocating);
+            on_agent.relocating -= u32::from(indexed.is_relocating);
             if on_agent.live == 0 {
                 app.instances.remove(&number);
             }
             self.agents.record_instance_end(number);
         }
-        let Some(info) = self.agents.get(number).info().filter(|_| usage.is_counted) else { return };
+        let Some(info) = self.agents.get(number).info().filter(|_| indexed.is_counted) else { return };
         for demand in app.groups.values_mut().filter_map(|group| group.demand.as_mut()) {
-            if demand.counts(usage.version) {
+            if demand.counts(indexed.version) {
                 let constraints = &mut demand.requirements.constraints;
                 if is_added {
                     constraints.add_instance(info);

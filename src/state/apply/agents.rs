@@ -8,10 +8,11 @@ use crate::domain::{
     Timestamp,
 };
 use crate::state::cluster_state::DerivedIndex;
-use crate::state::{AgentAvailability, AgentRow, ClusterState, DrainRow, Event, Refusal};
+use crate::state::event::{AgentChange, InstanceChange};
+use crate::state::{AgentAvailability, AgentRow, ClusterState, DrainRow, Refusal};
 
-/// Whether `new` may replace the registered run of an agent. For a run from another data directory
-/// `dispatcher::registration` has checked that the registered one is not connected.
+/// Whether `new` may replace the registered run of an agent. For a run from another data directory,
+/// `dispatcher::registration` has checked that the registered run is not connected.
 fn can_take_over(known: &Incarnation, new: &Incarnation) -> bool {
     known.can_coexist_with(new) || !new.is_superseded_by(known)
 }
@@ -45,13 +46,14 @@ pub(super) fn register(
             availability: AgentAvailability::Registered,
             identity_token: identity_token.cloned(),
             held_ports: held.clone(),
+            freed_ports: Vec::new(),
             conditions: AgentConditions::default(),
             used: Resources::default(),
             reserved_part: Reserved::new(),
         };
+        record.agent_event(&row, AgentChange::Joined);
         state.agents.insert(info.id.clone(), row);
         state.agents_changed_at = DerivedIndex(state.index);
-        record.event(Event::AgentRegistered(info.id.clone()));
         return;
     };
     if !can_take_over(&row.info.incarnation, &info.incarnation) {
@@ -74,12 +76,14 @@ pub(super) fn register(
     row.info = Arc::new(AgentInfo { id: row.info.id.clone(), ..info.clone() });
     row.availability = AgentAvailability::Registered;
     row.held_ports = held.clone();
+    record.agent_event(row, AgentChange::Registered);
     state.agents_changed_at = DerivedIndex(state.index);
-    record.event(Event::AgentRegistered(info.id.clone()));
     for id in live_ids(state, &info.id) {
-        if let Some(task) = state.instances.get_mut(&id).and_then(|row| row.task.as_mut()) {
-            task.unreachable_since = None;
-            task.inactive = false;
+        let Some(row) = state.instances.get_mut(&id) else { continue };
+        let Some(task) = row.task.as_mut() else { continue };
+        task.inactive = false;
+        if task.unreachable_since.take().is_some() {
+            record.instance_event(row, InstanceChange::Reachable);
         }
     }
 }
@@ -90,7 +94,7 @@ pub(super) fn set_held_ports(
     ports: &PortRanges,
     record: &mut Recorder,
 ) {
-    set(state, agent, ports, |row| &mut row.held_ports, Event::HeldPortsChanged, record);
+    set(state, agent, ports, |row| &mut row.held_ports, AgentChange::HeldPortsChanged, record);
 }
 
 pub(super) fn set_agent_conditions(
@@ -99,7 +103,8 @@ pub(super) fn set_agent_conditions(
     conditions: &AgentConditions,
     record: &mut Recorder,
 ) {
-    set(state, agent, conditions, |row| &mut row.conditions, Event::AgentConditionsChanged, record);
+    let change = AgentChange::ConditionsChanged(conditions.clone());
+    set(state, agent, conditions, |row| &mut row.conditions, change, record);
 }
 
 fn set<T: Clone + PartialEq>(
@@ -107,7 +112,7 @@ fn set<T: Clone + PartialEq>(
     agent: &AgentId,
     value: &T,
     field: fn(&mut AgentRow) -> &mut T,
-    event: fn(AgentId) -> Event,
+    change: AgentChange,
     record: &mut Recorder,
 ) {
     let Some(row) = state.agents.get_mut(agent) else {
@@ -116,7 +121,7 @@ fn set<T: Clone + PartialEq>(
     let known = field(row);
     if known != value {
         *known = value.clone();
-        record.event(event(agent.clone()));
+        record.agent_event(row, change);
     }
 }
 
@@ -139,33 +144,38 @@ pub(super) fn mark_unreachable(
     }
     let since = since.min(now);
     row.availability = AgentAvailability::Unreachable { since };
-    record.event(Event::AgentUnreachable(agent.clone()));
+    record.agent_event(row, AgentChange::Unreachable);
     for id in live_ids(state, agent) {
-        if let Some(task) = state.instances.get_mut(&id).and_then(|row| row.task.as_mut()) {
-            task.unreachable_since.get_or_insert(since);
+        let Some(row) = state.instances.get_mut(&id) else { continue };
+        let Some(task) = row.task.as_mut() else { continue };
+        if task.unreachable_since.is_none() {
+            task.unreachable_since = Some(since);
+            record.instance_event(row, InstanceChange::Unreachable);
         }
     }
 }
 
-/// Marks all desired instances on the agent for relocation. No instances are added later, since launches on a
-/// draining agent are refused.
+/// Marks the agent's desired instances without persistent volumes for relocation. No instances are added later, since
+/// launches on a draining agent are refused.
 pub(super) fn drain(
     state: &mut ClusterState,
     agent: &AgentId,
     deadline: Option<Timestamp>,
     record: &mut Recorder,
 ) {
-    if !state.agents.contains(agent) {
+    let Some(row) = state.agents.get(agent) else {
         return record.refuse(Refusal::UnknownAgent(agent.clone()));
-    }
+    };
     let known = state.drains.get(agent).map(|drain| **drain);
     let drain = DrainRow { since: known.map_or(state.now, |drain| drain.since), deadline };
     if known == Some(drain) {
         return;
     }
+    record.agent_event(row, AgentChange::Draining { deadline });
     state.drains.insert(agent.clone(), drain);
-    record.event(Event::AgentDrainChanged(agent.clone()));
-    for id in live_ids(state, agent) {
+    // Instances with persistent volumes stay with their data.
+    let moving = state.live_instances_on(agent).filter(|row| !state.is_resident(row));
+    for id in moving.map(|row| row.id.clone()).collect::<Vec<_>>() {
         if let Some(row) = state.instances.get_mut(&id).filter(|row| row.goal == Goal::Running) {
             row.relocation_reason.get_or_insert_with(|| "its agent is draining".to_owned());
         }
@@ -173,18 +183,34 @@ pub(super) fn drain(
 }
 
 pub(super) fn activate(state: &mut ClusterState, agent: &AgentId, record: &mut Recorder) {
-    if !state.agents.contains(agent) {
+    let Some(row) = state.agents.get(agent) else {
         return record.refuse(Refusal::UnknownAgent(agent.clone()));
-    }
+    };
     if state.drains.remove(agent).is_none() {
         return;
     }
-    record.event(Event::AgentDrainChanged(agent.clone()));
+    record.agent_event(row, AgentChange::Activated);
     for id in live_ids(state, agent) {
         if let Some(row) = state.instances.get_mut(&id) {
             row.relocation_reason = None;
         }
     }
+}
+
+pub(super) fn remove(state: &mut ClusterState, agent: &AgentId, record: &mut Recorder) {
+    let Some(row) = state.agents.get(agent) else {
+        return record.refuse(Refusal::UnknownAgent(agent.clone()));
+    };
+    if row.availability == AgentAvailability::Registered {
+        return record.refuse(Refusal::AgentReturned(agent.clone()));
+    }
+    if state.instances_occupying(agent).next().is_some() {
+        return record.refuse(Refusal::AgentInUse(agent.clone()));
+    }
+    record.agent_event(row, AgentChange::Removed);
+    state.drains.remove(agent);
+    state.agents.remove(agent);
+    state.agents_changed_at = DerivedIndex(state.index);
 }
 
 fn live_ids(state: &ClusterState, agent: &AgentId) -> Vec<InstanceId> {

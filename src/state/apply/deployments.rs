@@ -1,40 +1,49 @@
 //! Applies commands about deployments and versions of apps.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::Recorder;
-use crate::domain::{AppId, AppVersion, DeploymentId, SpecVersion};
+use super::instances::{remove_detached, upgrade_pending};
+use super::rollouts::{begin_step, keep_instances};
+use super::{Recorder, is_repeated};
+use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion};
+use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
-    AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentRow, Event, Refusal, RequestRow,
-    StartDeployment,
+    AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment,
+    Event, Refusal, RequestRow, StartDeployment,
 };
+
+/// Number of ended deployments that are kept.
+const ENDED_DEPLOYMENTS_MAX: usize = 100;
 
 /// Versions kept per app, besides those in use. Source: Marathon's `zk_max_versions`.
 const VERSIONS_KEPT: usize = 50;
 
 pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &mut Recorder) {
-    if let Some(request) = &start.request
-        && let Some(row) = state.requests.get(&request.key)
-    {
-        if row.digest != request.digest {
-            return record.refuse(Refusal::IdempotencyKeyReused);
-        }
-        return record.answer((**row).clone());
+    record.user = start.origin.as_ref().and_then(|origin| origin.user.clone());
+    if is_repeated(state, start.request.as_ref(), record) {
+        return;
     }
     let conflicts = match admit(state, start) {
         Ok(conflicts) => conflicts,
         Err(refusal) => return record.refuse(refusal),
     };
     for id in conflicts {
-        state.deployments.remove(&id);
-        record.event(Event::DeploymentCancelled(id));
+        let failure = start.failed.as_ref().filter(|(failed, _)| *failed == id);
+        let outcome = match failure {
+            Some((_, reason)) => DeploymentOutcome::Failed { reason: reason.clone() },
+            None => DeploymentOutcome::Cancelled,
+        };
+        end(state, &id, outcome, Some(start), record);
     }
     state.last_version = state.last_version.max(start.version);
     let changes: Vec<AppChangeRecord> =
-        start.changes.iter().map(|change| record_change(state, change, start.version, record)).collect();
+        start.changes.iter().map(|change| record_change(state, change, start, record)).collect();
+    state.record_group_version(start.version, changes.clone(), &start.groups);
     if let Some(request) = &start.request {
         let row = RequestRow {
             digest: request.digest.clone(),
+            run: None,
             deployment: start.id.clone(),
             version: start.version,
             created: changes.iter().any(|change| change.before.is_none()),
@@ -43,22 +52,68 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         };
         state.requests.insert(request.key.clone(), row);
     }
-    record.event(Event::DeploymentStarted(start.id.clone()));
-    if start.plan.steps.is_empty() {
-        return record.event(Event::DeploymentFinished(start.id.clone()));
-    }
     let row = DeploymentRow {
         id: start.id.clone(),
         version: start.version,
-        plan: start.plan.clone(),
+        plan: Arc::new(start.plan.clone()),
         steps_done: 0,
         changes,
+        started_at: state.now,
+        is_rollback: start.is_rollback,
     };
+    record_deployment(&row, DeploymentChange::Started, record);
+    let has_steps = !row.plan.steps.is_empty();
     state.deployments.insert(start.id.clone(), row);
+    if has_steps {
+        begin_step(state, &start.id);
+    } else {
+        end(state, &start.id, DeploymentOutcome::Succeeded, None, record);
+    }
+}
+
+/// Ends a deployment if it is running. `replaced_by` is the deployment that takes its place, if any.
+fn end(
+    state: &mut ClusterState,
+    id: &DeploymentId,
+    outcome: DeploymentOutcome,
+    replaced_by: Option<&StartDeployment>,
+    record: &mut Recorder,
+) {
+    let Some(row) = state.deployments.remove(id) else { return };
+    let is_upgraded_next =
+        |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
+    for app in row.plan.upgraded_apps() {
+        if let Some(row) = state.apps.get_mut(app) {
+            row.rollout = row.rollout.take().filter(|_| is_upgraded_next(app));
+            row.rollout.iter_mut().for_each(|rollout| rollout.paused = None);
+        }
+    }
+    let change = match &outcome {
+        DeploymentOutcome::Succeeded => DeploymentChange::Finished,
+        DeploymentOutcome::Cancelled => DeploymentChange::Cancelled,
+        DeploymentOutcome::Failed { reason } => DeploymentChange::Failed { reason: reason.clone() },
+    };
+    record_deployment(&row, change, record);
+    let replaced_by = replaced_by.map(|next| next.id.clone());
+    let ended = EndedDeployment { deployment: (*row).clone(), at: state.now, outcome, replaced_by };
+    state.ended_deployments.insert((state.index, id.clone()), ended);
+    if state.ended_deployments.len() > ENDED_DEPLOYMENTS_MAX {
+        let oldest = state.ended_deployments.iter().next().map(|(key, _)| key.clone());
+        oldest.into_iter().for_each(|key| {
+            state.ended_deployments.remove(&key);
+        });
+    }
 }
 
 /// Checks that a deployment still fits the state. Returns the deployments that it cancels.
 fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<DeploymentId>, Refusal> {
+    if let Some((failed, _)) = start.failed.as_ref().filter(|(failed, _)| !state.deployments.contains(failed))
+    {
+        return Err(Refusal::UnknownDeployment(failed.clone()));
+    }
+    if !start.groups.is_empty() && start.version <= state.last_version {
+        return Err(Refusal::GroupsChanged);
+    }
     for change in &start.changes {
         let found = state.apps.get(&change.app).map(|row| row.version);
         if found != change.expected || start.version <= state.last_version {
@@ -70,14 +125,18 @@ fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<Deployment
     let conflicts: Vec<DeploymentId> = state
         .deployments
         .values()
-        .filter(|row| affected.iter().any(|app| row.touches(app)))
+        .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()))
         .map(|row| row.id.clone())
         .collect();
     if !conflicts.is_empty() && !start.force {
         return Err(Refusal::Locked(conflicts));
     }
     check_ports(state, start)?;
-    Ok(conflicts)
+    let contents = start.changes.iter().filter_map(|change| change.content.as_ref());
+    match contents.filter_map(|content| state.kv.missing_file(&content.spec)).next() {
+        Some(key) => Err(Refusal::KeyChanged(key.to_owned())),
+        None => Ok(conflicts),
+    }
 }
 
 fn check_ports(state: &ClusterState, start: &StartDeployment) -> Result<(), Refusal> {
@@ -97,10 +156,20 @@ fn check_ports(state: &ClusterState, start: &StartDeployment) -> Result<(), Refu
 fn record_change(
     state: &mut ClusterState,
     change: &AppChange,
-    version: SpecVersion,
+    start: &StartDeployment,
     record: &mut Recorder,
 ) -> AppChangeRecord {
-    let app = change.app.clone();
+    let (app, version) = (change.app.clone(), start.version);
+    let kind = kind_of(state.current(&app), change.content.as_deref());
+    let event = AppEvent {
+        app: app.clone(),
+        change: kind,
+        version,
+        user: record.user.clone(),
+        origin: start.origin.clone(),
+        failure: start.failed.as_ref().map(|(_, reason)| reason.as_str().into()),
+    };
+    record.event(Event::App(Arc::new(event)));
     let known = state.apps.get(&app).map(|row| (**row).clone());
     let before = known.as_ref().map(|row| row.version);
     let ports = |content: &AppVersion| content.spec.service_ports();
@@ -109,26 +178,65 @@ fn record_change(
     state.service_ports.replace(&app, &old_ports, &new_ports);
     let after = change.content.as_ref().map(|content| {
         let config_changed = content.last_config_change == version;
+        state.kv.store_files(&content.spec);
         state.versions.insert((app.clone(), version), (**content).clone());
         let mut row = known.unwrap_or(AppRow {
             id: app.clone(),
             version,
             created: Some(version),
+            deployment: None,
             delay: None,
+            old_delay: None,
             last_failure: None,
+            rollout: None,
+            last_good: None,
         });
         row.version = version;
+        row.deployment = Some(start.id.clone());
         if config_changed {
-            row.delay = None; // Backoff belongs to the configuration.
+            row.old_delay = row.delay.take(); // Backoff belongs to the configuration.
         }
         state.apps.insert(app.clone(), row);
         version
     });
-    if after.is_none() {
-        state.apps.remove(&app);
+    match change.same_as.filter(|_| after.is_some()) {
+        Some(config) => keep_instances(state, &app, config, record),
+        None if after.is_none() => {
+            state.apps.remove(&app);
+            remove_detached(state, &app, record);
+        }
+        None => {}
     }
-    record.event(Event::AppChanged(app.clone()));
+    upgrade_pending(state, &app);
     AppChangeRecord { app, before, after }
+}
+
+fn kind_of(before: Option<&AppVersion>, after: Option<&AppVersion>) -> AppEventKind {
+    let (Some(before), Some(after)) = (before, after) else {
+        return if after.is_some() { AppEventKind::Created } else { AppEventKind::Removed };
+    };
+    match after.spec.diff(&before.spec) {
+        SpecChange::Nothing => AppEventKind::Restarted,
+        SpecChange::Scale => AppEventKind::Scaled { from: before.spec.instances, to: after.spec.instances },
+        SpecChange::Replace => AppEventKind::Updated,
+    }
+}
+
+pub(super) fn record_deployment(row: &DeploymentRow, change: DeploymentChange, record: &mut Recorder) {
+    let apps = match change {
+        DeploymentChange::StepFinished(step) => {
+            let step = usize::try_from(step).ok().and_then(|step| row.plan.steps.get(step));
+            step.map_or_else(Vec::new, |step| Plan { steps: vec![step.clone()] }.affected_apps())
+        }
+        _ => row.plan.affected_apps(),
+    };
+    // The plan is empty if nothing has to start or stop.
+    let changed = || row.changes.iter().map(|change| change.app.clone()).collect();
+    let apps = if apps.is_empty() { changed() } else { apps };
+    let (deployment, plan) = (row.id.clone(), LivePlan(Arc::clone(&row.plan)));
+    let user = record.user.clone();
+    let event = DeploymentEvent { deployment, version: row.version, change, apps, user, plan };
+    record.event(Event::Deployment(Arc::new(event)));
 }
 
 pub(super) fn finish_step(state: &mut ClusterState, id: &DeploymentId, step: u32, record: &mut Recorder) {
@@ -140,17 +248,44 @@ pub(super) fn finish_step(state: &mut ClusterState, id: &DeploymentId, step: u32
     }
     row.steps_done += 1;
     let is_done = usize::try_from(row.steps_done).is_ok_and(|done| done >= row.plan.steps.len());
-    record.event(Event::StepFinished(id.clone()));
-    if is_done {
-        state.deployments.remove(id);
-        record.event(Event::DeploymentFinished(id.clone()));
+    record_deployment(row, DeploymentChange::StepFinished(step), record);
+    if !is_done {
+        return begin_step(state, id);
     }
+    let changes = row.changes.clone();
+    for change in changes {
+        if let Some(app) = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after) {
+            app.last_good = change.after;
+        }
+    }
+    end(state, id, DeploymentOutcome::Succeeded, None, record);
 }
 
 pub(super) fn cancel(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
-    match state.deployments.remove(id) {
-        Some(_) => record.event(Event::DeploymentCancelled(id.clone())),
-        None => record.refuse(Refusal::UnknownDeployment(id.clone())),
+    if !state.deployments.contains(id) {
+        return record.refuse(Refusal::UnknownDeployment(id.clone()));
+    }
+    end(state, id, DeploymentOutcome::Cancelled, None, record);
+}
+
+/// Changes the number of instances without a new version, since the definition stays the same.
+pub(super) fn set_instances(
+    state: &mut ClusterState,
+    app: &AppId,
+    version: SpecVersion,
+    instances: u32,
+    record: &mut Recorder,
+) {
+    let found = state.apps.get(app).map(|row| row.version);
+    let content = state.versions.get_mut(&(app.clone(), version)).filter(|_| found == Some(version));
+    let Some(content) = content else {
+        return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
+    };
+    let from = std::mem::replace(&mut content.spec.instances, instances);
+    if from != instances {
+        let (change, user) = (AppEventKind::Scaled { from, to: instances }, record.user.clone());
+        let event = AppEvent { app: app.clone(), change, version, user, origin: None, failure: None };
+        record.event(Event::App(Arc::new(event)));
     }
 }
 
@@ -158,26 +293,34 @@ pub(super) fn reset_delay(state: &mut ClusterState, app: &AppId, record: &mut Re
     let Some(row) = state.apps.get_mut(app) else {
         return record.refuse(Refusal::UnknownApp(app.clone()));
     };
-    row.delay = None;
-    record.event(Event::DelayReset(app.clone()));
+    (row.delay, row.old_delay) = (None, None);
+    let (app, version) = (app.clone(), row.version);
+    let (change, user) = (AppEventKind::DelayReset, record.user.clone());
+    let event = AppEvent { app, change, version, user, origin: None, failure: None };
+    record.event(Event::App(Arc::new(event)));
 }
 
 /// Deletes versions that are not current, not among the latest [`VERSIONS_KEPT`] of an app, not used by
-/// an instance and not needed to roll back a deployment.
+/// an instance and not needed to roll back a deployment or a group.
 pub(super) fn drop_unused_versions(state: &mut ClusterState) {
     let mut used: BTreeSet<(AppId, SpecVersion)> =
         state.instances.values().map(|row| (row.app.clone(), row.version)).collect();
     for deployment in state.deployments.values() {
         used.extend(deployment.changes.iter().filter_map(|c| Some((c.app.clone(), c.before?))));
     }
+    // Restoring a group version undoes all later changes, which needs the app versions from before them.
+    let changes = state.group_versions.values().skip(1).flat_map(|row| &row.apps);
+    used.extend(changes.filter_map(|change| Some((change.app.clone(), change.before?))));
     for row in state.apps.values() {
         let kept: Vec<SpecVersion> = state.app_versions(&row.id).map(|(version, _)| version).collect();
         used.extend(kept.into_iter().rev().take(VERSIONS_KEPT).map(|version| (row.id.clone(), version)));
         used.insert((row.id.clone(), row.version));
+        used.extend(row.last_good.map(|version| (row.id.clone(), version)));
     }
     let unused: Vec<(AppId, SpecVersion)> =
         state.versions.iter().map(|(key, _)| key.clone()).filter(|key| !used.contains(key)).collect();
     for key in unused {
         state.versions.remove(&key);
     }
+    state.kv.drop_unused_files(state.versions.values().map(|version| &**version));
 }

@@ -5,8 +5,10 @@
 
 use super::Recorder;
 use super::instances::set_goal;
+use super::rollouts::record_progress;
 use crate::domain::{AppId, Goal, InstanceId, SpecVersion, TaskId};
-use crate::state::{ClusterState, Event, InstanceRow, Refusal, TaskDrain, TaskRow};
+use crate::state::event::InstanceChange;
+use crate::state::{ClusterState, InstanceRow, Refusal, TaskDrain, TaskRow};
 
 /// The drain that must precede a stop of this instance. `None` if no proxy sends it requests.
 pub(super) fn drain_before_stop(
@@ -19,7 +21,7 @@ pub(super) fn drain_before_stop(
     is_routed.then(|| TaskDrain { index: state.index, since: state.now, reason: reason.to_owned(), is_final })
 }
 
-/// Records that a task has to stop, after a drain if there is one. Returns `false` if it was asked to before.
+/// Records that a task has to stop, after a drain if there is one. Returns `false` if the task is already stopping.
 pub(super) fn request_stop(task: &mut TaskRow, drain: Option<TaskDrain>, reason: &str) -> bool {
     if task.is_stopping() {
         return false;
@@ -47,6 +49,9 @@ pub(super) fn decommission(
     let Some(min) = keep_serving else {
         return set_goal(state, ids, Goal::Decommissioned, reason, true, record);
     };
+    if state.is_paused(app) {
+        return record.refuse(Refusal::Paused(app.clone()));
+    }
     let serves = state.capacity_of(app);
     let mut surplus = state.app_instances(app).filter(|row| serves(row)).count();
     surplus = surplus.saturating_sub(usize::try_from(min).unwrap_or(usize::MAX));
@@ -61,6 +66,9 @@ pub(super) fn decommission(
         }
         stopped.push(id.clone());
     }
+    if stopped.iter().filter_map(|id| state.instances.get(id)).any(|row| state.is_outdated(row)) {
+        record_progress(state, app);
+    }
     set_goal(state, &stopped, Goal::Decommissioned, reason, false, record);
 }
 
@@ -71,11 +79,10 @@ pub(super) fn stop_drained(state: &mut ClusterState, tasks: &[(TaskId, u64)], re
         else {
             continue; // It has ended or returned to service.
         };
-        let Some(task) = state.instances.get_mut(&instance).and_then(|row| row.task.as_mut()) else {
-            continue;
-        };
+        let Some(row) = state.instances.get_mut(&instance) else { continue };
+        let Some(task) = row.task.as_mut() else { continue };
         task.stop = task.drain.take().map(|drain| drain.reason);
-        record.event(Event::TaskStopRequested(id.clone()));
+        record.instance_event(row, InstanceChange::Drained);
     }
 }
 
@@ -84,11 +91,17 @@ pub(super) fn return_to_service(state: &mut ClusterState, ids: &[InstanceId], re
         if !state.instances.get(id).is_some_and(|row| state.can_return_to_service(row)) {
             continue;
         }
+        let now = state.now;
+        let current = state.instances.get(id).and_then(|row| Some(state.apps.get(&row.app)?.version));
         let Some(row) = state.instances.get_mut(id) else { continue };
+        if row.is_detached() {
+            (row.expunged, row.pending_since) = (false, now);
+            row.version = current.unwrap_or(row.version);
+        }
         row.goal = Goal::Running;
         if let Some(task) = row.task.as_mut() {
             task.drain = None;
         }
-        record.event(Event::InstanceChanged(id.clone()));
+        record.instance_event(row, InstanceChange::ReturnedToService);
     }
 }

@@ -2,8 +2,10 @@
 
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
-use crate::domain::{AppId, Goal, InstanceId, SpecVersion};
-use crate::state::{ClusterState, Event, InstanceRow, Refusal};
+use super::jobs;
+use crate::domain::{AppId, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
+use crate::state::event::InstanceChange;
+use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow};
 
 pub(super) fn create(
     state: &mut ClusterState,
@@ -17,26 +19,45 @@ pub(super) fn create(
     let Some(row) = row.filter(|row| row.version == version) else {
         return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
     };
+    if state.is_paused(app) {
+        let desired = state.current(app).map_or(0, |content| content.spec.instances);
+        let counted = state.app_instances(app).filter(|row| row.is_counted()).count();
+        let new = ids.iter().filter(|id| !state.instances.contains(*id)).count();
+        if new > usize::try_from(desired).unwrap_or(usize::MAX).saturating_sub(counted) {
+            return record.refuse(Refusal::Paused(app.clone()));
+        }
+    }
     // Shares the memory of the id in the apps table.
     let app = row.id.clone();
     for id in ids {
         if state.instances.contains(id) {
             continue; // A repeated proposal.
         }
-        let row = InstanceRow {
-            id: id.clone(),
-            app: app.clone(),
-            version,
-            goal: Goal::Running,
-            created_at: state.now,
-            pending_since: state.now,
-            task: None,
-            expunged: false,
-            relocation_reason: None,
-        };
-        state.instances.insert(id.clone(), row);
+        insert_pending(state, &app, version, id, record);
     }
-    record.event(Event::InstancesCreated(app));
+}
+
+pub(super) fn insert_pending(
+    state: &mut ClusterState,
+    owner: &AppId,
+    version: SpecVersion,
+    id: &InstanceId,
+    record: &mut Recorder,
+) {
+    let row = InstanceRow {
+        id: id.clone(),
+        app: owner.clone(),
+        version,
+        goal: Goal::Running,
+        created_at: state.now,
+        pending_since: state.now,
+        task: None,
+        expunged: false,
+        relocation_reason: None,
+        has_volumes: false,
+    };
+    record.instance_event(&row, InstanceChange::Created);
+    state.instances.insert(id.clone(), row);
 }
 
 /// `is_final`: draining instances must not return to service.
@@ -56,37 +77,137 @@ pub(super) fn set_goal(
         let drain = drain_before_stop(state, row, reason, is_final);
         let Some(row) = state.instances.get_mut(id) else { continue };
         row.goal = goal;
-        record.event(Event::InstanceChanged(id.clone()));
         if !row.is_live() {
             remove(state, id, record);
             continue;
         }
-        if let Some(task) = row.task.as_mut() {
-            request_stop(task, drain, reason);
-            // Hides the instance at once. The agent stops the task when it is reachable again.
-            row.expunged |= task.unreachable_since.is_some();
-        }
+        let Some(task) = row.task.as_mut() else { continue };
+        let change = if request_stop(task, drain, reason) {
+            InstanceChange::Stopping { reason: reason.to_owned() }
+        } else {
+            InstanceChange::GoalChanged
+        };
+        // Hides the instance at once. The agent stops the task when it is reachable again.
+        row.expunged |= task.unreachable_since.is_some();
+        record.instance_event(row, change);
     }
 }
 
-/// Removes an instance. The caller checks that it is not desired and has no live task.
+/// Removes an instance, but not its volumes while its app exists. The caller checks that the instance is not desired and has
+/// no live task.
 pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
+    if state.instances.get(id).is_some_and(|row| row.has_volumes && has_app(state, row)) {
+        return detach(state, id, record);
+    }
+    forget_volumes(state, id);
     if let Some(row) = state.instances.remove(id) {
         if let Some(task) = &row.task {
             state.by_agent.remove(&task.agent, id);
         }
-        record.event(Event::InstanceRemoved(id.clone()));
+        record.instance_event(&row, InstanceChange::Removed);
+        if row.app.is_run() {
+            jobs::clean_up(state, &row, record);
+        }
     }
+}
+
+/// Whether the app of an instance exists, and is not a later one with the same id.
+fn has_app(state: &ClusterState, row: &InstanceRow) -> bool {
+    state.apps.get(&row.app).is_some_and(|app| row.version >= app.created.unwrap_or_default())
+}
+
+/// Hides an instance that has ended and keeps its volumes, so that a later scale-up can use them.
+fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
+    let content = state.instances.get(id).and_then(|row| state.app_version_of(row));
+    let disk = content.map_or(Scalar::ZERO, |content| content.spec.volume_size());
+    let Some(row) = state.instances.get_mut(id) else { return };
+    (row.goal, row.expunged, row.relocation_reason) = (Goal::Decommissioned, true, None);
+    if let Some(task) = &mut row.task
+        && let Some(agent) = state.agents.get_mut(&task.agent)
+    {
+        agent.release(task);
+        (task.resources, task.reserved_part) = (Resources { disk, ..Resources::default() }, Reserved::new());
+        agent.occupy(task);
+    }
+    record.instance_event(row, InstanceChange::Removed);
+}
+
+/// Gives up the volumes of instances, so that their removal is final.
+pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Recorder) {
+    for id in ids {
+        let is_detached = state.instances.get(id).is_some_and(|row| row.is_detached());
+        forget_volumes(state, id);
+        if is_detached {
+            remove(state, id, record);
+        }
+    }
+}
+
+/// The agent deletes the volumes once the instance is removed.
+fn forget_volumes(state: &mut ClusterState, id: &InstanceId) {
+    if !state.instances.get(id).is_some_and(|row| row.has_volumes) {
+        return;
+    }
+    let Some(row) = state.instances.get_mut(id) else { return };
+    row.has_volumes = false;
+    if let Some(task) = row.task.as_ref().filter(|task| !task.is_live())
+        && let Some(agent) = state.agents.get_mut(&task.agent)
+    {
+        agent.release(task);
+    }
+}
+
+/// Removes the volumes that instances of a removed app have left.
+pub(super) fn remove_detached(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
+    let detached = state.app_instances(app).filter(|row| row.is_detached());
+    for id in detached.map(|row| row.id.clone()).collect::<Vec<_>>() {
+        remove(state, &id, record);
+    }
+}
+
+/// Gives the current version to the pending instances of an app with persistent volumes, since such instances are upgraded
+/// in place. Returns whether any instance changed.
+pub(super) fn upgrade_pending(state: &mut ClusterState, app: &AppId) -> bool {
+    let Some(version) = state.apps.get(app).map(|row| row.version) else { return false };
+    if !state.current(app).is_some_and(|content| content.spec.is_resident()) {
+        return false;
+    }
+    let is_outdated = |row: &&InstanceRow| row.is_pending() && row.version != version && has_app(state, row);
+    let outdated = state.app_instances(app).filter(is_outdated);
+    let outdated: Vec<InstanceId> = outdated.map(|row| row.id.clone()).collect();
+    for id in &outdated {
+        if let Some(row) = state.instances.get_mut(id) {
+            row.version = version;
+        }
+    }
+    !outdated.is_empty()
 }
 
 pub(super) fn mark_inactive(state: &mut ClusterState, ids: &[InstanceId], record: &mut Recorder) {
     for id in ids {
-        let task = state.instances.get_mut(id).and_then(|row| row.task.as_mut());
-        let Some(task) = task.filter(|task| task.unreachable_since.is_some() && !task.inactive) else {
-            continue;
-        };
+        let Some(row) = state.instances.get_mut(id) else { continue };
+        let can_deactivate = |task: &&mut TaskRow| task.unreachable_since.is_some() && !task.inactive;
+        let Some(task) = row.task.as_mut().filter(can_deactivate) else { continue };
         task.inactive = true;
-        record.event(Event::InstanceMarkedInactive(id.clone()));
+        record.instance_event(row, InstanceChange::Inactive);
+    }
+}
+
+pub(super) fn replace_lost(
+    state: &mut ClusterState,
+    instances: &[(InstanceId, InstanceId)],
+    record: &mut Recorder,
+) {
+    for (lost, replacement) in instances {
+        let Some(row) = state.instances.get(lost) else { continue };
+        let is_lost =
+            row.is_counted() && row.task.as_ref().is_some_and(|task| task.unreachable_since.is_some());
+        if !is_lost || !state.is_kept_by_upgrade(row) || state.instances.contains(replacement) {
+            continue;
+        }
+        let (app, version) = (row.app.clone(), row.version);
+        mark_inactive(state, std::slice::from_ref(lost), record);
+        insert_pending(state, &app, version, replacement, record);
     }
 }
 
@@ -96,7 +217,7 @@ pub(super) fn expunge(state: &mut ClusterState, ids: &[InstanceId], record: &mut
         let Some(task) = row.task.as_mut().filter(|task| task.unreachable_since.is_some()) else { continue };
         task.inactive = true;
         row.expunged = true;
-        record.event(Event::InstanceMarkedInactive(id.clone()));
+        record.instance_event(row, InstanceChange::Inactive);
     }
 }
 
@@ -109,7 +230,7 @@ pub(super) fn restore(state: &mut ClusterState, ids: &[InstanceId], record: &mut
             continue;
         }
         row.expunged = false;
-        record.event(Event::InstanceChanged(id.clone()));
+        record.instance_event(row, InstanceChange::Restored);
     }
 }
 
@@ -117,15 +238,17 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
     for (id, reason) in instances {
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
-            let is_desired = row.goal == Goal::Running && !row.expunged;
-            row.is_live() && is_reachable && is_desired && row.relocation_reason.is_none()
+            // Runs of jobs do not move: they would start again.
+            let is_desired = row.goal == Goal::Running && !row.expunged && !row.app.is_run();
+            let can_leave = row.relocation_reason.is_none() && !state.is_resident(row);
+            row.is_live() && is_reachable && is_desired && can_leave
         };
         if !state.instances.get(id).is_some_and(|row| can_relocate(row)) {
             continue;
         }
         let Some(row) = state.instances.get_mut(id) else { continue };
         row.relocation_reason = Some(reason.clone());
-        record.event(Event::InstanceChanged(id.clone()));
+        record.instance_event(row, InstanceChange::Relocating { reason: reason.clone() });
     }
 }
 
@@ -141,6 +264,6 @@ pub(super) fn cancel_relocation(state: &mut ClusterState, ids: &[InstanceId], re
         }
         let Some(row) = state.instances.get_mut(id) else { continue };
         row.relocation_reason = None;
-        record.event(Event::InstanceChanged(id.clone()));
+        record.instance_event(row, InstanceChange::RelocationCancelled);
     }
 }

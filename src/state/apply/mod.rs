@@ -5,11 +5,19 @@
 mod agents;
 mod deployments;
 mod drains;
+mod failures;
 mod instances;
+mod jobs;
+mod rollouts;
 mod tasks;
 
+use std::sync::Arc;
+
 use crate::domain::Timestamp;
-use crate::state::{ClusterState, Command, Event, LogEntry, Refusal, RequestRow};
+use crate::state::event::{AgentChange, AgentEvent, InstanceChange, InstanceEvent, TaskLocation};
+use crate::state::{
+    AgentRow, ClusterState, Command, Event, InstanceRow, KvResult, LogEntry, Refusal, RequestKey, RequestRow,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
@@ -17,8 +25,10 @@ pub struct Applied {
     pub events: Vec<Event>,
     /// Refusals, with the position of the refused command.
     pub refusals: Vec<(usize, Refusal)>,
-    /// Responses to earlier requests with the same idempotency key, with the position of the command.
-    pub answers: Vec<(usize, RequestRow)>,
+    /// Results of earlier requests with the same idempotency key, with the position of the command.
+    pub earlier_results: Vec<(usize, RequestRow)>,
+    /// Results of key/value operations, with the position of the command.
+    pub kv_results: Vec<(usize, Vec<KvResult>)>,
 }
 
 impl Applied {
@@ -32,9 +42,9 @@ impl Applied {
         self.refusals.iter().find(|(at, _)| *at == command).map(|(_, refusal)| refusal)
     }
 
-    /// The response to an earlier request that the command at this position repeats.
-    pub fn answer_of(&self, command: usize) -> Option<&RequestRow> {
-        self.answers.iter().find(|(at, _)| *at == command).map(|(_, row)| row)
+    /// The result of an earlier request that the command at this position repeats.
+    pub fn earlier_result_of(&self, command: usize) -> Option<&RequestRow> {
+        self.earlier_results.iter().find(|(at, _)| *at == command).map(|(_, row)| row)
     }
 }
 
@@ -42,6 +52,8 @@ impl Applied {
 pub(super) struct Recorder {
     applied: Applied,
     command: usize,
+    /// API user who asked for the command.
+    user: Option<Arc<str>>,
 }
 
 impl Recorder {
@@ -49,12 +61,30 @@ impl Recorder {
         self.applied.events.push(event);
     }
 
+    fn agent_event(&mut self, row: &AgentRow, change: AgentChange) {
+        let (agent, host) = (row.info.id.clone(), row.info.hostname.clone());
+        self.event(Event::Agent(Arc::new(AgentEvent { agent, host, change, user: self.user.clone() })));
+    }
+
+    fn instance_event(&mut self, row: &InstanceRow, change: InstanceChange) {
+        let task = row.task.as_ref().map(|task| TaskLocation {
+            id: task.id.clone(),
+            agent: task.agent.clone(),
+            host: task.hostname.clone(),
+            ports: task.ports.clone(),
+            ip_addresses: task.status.ip_addresses.clone(),
+        });
+        let (instance, app, version) = (row.id.clone(), row.app.clone(), row.version);
+        let user = self.user.clone();
+        self.event(Event::Instance(Arc::new(InstanceEvent { instance, app, version, change, task, user })));
+    }
+
     fn refuse(&mut self, refusal: Refusal) {
         self.applied.refusals.push((self.command, refusal));
     }
 
-    fn answer(&mut self, row: RequestRow) {
-        self.applied.answers.push((self.command, row));
+    fn earlier_result(&mut self, row: RequestRow) {
+        self.applied.earlier_results.push((self.command, row));
     }
 }
 
@@ -67,11 +97,12 @@ pub fn apply(state: &mut ClusterState, index: u64, entry: &LogEntry) -> Applied 
     state.index = index;
     // The clock of a new leader may be behind.
     state.now = state.now.max(entry.at);
-    let mut record = Recorder { applied: Applied { index, ..Applied::default() }, command: 0 };
+    let mut record = Recorder { applied: Applied { index, ..Applied::default() }, command: 0, user: None };
     for (at, command) in entry.commands.iter().enumerate() {
         record.command = at;
         apply_one(state, command, &mut record);
     }
+    state.history.add(index, state.now, &record.applied.events);
     record.applied
 }
 
@@ -82,6 +113,14 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
                 state.cluster = Some(cluster.clone());
                 state.epoch = *epoch;
                 record.event(Event::ClusterInitialized);
+            }
+        }
+        Command::OnBehalfOf { user } => record.user = Some(Arc::clone(user)),
+        Command::RecordLeader { master, term } => {
+            // A leader that has lost and regained contact with the other masters proposes the same term again.
+            if *term > state.leader_term {
+                state.leader_term = *term;
+                record.event(Event::LeaderElected { master: master.clone(), term: *term });
             }
         }
         Command::RegisterAgent { info, held_ports, identity_token } => {
@@ -100,15 +139,23 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::DrainAgent { agent, deadline } => agents::drain(state, agent, *deadline, record),
         Command::ActivateAgent { agent } => agents::activate(state, agent, record),
+        Command::RemoveAgent { agent } => agents::remove(state, agent, record),
         Command::StartDeployment(start) => deployments::start(state, start, record),
         Command::FinishStep { deployment, step } => {
             deployments::finish_step(state, deployment, *step, record);
         }
+        Command::AdvanceRollout(change) => rollouts::advance(state, change, record),
+        Command::PauseUpgrade { deployment } => rollouts::set_paused(state, deployment, true, record),
+        Command::ResumeUpgrade { deployment } => rollouts::set_paused(state, deployment, false, record),
         Command::CancelDeployment { deployment } => deployments::cancel(state, deployment, record),
         Command::CreateInstances { app, version, ids } => {
             instances::create(state, app, *version, ids, record);
         }
+        Command::SetInstances { app, version, instances } => {
+            deployments::set_instances(state, app, *version, *instances, record);
+        }
         Command::SetGoal { instances, goal, reason } => {
+            instances::wipe(state, instances, record);
             instances::set_goal(state, instances, *goal, reason, true, record);
         }
         Command::Decommission { app, version, instances, keep_serving, reason } => {
@@ -117,16 +164,52 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::StopDrained { tasks } => drains::stop_drained(state, tasks, record),
         Command::ReturnToService { instances } => drains::return_to_service(state, instances, record),
         Command::StopTasks { tasks, reason } => tasks::stop(state, tasks, reason, record),
+        Command::ReplaceUnhealthy { tasks } => failures::replace_unhealthy(state, tasks, record),
         Command::LaunchTasks { placements, .. } => tasks::launch(state, placements, record),
         Command::RecordStatuses { agent, statuses } => tasks::record_statuses(state, agent, statuses, record),
+        Command::RecordEvidence { agent, task, evidence } => {
+            failures::record_evidence(state, agent, task, evidence);
+        }
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
+        Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),
         Command::Expunge { instances } => instances::expunge(state, instances, record),
         Command::RestoreInstances { instances } => instances::restore(state, instances, record),
         Command::RelocateInstances { instances } => instances::relocate(state, instances, record),
         Command::CancelRelocation { instances } => instances::cancel_relocation(state, instances, record),
         Command::ResetDelay { app } => deployments::reset_delay(state, app, record),
         Command::CollectGarbage { requests_before } => collect_garbage(state, *requests_before),
+        Command::ChangeKeys { operations } => match state.kv.execute(operations, state.index, state.now) {
+            Ok(results) => record.applied.kv_results.push((record.command, results)),
+            Err(failures) => record.refuse(Refusal::KvFailed(failures)),
+        },
+        Command::CreateSession(session) => state.kv.create_session(session, state.index),
+        Command::EndSessions { sessions } => {
+            for session in sessions {
+                state.kv.end_session(session, state.index, state.now);
+            }
+        }
+        Command::PutJob(put) => jobs::put(state, put, record),
+        Command::StartRun(start) => jobs::start_run(state, start, record),
+        Command::StopRun { run, reason, unless_started } => {
+            jobs::stop_run(state, run, reason, *unless_started, record);
+        }
+        Command::ReplaceLostRunTask { instance, replacement } => {
+            jobs::replace_lost(state, instance, replacement, record);
+        }
     }
+}
+
+/// Whether an earlier request has the same idempotency key. Records its result, or refuses the command if that was a
+/// different request.
+fn is_repeated(state: &ClusterState, request: Option<&RequestKey>, record: &mut Recorder) -> bool {
+    let Some(request) = request else { return false };
+    let Some(row) = state.requests.get(&request.key) else { return false };
+    if row.digest == request.digest {
+        record.earlier_result(RequestRow::clone(row));
+    } else {
+        record.refuse(Refusal::IdempotencyKeyReused);
+    }
+    true
 }
 
 fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
@@ -140,6 +223,7 @@ fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
         state.requests.remove(&key);
     }
     deployments::drop_unused_versions(state);
+    state.kv.collect_garbage(state.now);
 }
 
 #[cfg(test)]

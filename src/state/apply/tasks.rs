@@ -2,11 +2,18 @@
 
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
-use super::instances::remove;
-use crate::domain::{AgentId, AppVersion, Goal, InstanceId, TaskId, TaskState, TaskStatus, Timestamp, role};
+use super::failures;
+use super::instances::{remove, upgrade_pending};
+use super::jobs;
+use super::rollouts::record_progress;
+use crate::domain::{
+    AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, MIN_READY, SpecVersion, TaskId, TaskState,
+    TaskStatus, Timestamp,
+};
+use crate::state::event::InstanceChange;
 use crate::state::{
-    AgentAvailability, AppRow, ClusterState, Event, InstanceRow, LaunchDelay, Placement, Refusal,
-    TaskFailure, TaskRow,
+    AgentAvailability, AppRow, ClusterState, InstanceRow, LaunchDelay, Placement, Refusal, TaskFailure,
+    TaskRow,
 };
 
 pub(super) fn launch(state: &mut ClusterState, placements: &[Placement], record: &mut Recorder) {
@@ -31,16 +38,24 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
     if state.drains.contains(&placement.agent) {
         return Err(stale());
     }
+    let returning = instance.returning_task().cloned();
+    if returning.as_ref().is_some_and(|task| task.agent != placement.agent) {
+        return Err(stale());
+    }
     let agent = state.agents.get_mut(&placement.agent).ok_or_else(stale)?;
+    if let Some(task) = &returning {
+        agent.release(task);
+    }
     let has_capacity = match agent.pools() {
         None => placement.reserved_part.is_empty() && agent.available().contains(&placement.resources),
         Some(pools) => pools.contains(&placement.resources, &placement.reserved_part),
     };
     if agent.availability != AgentAvailability::Registered || !has_capacity {
+        if let Some(task) = &returning {
+            agent.occupy(task);
+        }
         return Err(stale());
     }
-    agent.used = agent.used.plus(&placement.resources);
-    role::add(&mut agent.reserved_part, &placement.reserved_part);
     let task = TaskRow {
         id: TaskId::of(&id, placement.attempt),
         attempt: placement.attempt,
@@ -58,24 +73,29 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
         unreachable_since: None,
         inactive: false,
     };
-    record.event(Event::TaskLaunched(task.id.clone()));
+    agent.occupy(&task);
     state.by_agent.insert(&task.agent, id.clone());
     if let Some(row) = state.instances.get_mut(&id) {
         let app = row.app.clone();
         row.task = Some(task);
-        restart_delay(state, &app);
+        let version = row.version;
+        record.instance_event(row, InstanceChange::Launched);
+        restart_delay(state, &app, version);
     }
     Ok(())
 }
 
-/// A launch or a state change of a task starts the app's backoff pause again; its length stays the same.
-fn restart_delay(state: &mut ClusterState, app: &crate::domain::AppId) {
+/// A launch or a state change of a task starts the backoff pause of its version again; the length stays the same.
+fn restart_delay(state: &mut ClusterState, app: &AppId, version: SpecVersion) {
     let now = state.now;
-    if state.apps.get(app).is_none_or(|row| row.delay.is_none()) {
-        return;
-    }
-    if let Some(delay) = state.apps.get_mut(app).and_then(|row| row.delay.as_mut()) {
-        delay.reference = now;
+    let Some(delay) = state.launch_delay(app, version) else { return };
+    set_delay(state, app, version, LaunchDelay { reference: now, ..delay });
+}
+
+fn set_delay(state: &mut ClusterState, app: &AppId, version: SpecVersion, delay: LaunchDelay) {
+    let is_old = state.current(app).is_some_and(|current| version < current.last_config_change);
+    if let Some(row) = state.apps.get_mut(app) {
+        *(if is_old { &mut row.old_delay } else { &mut row.delay }) = Some(delay);
     }
 }
 
@@ -86,11 +106,11 @@ pub(super) fn stop(state: &mut ClusterState, tasks: &[TaskId], reason: &str, rec
             continue;
         };
         let (instance, drain) = (row.id.clone(), drain_before_stop(state, row, reason, true));
-        let task = state.instances.get_mut(&instance).and_then(|row| row.task.as_mut());
-        if let Some(task) = task.filter(|task| task.is_live())
+        let Some(row) = state.instances.get_mut(&instance) else { continue };
+        if let Some(task) = row.task.as_mut().filter(|task| task.is_live())
             && request_stop(task, drain, reason)
         {
-            record.event(Event::TaskStopRequested(id.clone()));
+            record.instance_event(row, InstanceChange::Stopping { reason: reason.to_owned() });
         }
     }
 }
@@ -128,21 +148,75 @@ fn record_status(
     if !is_change {
         return Ok(()); // Agents repeat a status until it is acknowledged.
     }
-    task.status = status.clone();
+    let was_stopping = task.is_stopping();
+    let before = std::mem::replace(&mut task.status, status.clone());
     if to == TaskState::Running {
         task.started_at.get_or_insert(now);
     }
-    if status.ready {
-        task.ready_at.get_or_insert(now);
+    let is_first_ready = status.ready && task.ready_at.is_none();
+    if is_first_ready {
+        task.ready_at = Some(now);
     }
-    record.event(Event::TaskStatusChanged { task: id.clone(), from, to });
-    let app = row.app.clone();
+    if to != from && !(to == TaskState::Killing && was_stopping) {
+        let out_of_memory = status.exit.is_some_and(|exit| exit.out_of_memory);
+        let not_started = to.is_terminal() && from < TaskState::Running && status.exit.is_none();
+        let message = status.message.clone();
+        let change = InstanceChange::State { state: to, message, out_of_memory, not_started };
+        record.instance_event(row, change);
+    }
+    if to == TaskState::Running {
+        record_health(row, &before.health, record);
+    }
+    let (app, version) = (row.app.clone(), row.version);
+    if is_first_ready {
+        record_progress(state, &app);
+    }
+    if to == TaskState::Running && from != to {
+        record_volumes(state, &instance);
+    }
     if to.is_terminal() {
         record_end(state, &instance, now, record);
     } else if to != from {
-        restart_delay(state, &app);
+        restart_delay(state, &app, version);
     }
     Ok(())
+}
+
+/// From now on, an instance with persistent volumes has data on its agent.
+fn record_volumes(state: &mut ClusterState, id: &InstanceId) {
+    let gets_volumes =
+        |row: &InstanceRow| !row.has_volumes && row.goal == Goal::Running && state.is_resident(row);
+    if state.instances.get(id).is_some_and(|row| gets_volumes(row))
+        && let Some(row) = state.instances.get_mut(id)
+    {
+        row.has_volumes = true;
+    }
+}
+
+/// Records what health checks found since the previous status.
+fn record_health(row: &InstanceRow, before: &[HealthResult], record: &mut Recorder) {
+    let Some(task) = &row.task else { return };
+    let cause = |result: &HealthResult| result.last_failure_cause.clone().unwrap_or_default();
+    for result in task.status.health.iter().filter(|result| !result.alive) {
+        let known = before.iter().find(|known| known.check == result.check);
+        if result.last_failure.is_some()
+            && known.is_none_or(|known| known.last_failure != result.last_failure)
+        {
+            let change = InstanceChange::CheckFailed { check: result.check, cause: cause(result) };
+            record.instance_event(row, change);
+        }
+    }
+    let was_healthy = (!before.is_empty()).then(|| before.iter().all(|result| result.alive));
+    match task.is_healthy() {
+        is_healthy if is_healthy == was_healthy => {}
+        Some(true) => record.instance_event(row, InstanceChange::Healthy),
+        Some(false) => {
+            let failed = task.status.health.iter().find(|result| !result.alive);
+            let cause = failed.map(cause).unwrap_or_default();
+            record.instance_event(row, InstanceChange::Unhealthy { cause });
+        }
+        None => {}
+    }
 }
 
 /// Frees the resources of an ended task and updates the backoff of its app. Its instance becomes pending
@@ -152,35 +226,63 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
     let Some(task) = &row.task else { return };
     state.by_agent.remove(&task.agent, id);
     if let Some(agent) = state.agents.get_mut(&task.agent) {
-        agent.used = agent.used.minus(&task.resources);
-        role::subtract(&mut agent.reserved_part, &task.reserved_part);
+        agent.release(task);
+        agent.free_ports(&task.ports);
+        if row.has_volumes {
+            let mut kept = task.clone();
+            kept.drop_ports();
+            agent.occupy(&kept);
+            if let Some(row) = state.instances.get_mut(id) {
+                row.task = Some(kept);
+            }
+        }
     }
-    // Failures of an older configuration do not delay the current one.
-    let content = state.app_version_of(&row).filter(|_| !state.is_outdated(&row)).cloned();
+    failures::record_failure(state, &row, task);
+    let content = state.app_version_of(&row).cloned();
+    let can_run = state.agents.get(&task.agent).is_some_and(|agent| agent.conditions.is_empty());
+    let has_failed = !state.is_outdated(&row)
+        && content.as_ref().is_some_and(|content| can_run && is_own_failure(&row, task, content, now));
     if let Some(app) = state.apps.get_mut(&row.app) {
-        record_failure(app, &row, task, content.as_ref(), now);
+        record_failure(app, &row, task);
+        if let Some(rollout) = app.rollout.as_mut().filter(|_| has_failed) {
+            rollout.failures = rollout.failures.saturating_add(1);
+        }
+    }
+    if let Some(content) = content {
+        increase_delay(state, &row, task, &content);
     }
     if row.goal == Goal::Decommissioned || row.expunged {
+        return remove(state, id, record);
+    }
+    if row.app.is_run() && !jobs::record_task_end(state, &row, record) {
         return remove(state, id, record);
     }
     if let Some(row) = state.instances.get_mut(id) {
         row.pending_since = now;
         row.relocation_reason = None;
     }
+    let app = row.app.clone();
+    if upgrade_pending(state, &app) {
+        record_progress(state, &app);
+    }
 }
 
-fn record_failure(
-    app: &mut AppRow,
-    row: &InstanceRow,
-    task: &TaskRow,
-    content: Option<&AppVersion>,
-    now: Timestamp,
-) {
+/// Whether a task ended because of the app, and not of its agent or a stop request.
+fn is_own_failure(row: &InstanceRow, task: &TaskRow, content: &AppVersion, now: Timestamp) -> bool {
+    let min_ready = content.spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
+    let is_own = match task.status.state {
+        TaskState::Killed => failures::is_unhealthy_kill(task),
+        _ if task.is_stopping() => false,
+        TaskState::Finished => task.started_at.is_none_or(|started| now.since(started) < min_ready),
+        state => matches!(state, TaskState::Failed | TaskState::Error),
+    };
+    is_own && row.goal == Goal::Running
+}
+
+fn record_failure(app: &mut AppRow, row: &InstanceRow, task: &TaskRow) {
     let state = task.status.state;
-    let was_desired = row.goal == Goal::Running && !task.is_stopping();
-    // Without a stop request, agents kill a task only if it fails its health checks.
-    let was_unhealthy = state == TaskState::Killed && was_desired;
-    if was_unhealthy || !matches!(state, TaskState::Finished | TaskState::Killed) {
+    let was_unhealthy = row.goal == Goal::Running && failures::is_unhealthy_kill(task);
+    if was_unhealthy || !matches!(state, TaskState::Finished | TaskState::Killed | TaskState::Dropped) {
         app.last_failure = Some(TaskFailure {
             task: task.id.clone(),
             agent: task.agent.clone(),
@@ -191,9 +293,18 @@ fn record_failure(
             version: row.version,
         });
     }
-    let Some(content) = content.filter(|_| state.delays_launch() && was_desired) else { return };
-    let backoff = content.spec.backoff;
-    let recent_delay = app.delay.filter(|delay| now <= delay.reference.plus(backoff.max));
-    let pause = recent_delay.map_or(backoff.initial, |delay| backoff.factor.times_duration(delay.pause));
-    app.delay = Some(LaunchDelay { pause: pause.min(backoff.max), reference: now });
+}
+
+/// Delays the next launch if the task ended without a stop request.
+fn increase_delay(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow, content: &AppVersion) {
+    let was_desired = row.goal == Goal::Running && !task.is_stopping();
+    if !was_desired || !task.status.state.delays_launch() || !state.apps.contains(&row.app) {
+        return;
+    }
+    let (now, backoff) = (state.now, content.spec.backoff);
+    let known = state.launch_delay(&row.app, row.version);
+    let recent = known.filter(|delay| now <= delay.reference.plus(backoff.max));
+    let pause = recent.map_or(backoff.initial, |delay| backoff.factor.times_duration(delay.pause));
+    let delay = LaunchDelay { pause: pause.min(backoff.max), reference: now };
+    set_delay(state, &row.app, row.version, delay);
 }

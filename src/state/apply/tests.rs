@@ -7,12 +7,15 @@ use crate::domain::{
     AgentConditions, AgentId, AppId, ClusterId, DeploymentId, Goal, InstanceId, PortRanges, Resources,
     Scalar, SpecVersion, TaskId, TaskState, TaskStatus,
 };
+use crate::state::event::{AgentChange, DeploymentChange, InstanceChange};
 use crate::state::{AgentAvailability, InstanceRow, Placement, RequestKey};
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
 mod agents;
 mod any_commands;
 mod draining;
+mod events;
+mod failures;
 mod reservations;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,9 +36,33 @@ fn running(app: &AppBuilder) -> (TestCluster, InstanceId) {
     (test_cluster, id)
 }
 
-fn set_goal(test_cluster: &mut TestCluster, id: &InstanceId) -> Applied {
+fn decommission(test_cluster: &mut TestCluster, id: &InstanceId) -> Applied {
     let (instances, goal) = (vec![id.clone()], Goal::Decommissioned);
     test_cluster.record(vec![Command::SetGoal { instances, goal, reason: "test".to_owned() }])
+}
+
+fn agent_changes(applied: &Applied) -> Vec<AgentChange> {
+    let change = |event: &Event| match event {
+        Event::Agent(event) => Some(event.change.clone()),
+        _ => None,
+    };
+    applied.events.iter().filter_map(change).collect()
+}
+
+fn deployment_changes(applied: &Applied) -> Vec<(DeploymentId, DeploymentChange)> {
+    let change = |event: &Event| match event {
+        Event::Deployment(event) => Some((event.deployment.clone(), event.change.clone())),
+        _ => None,
+    };
+    applied.events.iter().filter_map(change).collect()
+}
+
+fn instance_changes(applied: &Applied) -> Vec<InstanceChange> {
+    let change = |event: &Event| match event {
+        Event::Instance(event) => Some(event.change.clone()),
+        _ => None,
+    };
+    applied.events.iter().filter_map(change).collect()
 }
 
 fn task_of(row: &InstanceRow) -> &crate::state::TaskRow {
@@ -134,7 +161,7 @@ mod deployments {
             Some(&Refusal::Locked(vec![first.clone()]))
         );
         let applied = test_cluster.record(vec![second]);
-        assert!(applied.events.contains(&Event::DeploymentCancelled(first)));
+        assert!(deployment_changes(&applied).contains(&(first, DeploymentChange::Cancelled)));
         assert_eq!(test_cluster.state.deployments.len(), 1);
     }
 
@@ -169,12 +196,12 @@ mod deployments {
         let key = |digest: &str| Some(RequestKey { key: "k".to_owned(), digest: digest.to_owned() });
         let put = an_app("/web").put(&test_cluster.state, deployment("first"));
         let first = test_cluster.record(vec![start(put.clone(), |start| start.request = key("same"))]);
-        assert_eq!((first.answers, first.refusals), (vec![], vec![]));
+        assert_eq!((first.earlier_results, first.refusals), (vec![], vec![]));
         let repeat =
             start(put.clone(), |start| (start.id, start.request) = (deployment("again"), key("same")));
-        let answered = test_cluster.record(vec![repeat]).answer_of(0).unwrap().clone();
+        let repeated = test_cluster.record(vec![repeat]).earlier_result_of(0).unwrap().clone();
         assert_eq!(
-            (answered.deployment, answered.index, answered.created),
+            (repeated.deployment, repeated.index, repeated.created),
             (deployment("first"), first.index, true)
         );
         let other = test_cluster.record(vec![start(put, |start| start.request = key("other"))]);
@@ -190,7 +217,7 @@ mod deployments {
         test_cluster.record(vec![finish(0)]);
         assert_eq!(test_cluster.record(vec![finish(0)]).refusal(), Some(&Refusal::StepConflict(id.clone())));
         let last = test_cluster.record(vec![finish(1)]);
-        assert!(last.events.contains(&Event::DeploymentFinished(id.clone())));
+        assert!(deployment_changes(&last).contains(&(id.clone(), DeploymentChange::Finished)));
         assert_eq!(test_cluster.record(vec![finish(2)]).refusal(), Some(&Refusal::UnknownDeployment(id)));
     }
 
@@ -228,16 +255,16 @@ mod instances {
         let mut test_cluster = TestCluster::default();
         test_cluster.put(&an_app("/web"));
         let id = test_cluster.create("/web", 1).remove(0);
-        assert!(set_goal(&mut test_cluster, &id).events.contains(&Event::InstanceRemoved(id)));
+        assert_eq!(instance_changes(&decommission(&mut test_cluster, &id)), [InstanceChange::Removed]);
         assert!(test_cluster.state.instances.is_empty());
     }
 
     #[test]
     fn removes_unwanted_running_instance_after_task_ends() {
         let (mut test_cluster, id) = running(&an_app("/web"));
-        set_goal(&mut test_cluster, &id);
+        decommission(&mut test_cluster, &id);
         assert_eq!(task_of(test_cluster.row(&id)).stop.as_deref(), Some("test"));
-        assert_eq!(set_goal(&mut test_cluster, &id).events, [], "a repeat changes nothing");
+        assert_eq!(decommission(&mut test_cluster, &id).events, [], "a repeat changes nothing");
         test_cluster.report_state(&id, TaskState::Killed);
         assert!(test_cluster.state.instances.is_empty());
         assert_eq!(test_cluster.state.agents.get(&AgentId::new("a1")).unwrap().used, Resources::default());
@@ -247,7 +274,7 @@ mod instances {
     fn expunges_unwanted_unreachable_instance_immediately() {
         let (mut test_cluster, id) = running(&an_app("/web"));
         test_cluster.mark_unreachable("a1");
-        set_goal(&mut test_cluster, &id);
+        decommission(&mut test_cluster, &id);
         assert!(test_cluster.row(&id).expunged);
     }
 
@@ -341,6 +368,27 @@ mod placements {
     }
 
     #[test]
+    fn remembers_ports_of_latest_ended_tasks() {
+        let (mut test_cluster, first, second) = two_pending();
+        let freed = |test_cluster: &TestCluster| {
+            test_cluster.state.agents.get(&AgentId::new("a1")).unwrap().freed_ports.clone()
+        };
+        let ends = [(&first, 31_000, 31_001), (&second, 31_002, 31_003), (&first, 31_001, 31_004)];
+        for (id, one, other) in ends {
+            let placement = placement_on_a1(&test_cluster, id, 1, &[one, other]);
+            assert_eq!(launch(&mut test_cluster, vec![placement]).refusal(), None);
+            test_cluster.report_state(id, TaskState::Failed);
+        }
+        assert_eq!(freed(&test_cluster), [31_000, 31_002, 31_003, 31_001, 31_004]);
+        for port in 31_100..31_170 {
+            let placement = placement_on_a1(&test_cluster, &first, 1, &[port]);
+            launch(&mut test_cluster, vec![placement]);
+            test_cluster.report_state(&first, TaskState::Failed);
+        }
+        assert_eq!(freed(&test_cluster), (31_106..31_170).collect::<Vec<u16>>());
+    }
+
+    #[test]
     fn rejects_placement_on_unreachable_agent() {
         let (mut test_cluster, first, _) = two_pending();
         test_cluster.mark_unreachable("a1");
@@ -361,7 +409,7 @@ mod placements {
         assert_eq!(launch(&mut test_cluster, vec![placement.clone()]).refusal(), None);
         assert_eq!(launch(&mut test_cluster, vec![placement]).refusal().cloned(), not_pending(&first));
         let stale = placement_on_a1(&test_cluster, &second, 1, &[]);
-        set_goal(&mut test_cluster, &second);
+        decommission(&mut test_cluster, &second);
         assert_eq!(launch(&mut test_cluster, vec![stale]).refusal().cloned(), not_pending(&second));
     }
 }
@@ -413,7 +461,7 @@ mod statuses {
 
     /// Ends the task and its successors in these states, and checks the backoff after the last one.
     #[track_caller]
-    fn pause_after(ends: &[TaskState], expected: Option<Duration>) {
+    fn check_backoff(ends: &[TaskState], expected: Option<Duration>) {
         let (mut test_cluster, id) = running(&an_app("/web").backoff(10 * SECOND));
         for (at, end) in ends.iter().enumerate() {
             if at > 0 {
@@ -430,11 +478,12 @@ mod statuses {
 
     #[test]
     fn increases_backoff_after_each_unrequested_task_end() {
-        pause_after(&[TaskState::Failed], Some(10 * SECOND));
-        pause_after(&[TaskState::Finished], Some(10 * SECOND));
-        pause_after(&[TaskState::Failed, TaskState::Failed], Some(20 * SECOND));
-        pause_after(&[TaskState::Failed, TaskState::Finished, TaskState::Lost], Some(40 * SECOND));
-        pause_after(&[TaskState::Killed], None);
+        check_backoff(&[TaskState::Failed], Some(10 * SECOND));
+        check_backoff(&[TaskState::Finished], Some(10 * SECOND));
+        check_backoff(&[TaskState::Failed, TaskState::Failed], Some(20 * SECOND));
+        check_backoff(&[TaskState::Failed, TaskState::Finished, TaskState::Lost], Some(40 * SECOND));
+        check_backoff(&[TaskState::Killed], None);
+        check_backoff(&[TaskState::Dropped], None);
     }
 
     #[test]
@@ -463,8 +512,7 @@ mod statuses {
             (TaskState::Failed, false, true),
             (TaskState::Error, false, true),
             (TaskState::Finished, false, false),
-            // Its agent killed it because health checks failed.
-            (TaskState::Killed, false, true),
+            (TaskState::Dropped, false, false),
             (TaskState::Killed, true, false),
         ] {
             let (mut test_cluster, id) = running(&an_app("/web"));
@@ -506,16 +554,30 @@ mod garbage_collection {
     }
 
     #[test]
-    fn deletes_versions_of_removed_apps_without_instances() {
+    fn lists_no_versions_from_before_a_deletion() {
+        let (mut test_cluster, _) = running(&an_app("/web"));
+        let deployment = test_cluster.remove(&an_app("/web"));
+        test_cluster.record(vec![Command::CancelDeployment { deployment }]);
+        test_cluster.put(&an_app("/web"));
+        assert_eq!(test_cluster.state.versions.len(), 2);
+        assert_eq!(test_cluster.state.app_versions(&app_id("/web")).count(), 1);
+    }
+
+    #[test]
+    fn deletes_versions_of_removed_apps_that_cannot_be_restored() {
         let (mut test_cluster, id) = running(&an_app("/web"));
         let deployment = test_cluster.remove(&an_app("/web"));
         test_cluster.record(vec![Command::CancelDeployment { deployment }]);
         let collect_garbage = Command::CollectGarbage { requests_before: Timestamp::default() };
+        let versions = |test_cluster: &TestCluster| test_cluster.state.app_versions(&app_id("/web")).count();
+        for round in 0..50 {
+            test_cluster.put(&an_app("/other").cmd(&format!("{round}")));
+        }
         test_cluster.record(vec![collect_garbage.clone()]);
-        assert_eq!(test_cluster.state.versions.len(), 1);
-        set_goal(&mut test_cluster, &id);
+        assert_eq!(versions(&test_cluster), 1, "an instance uses it");
+        decommission(&mut test_cluster, &id);
         test_cluster.report_state(&id, TaskState::Killed);
         test_cluster.record(vec![collect_garbage]);
-        assert_eq!(test_cluster.state.versions.len(), 0);
+        assert_eq!(versions(&test_cluster), 0);
     }
 }

@@ -280,6 +280,6 @@ fn moves_instances_off_overcommitted_agent() {
         assert!(!plan.moves.is_empty(), "{cpus} cpus");
         carry_out(&mut test_cluster, &plan);
         test_cluster.settle();
-        assert!(on(&test_cluster, "a1") < 6 && test_cluster.counted("/web").len() == 6);
+        assert!(on(&test_cluster, "a1") < 6 && test_cluster.counted_instances("/web").len() == 6);
     }
 }

@@ -109,7 +109,7 @@ fn ignores_instances_already_pending_or_backing_off() {
     test_cluster.deploy(&an_app("/huge").cpus(64.0));
     test_cluster.deploy(&an_app("/web").backoff(Duration::from_secs(3600)));
     test_cluster.settle();
-    let id = test_cluster.counted("/web").remove(0);
+    let id = test_cluster.counted_instances("/web").remove(0);
     test_cluster.report_state(&id, crate::domain::TaskState::Failed);
     test_cluster.advance_time(Duration::from_secs(2 * 3600));
     test_cluster.settle();

@@ -32,7 +32,7 @@ fn some_app((id, a, b): Dice) -> AppBuilder {
         .cpus(f64::from(b % 5) * 0.7)
         .mem(f64::from(a % 5) * 500.0)
         .cmd(&format!("{}", b % 2));
-    let app = if a % 3 == 0 { app.check() } else { app };
+    let app = if a % 3 == 0 { app.health_check() } else { app };
     let app = if b % 3 == 0 { app.upgrade(f64::from(a % 3) / 2.0, f64::from(b % 2)) } else { app };
     match b % 7 {
         0 => app.constraint("hostname", "UNIQUE", None),
@@ -41,6 +41,14 @@ fn some_app((id, a, b): Dice) -> AppBuilder {
         3 => app.constraint("rack", "LIKE", Some("r[12]")),
         4 => app.any_ports(2),
         _ => app,
+    }
+}
+
+/// Also advances the time, so that upgrades without capacity for a second set of instances continue.
+fn settle(test_cluster: &mut TestCluster) {
+    for _ in 0..3 {
+        test_cluster.settle();
+        test_cluster.advance_time(Duration::from_secs(10));
     }
 }
 
@@ -54,7 +62,7 @@ fn some_cluster(agents: &[Dice], apps: &[Dice]) -> TestCluster {
     }
     for app in apps {
         test_cluster.deploy(&some_app(*app));
-        test_cluster.settle();
+        settle(&mut test_cluster);
     }
     test_cluster
 }
@@ -101,7 +109,7 @@ proptest! {
         // The original state is unchanged.
         prop_assert_eq!(&before, &test_cluster.state);
         test_cluster.record(commands);
-        test_cluster.settle();
+        settle(&mut test_cluster);
         let pending = |state: &ClusterState| state.instances.values().filter(|row| row.is_pending()).count();
         let is_delayed = test_cluster.state.apps.values().any(|row| row.delay.is_some());
         prop_assert!(!is_delayed, "no task fails in this test");
@@ -133,7 +141,7 @@ fn simulates_order_dependent_constraints_exactly() {
         test_cluster.record(vec![an_agent(id).cpus(cpus).attribute("rack", rack).register()]);
     }
     let old = an_app("/web").instances(6).cpus(0.7).mem(1.0).constraint("rack", "MAX_PER", Some("2"));
-    test_cluster.deploy(&old.check());
+    test_cluster.deploy(&old.health_check());
     test_cluster.settle();
     let new = an_app("/web").instances(4).cpus(1.4).mem(1.0).upgrade(0.5, 0.0);
     let new = new.constraint("rack", "GROUP_BY", None);
@@ -147,7 +155,7 @@ fn simulates_order_dependent_constraints_exactly() {
 fn simulated(test_cluster: &TestCluster, commands: Vec<Command>, excluded: &[&str]) -> (Simulation, Outcome) {
     let excluded: BTreeSet<AgentId> = excluded.iter().map(|id| AgentId::new(*id)).collect();
     let mut simulation = Simulation::start(&test_cluster.state, IneligibleAgents::new(), test_cluster.now());
-    simulation.drain(excluded);
+    simulation.exclude_agents(excluded);
     simulation.record(commands);
     let is_complete = simulation.run(&mut || true);
     let outcome = Outcome::of(&test_cluster.state, &IneligibleAgents::new(), &simulation, is_complete);
@@ -210,7 +218,7 @@ fn reports_instances_that_cannot_leave_drained_agent() {
     test_cluster.deploy(&an_app("/web").instances(4).cpus(2.0).upgrade(1.0, 0.0));
     test_cluster.deploy(&an_app("/big").instances(1).cpus(3.5));
     test_cluster.settle();
-    let big = test_cluster.counted("/big").remove(0);
+    let big = test_cluster.counted_instances("/big").remove(0);
     let on = test_cluster.row(&big).task.as_ref().unwrap().agent.clone();
     let instances: Vec<_> =
         test_cluster.state.live_instances_on(&on).map(|row| (row.id.clone(), "drained".to_owned())).collect();

@@ -13,11 +13,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::bench::{Bench, Response, master};
+use super::test_api::{Response, TestApi, master};
 
-/// A bench that listens on its own port until it is dropped.
+/// A api that listens on its own port until it is dropped.
 pub struct Served {
-    pub bench: Bench,
+    pub api: TestApi,
     pub address: String,
     stop: CancellationToken,
 }
@@ -31,10 +31,10 @@ impl Drop for Served {
 async fn served(node: u64, leadership: impl FnOnce(&str) -> Leadership) -> Served {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let bench = Bench::with(master(node, &address), leadership(&address));
+    let api = TestApi::with(master(node, &address), leadership(&address));
     let stop = CancellationToken::new();
-    platformd::env::spawn(serve(listener, bench.router.clone(), stop.clone()));
-    Served { bench, address, stop }
+    platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
+    Served { api, address, stop }
 }
 
 pub async fn leader() -> Served {
@@ -90,8 +90,8 @@ async fn standby_forwards_requests_to_leader() {
     assert_eq!(created.header("x-marathon-via"), format!("1.1 {}", standby.address));
     assert_eq!(created.header("x-marathon-leader"), format!("http://{}", leader.address));
     assert_eq!(created.header("location"), "http://paas/a");
-    assert_eq!(leader.bench.state().apps.len(), 1);
-    assert!(standby.bench.state().apps.is_empty());
+    assert_eq!(leader.api.state().apps.len(), 1);
+    assert!(standby.api.state().apps.is_empty());
     ask(&standby.address, get("/v2/apps//a")).await.expect_status(200);
     ask(&standby.address, get("/v2/apps/b")).await.expect_status(404);
     let response = ask(&standby.address, get("/v2/leader")).await;
@@ -175,7 +175,7 @@ async fn detects_proxying_loop() {
     let first = standby_alone().await;
     let second = standby_of(&first.address).await;
     let points_back = Leadership { term: 1, is_leader: false, leader: Some(master(3, &second.address)) };
-    first.bench.store.leadership.send_replace(points_back);
+    first.api.store.leadership.send_replace(points_back);
     let answer = ask(&second.address, get("/v2/apps")).await;
     let answer = answer.expect(502, json!({"message": "Detected proxying loop."}));
     assert_eq!(answer.header("x-marathon-via"), format!("1.1 {}, 1.1 {}", first.address, second.address));
@@ -238,7 +238,7 @@ async fn retries_interrupted_read_on_next_leader() {
         assert!(fake_leader.await.unwrap(), "no second request to the failed leader");
         assert!(!pending.is_finished(), "the request waits for the next leader");
         let elected = Leadership { term: 2, is_leader: false, leader: Some(master(3, &next.address)) };
-        standby.bench.store.leadership.send_replace(elected);
+        standby.api.store.leadership.send_replace(elected);
         pending.await.unwrap().expect_status(200);
     }
 }
@@ -253,10 +253,12 @@ async fn answers_interrupted_read_after_becoming_leader() {
         async move { ask(&standby, get("/v2/apps")).await }
     });
     fake_leader.await.unwrap();
-    standby.bench.store.leadership.send_replace(Leadership { term: 2, is_leader: true, leader: own });
+    standby.api.store.leadership.send_replace(Leadership { term: 2, is_leader: true, leader: own });
     assert_eq!(pending.await.unwrap().expect_status(200).header("x-marathon-via"), "");
+}
 
-    // The leader restarts on another port and is elected again: the same node in a new term.
+#[tokio::test]
+async fn retries_interrupted_read_on_reelected_leader() {
     let (address, fake_leader) = failing_leader("").await;
     let again = leader().await;
     let standby = standby_of(&address).await;
@@ -265,15 +267,16 @@ async fn answers_interrupted_read_after_becoming_leader() {
         async move { ask(&standby, get("/v2/apps")).await }
     });
     fake_leader.await.unwrap();
+    // The same node in a new term, on another port.
     let elected = Leadership { term: 2, is_leader: false, leader: Some(master(1, &again.address)) };
-    standby.bench.store.leadership.send_replace(elected);
+    standby.api.store.leadership.send_replace(elected);
     pending.await.unwrap().expect_status(200);
 }
 
 #[tokio::test]
 async fn retries_read_rejected_by_former_leader() {
     let (next, former) = (leader().await, leader().await);
-    *former.bench.store.is_deposed.lock().unwrap() = true;
+    *former.api.store.is_deposed.lock().unwrap() = true;
     let standby = standby_of(&former.address).await;
     // Both a standby that forwards a request and a former leader that receives it from a client retry it.
     for receiver in [&standby, &former] {
@@ -284,7 +287,7 @@ async fn retries_read_rejected_by_former_leader() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!pending.is_finished(), "the request waits for the next leader");
         let elected = Leadership { term: 2, is_leader: false, leader: Some(master(3, &next.address)) };
-        receiver.bench.store.leadership.send_replace(elected);
+        receiver.api.store.leadership.send_replace(elected);
         let answer = pending.await.unwrap().expect_status(200);
         assert_eq!(answer.header("x-marathon-via"), format!("1.1 {}", receiver.address));
     }
@@ -301,7 +304,7 @@ async fn times_out_interrupted_read_without_new_leader() {
 }
 
 #[tokio::test]
-async fn reports_failed_read_without_mentioning_change() {
+async fn suggests_retry_when_forwarded_read_fails() {
     let (address, _fake_leader) = failing_leader("").await;
     let standby = standby_of(&address).await;
     // Only the master that received the request from the client repeats it.
@@ -318,7 +321,7 @@ async fn does_not_retry_partially_answered_read() {
     stream.write_all(b"GET /v2/apps HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
     assert!(fake_leader.await.unwrap());
     let elected = Leadership { term: 2, is_leader: false, leader: Some(master(3, &next.address)) };
-    standby.bench.store.leadership.send_replace(elected);
+    standby.api.store.leadership.send_replace(elected);
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     let answer = String::from_utf8(answer).unwrap();
@@ -338,9 +341,9 @@ async fn retries_undelivered_requests_on_next_leader() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!pending.is_finished());
     let elected = Leadership { term: 2, is_leader: false, leader: Some(master(3, &next.address)) };
-    standby.bench.store.leadership.send_replace(elected);
+    standby.api.store.leadership.send_replace(elected);
     pending.await.unwrap().expect_status(201);
-    assert_eq!(next.bench.state().apps.len(), 1);
+    assert_eq!(next.api.state().apps.len(), 1);
 }
 
 #[tokio::test]
@@ -353,7 +356,7 @@ async fn abandons_silent_leader_when_another_is_elected() {
     });
     let (_silent, _) = listener.accept().await.unwrap();
     let other = Leadership { term: 2, is_leader: false, leader: Some(master(3, "127.0.0.1:1")) };
-    standby.bench.store.leadership.send_replace(other);
+    standby.api.store.leadership.send_replace(other);
     let answer = tokio::time::timeout(Duration::from_secs(5), pending).await.unwrap().unwrap();
     answer.expect_status(502);
 }
@@ -369,12 +372,12 @@ async fn abandons_silent_leader_when_no_leader_remains() {
         });
         let (_silent, _) = listener.accept().await.unwrap();
         let no_leader = Leadership { term: 1, is_leader: false, leader: None };
-        let before = standby.bench.store.leadership.send_replace(no_leader);
+        let before = standby.api.store.leadership.send_replace(no_leader);
         let began = tokio::time::Instant::now();
         let answer = pending.await.unwrap().expect_status(502);
         assert!(answer.text.contains("stopped responding"), "{}", answer.text);
         assert!(began.elapsed() >= LEADER_WAIT && began.elapsed() < 2 * LEADER_WAIT);
-        standby.bench.store.leadership.send_replace(before);
+        standby.api.store.leadership.send_replace(before);
     }
 }
 
@@ -388,9 +391,9 @@ async fn completes_request_when_leader_reappears() {
     });
     let (mut slow, _) = listener.accept().await.unwrap();
     let no_leader = Leadership { term: 1, is_leader: false, leader: None };
-    let before = standby.bench.store.leadership.send_replace(no_leader);
+    let before = standby.api.store.leadership.send_replace(no_leader);
     tokio::time::sleep(LEADER_WAIT / 4).await;
-    standby.bench.store.leadership.send_replace(before);
+    standby.api.store.leadership.send_replace(before);
     tokio::time::sleep(LEADER_WAIT).await;
     slow.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
     pending.await.unwrap().expect_status(200);
@@ -423,7 +426,7 @@ async fn switches_from_unreachable_leader_to_next_one() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!pending.is_finished());
     let next = Leadership { term: 2, is_leader: false, leader: Some(master(3, &leader.address)) };
-    standby.bench.store.leadership.send_replace(next);
+    standby.api.store.leadership.send_replace(next);
     pending.await.unwrap().expect_status(200);
 }
 
@@ -438,7 +441,7 @@ async fn standby_waits_for_leader() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!pending.is_finished());
     let found = Leadership { term: 2, is_leader: false, leader: Some(master(1, &leader.address)) };
-    standby.bench.store.leadership.send_replace(found);
+    standby.api.store.leadership.send_replace(found);
     pending.await.unwrap().expect_status(200);
 }
 
@@ -447,14 +450,14 @@ async fn answers_waiting_request_after_becoming_leader() {
     let standby = standby_alone().await;
     let own = Some(master(2, &standby.address));
     let elected = Leadership { term: 2, is_leader: false, leader: own.clone() };
-    standby.bench.store.leadership.send_replace(elected);
+    standby.api.store.leadership.send_replace(elected);
     let pending = platformd::env::spawn({
         let standby = standby.address.clone();
         async move { ask(&standby, get("/v2/apps")).await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!pending.is_finished());
-    standby.bench.store.leadership.send_replace(Leadership { term: 2, is_leader: true, leader: own });
+    standby.api.store.leadership.send_replace(Leadership { term: 2, is_leader: true, leader: own });
     let answer = pending.await.unwrap().expect_status(200);
     assert_eq!(answer.header("x-marathon-via"), "");
 }
@@ -462,9 +465,9 @@ async fn answers_waiting_request_after_becoming_leader() {
 #[tokio::test]
 async fn returns_502_when_no_leader_appears() {
     let leadership = Leadership { term: 1, is_leader: false, leader: None };
-    let bench = Bench::with(master(2, "127.0.0.1:8080"), leadership);
+    let api = TestApi::with(master(2, "127.0.0.1:8080"), leadership);
     let began = tokio::time::Instant::now();
-    let answer = bench.get("/v2/apps").await;
+    let answer = api.get("/v2/apps").await;
     answer.expect(502, json!({"message": "Could not determine the current leader"}));
     assert!(began.elapsed() >= LEADER_WAIT && began.elapsed() < 2 * LEADER_WAIT);
 }
@@ -472,11 +475,11 @@ async fn returns_502_when_no_leader_appears() {
 #[tokio::test]
 async fn returns_503_when_leader_lacks_quorum() {
     let local_master = master(2, "127.0.0.1:8080");
-    let bench = Bench::with(
+    let api = TestApi::with(
         local_master.clone(),
         Leadership { term: 1, is_leader: false, leader: Some(local_master) },
     );
-    let answer = bench.get("/v2/apps").await.expect_status(503);
+    let answer = api.get("/v2/apps").await.expect_status(503);
     assert!(answer.text.contains("majority of masters"), "{}", answer.text);
 }
 
@@ -484,8 +487,8 @@ async fn returns_503_when_leader_lacks_quorum() {
 async fn is_not_ready_without_leader_or_quorum() {
     let local_master = master(2, "127.0.0.1:8080");
     for leader in [None, Some(local_master.clone())] {
-        let bench = Bench::with(local_master.clone(), Leadership { term: 1, is_leader: false, leader });
-        let answer = bench.get("/ready").await.expect_status(503);
+        let api = TestApi::with(local_master.clone(), Leadership { term: 1, is_leader: false, leader });
+        let answer = api.get("/ready").await.expect_status(503);
         assert!(answer.text.contains("stale=true"), "{}", answer.text);
     }
 }

@@ -6,8 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::bench::Bench;
 use super::proxy::leader;
+use super::test_api::TestApi;
 use platformd::api::serve;
 
 async fn read_answer(stream: &mut TcpStream) -> String {
@@ -27,9 +27,9 @@ async fn read_answer(stream: &mut TcpStream) -> String {
 async fn closes_idle_connections_on_shutdown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let bench = Bench::default();
+    let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, bench.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     for _ in 0..3 {
         stream.write_all(b"GET /ping HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
@@ -47,9 +47,9 @@ async fn closes_idle_connections_on_shutdown() {
 async fn rejects_oversized_body_before_100_continue() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let bench = Bench::default();
+    let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, bench.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = "POST /v2/apps HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n\
                 content-length: 99000000\r\nexpect: 100-continue\r\n\r\n";
@@ -66,9 +66,9 @@ async fn rejects_oversized_body_before_100_continue() {
 async fn rejects_non_http_input() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let bench = Bench::default();
+    let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, bench.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"\x16\x03\x01 what is this\r\n\r\n").await.unwrap();
     let mut answer = String::new();

@@ -5,21 +5,21 @@ use platformd::state::{Command, InstanceRow};
 use platformd::store::Leadership;
 use serde_json::{Value, json};
 
-use super::bench::{Bench, master};
+use super::test_api::{TestApi, master};
 
 /// Two agents with 4 CPUs each, and two instances of `/web` on the first.
-async fn bench() -> Bench {
-    let bench = Bench::default();
-    bench.app("/web", 2).await;
-    bench.run("/web", "a1");
-    bench.agent("a2");
-    bench
+async fn api() -> TestApi {
+    let api = TestApi::default();
+    api.app("/web", 2).await;
+    api.run("/web", "a1");
+    api.agent("a2");
+    api
 }
 
-async fn what_if(bench: &Bench, request: Value) -> Value {
-    let before = bench.state();
-    let answer = bench.post("/v1/what-if", request).await.expect_status(200).json();
-    assert_eq!(*before, *bench.state(), "nothing is recorded");
+async fn what_if(api: &TestApi, request: Value) -> Value {
+    let before = api.state();
+    let answer = api.post("/v1/what-if", request).await.expect_status(200).json();
+    assert_eq!(*before, *api.state(), "nothing is recorded");
     answer
 }
 
@@ -29,8 +29,8 @@ fn agent(id: &str) -> Value {
 
 #[tokio::test]
 async fn what_if_reports_moves_after_agent_loss() {
-    let bench = bench().await;
-    let answer = what_if(&bench, json!({"lose": ["a1"]})).await;
+    let api = api().await;
+    let answer = what_if(&api, json!({"lose": ["a1"]})).await;
     assert_eq!((&answer["allPlaced"], &answer["isComplete"]), (&json!(true), &json!(true)), "{answer}");
     let moved = json!({"app": "/web", "from": agent("a1"), "to": agent("a2"), "instances": 2});
     assert_eq!(answer["changes"], json!([moved]));
@@ -44,9 +44,9 @@ async fn what_if_reports_moves_after_agent_loss() {
 
 #[tokio::test]
 async fn what_if_explains_pending_instances_until_agents_are_added() {
-    let bench = bench().await;
+    let api = api().await;
     let put = json!({"id": "/big", "cmd": "x", "cpus": 6, "mem": 64, "instances": 2});
-    let answer = what_if(&bench, json!({"put": [put], "drain": ["a1"]})).await;
+    let answer = what_if(&api, json!({"put": [put], "drain": ["a1"]})).await;
     assert_eq!(answer["allPlaced"], json!(false));
     let app = &answer["apps"][0];
     assert_eq!(
@@ -55,7 +55,7 @@ async fn what_if_explains_pending_instances_until_agents_are_added() {
     );
     assert!(app["reason"].is_string(), "{app}");
     let add = json!([{"count": 2, "cpus": 8, "mem": 1024}]);
-    let answer = what_if(&bench, json!({"put": [put], "drain": ["a1"], "add": add})).await;
+    let answer = what_if(&api, json!({"put": [put], "drain": ["a1"], "add": add})).await;
     assert_eq!(answer["allPlaced"], json!(true), "{answer}");
     let big = answer["changes"].as_array().unwrap().iter().filter(|it| it["app"] == "/big");
     let agents: Vec<&str> = big.map(|it| it["to"]["id"].as_str().unwrap()).collect();
@@ -64,31 +64,31 @@ async fn what_if_explains_pending_instances_until_agents_are_added() {
 
 #[tokio::test]
 async fn what_if_simulates_scaling_and_deletion() {
-    let bench = bench().await;
+    let api = api().await;
     let stopped =
         |instances: u32| json!([{"app": "/web", "from": agent("a1"), "to": null, "instances": instances}]);
-    assert_eq!(what_if(&bench, json!({"scale": {"/web": 1}})).await["changes"], stopped(1));
-    let answer = what_if(&bench, json!({"delete": ["/web"]})).await;
+    assert_eq!(what_if(&api, json!({"scale": {"/web": 1}})).await["changes"], stopped(1));
+    let answer = what_if(&api, json!({"delete": ["/web"]})).await;
     assert_eq!((&answer["changes"], &answer["apps"][0]["desired"]), (&stopped(2), &json!(0)));
-    let app = &what_if(&bench, json!({"scale": {"/web": 3000}})).await["apps"][0];
+    let app = &what_if(&api, json!({"scale": {"/web": 3000}})).await["apps"][0];
     assert_eq!(app["runningAfter"].as_u64().unwrap() + app["pendingAfter"].as_u64().unwrap(), 3_000);
 }
 
 #[tokio::test]
 async fn what_if_predicts_actual_placements_of_put() {
-    let bench = bench().await;
+    let api = api().await;
     let body = json!({"id": "/new", "cmd": "x", "cpus": 0.5, "mem": 64, "instances": 4});
-    let predicted = what_if(&bench, json!({"put": [body]})).await;
+    let predicted = what_if(&api, json!({"put": [body]})).await;
     let predicted: Vec<(String, u64)> = predicted["changes"]
         .as_array()
         .unwrap()
         .iter()
         .map(|it| (it["to"]["id"].as_str().unwrap().to_owned(), it["instances"].as_u64().unwrap()))
         .collect();
-    bench.app("/other", 0).await;
-    bench.post("/v2/apps", body).await.expect_status(201);
-    bench.create_pending("/new");
-    let state = bench.state();
+    api.app("/other", 0).await;
+    api.post("/v2/apps", body).await.expect_status(201);
+    api.create_pending("/new");
+    let state = api.state();
     let view = platformd::scheduler::SchedulingView::of(&state, Default::default());
     let mut actual = std::collections::BTreeMap::new();
     for placement in platformd::scheduler::run_cycle(&view, state.now).placements {
@@ -99,7 +99,7 @@ async fn what_if_predicts_actual_placements_of_put() {
 
 #[tokio::test]
 async fn what_if_rejects_invalid_requests() {
-    let bench = bench().await;
+    let api = api().await;
     for (request, status, message) in [
         (json!({"lose": ["nope"]}), 404, "agent 'nope' not found"),
         (json!({"drain": ["a1", "x"]}), 404, "agent 'x' not found"),
@@ -115,102 +115,102 @@ async fn what_if_rejects_invalid_requests() {
         (json!({"add": [{"count": 1, "cpus": -1, "mem": 1}]}), 422, "must be from 0"),
         (json!({"add": [{"count": 10_001, "cpus": 1, "mem": 1}]}), 422, "add at most 10000"),
     ] {
-        let answer = bench.post("/v1/what-if", request).await.expect_status(status).json();
+        let answer = api.post("/v1/what-if", request).await.expect_status(status).json();
         assert!(answer.to_string().contains(message), "{message}: {answer}");
     }
-    bench.post("/v1/what-if?forse=true", json!({})).await.expect_status(400);
-    bench.send_text("POST", "/v1/what-if", &[], "{").await.expect_status(400);
+    api.post("/v1/what-if?forse=true", json!({})).await.expect_status(400);
+    api.send_text("POST", "/v1/what-if", &[], "{").await.expect_status(400);
 }
 
 #[tokio::test]
 async fn what_if_respects_deployment_lock() {
-    let bench = bench().await;
-    bench.put("/v2/apps/web", json!({"instances": 3})).await.expect_status(200);
-    bench.post("/v1/what-if", json!({"scale": {"/web": 4}})).await.expect_status(409);
-    bench.post("/v1/what-if?force=true", json!({"scale": {"/web": 4}})).await.expect_status(200);
+    let api = api().await;
+    api.put("/v2/apps/web", json!({"instances": 3})).await.expect_status(200);
+    api.post("/v1/what-if", json!({"scale": {"/web": 4}})).await.expect_status(409);
+    api.post("/v1/what-if?force=true", json!({"scale": {"/web": 4}})).await.expect_status(200);
 }
 
 #[tokio::test]
 async fn any_master_answers_stale_requests() {
     let local_master = master(2, "127.0.0.1:9");
-    let bench = Bench::with(local_master, Leadership { term: 1, is_leader: false, leader: None });
-    let answer = bench.post("/v1/what-if?stale=true", json!({})).await.expect_status(200).json();
+    let api = TestApi::with(local_master, Leadership { term: 1, is_leader: false, leader: None });
+    let answer = api.post("/v1/what-if?stale=true", json!({})).await.expect_status(200).json();
     assert_eq!((&answer["allPlaced"], &answer["apps"]), (&json!(true), &json!([])));
-    bench.get("/v1/resilience?stale=true").await.expect_status(200);
+    api.get("/v1/resilience?stale=true").await.expect_status(200);
 }
 
 #[tokio::test]
 async fn resilience_lists_critical_agents() {
-    let bench = Bench::default();
-    bench.app("/web", 2).await;
-    bench.run("/web", "a1");
+    let api = TestApi::default();
+    api.app("/web", 2).await;
+    api.run("/web", "a1");
     let critical = json!([{"id": "a1", "hostname": "a1", "pending": {"/web": 2}}]);
     let body =
-        json!({"index": bench.state().index, "agents": 1, "checked": 1, "pending": {}, "critical": critical});
-    bench.get("/v1/resilience").await.expect(200, body);
-    bench.agent("a2");
-    bench.app("/new", 1).await;
-    bench.create_pending("/new");
+        json!({"index": api.state().index, "agents": 1, "checked": 1, "pending": {}, "critical": critical});
+    api.get("/v1/resilience").await.expect(200, body);
+    api.agent("a2");
+    api.app("/new", 1).await;
+    api.create_pending("/new");
     let pending = json!({"/new": 1});
     let body =
-        json!({"index": bench.state().index, "agents": 2, "checked": 2, "pending": pending, "critical": []});
-    bench.get("/v1/resilience").await.expect(200, body);
+        json!({"index": api.state().index, "agents": 2, "checked": 2, "pending": pending, "critical": []});
+    api.get("/v1/resilience").await.expect(200, body);
 }
 
 /// Four instances with one CPU each on `a1`, and an empty `a2`.
-async fn unbalanced() -> Bench {
-    let bench = Bench::default();
+async fn unbalanced() -> TestApi {
+    let api = TestApi::default();
     let body = json!({"id": "/web", "cmd": "sleep 100", "instances": 4, "cpus": 1, "mem": 64});
-    bench.post("/v2/apps", body).await.expect_status(201);
-    bench.settle();
-    bench.agent("a1");
-    bench.create_pending("/web");
-    let state = bench.state();
+    api.post("/v2/apps", body).await.expect_status(201);
+    api.settle();
+    api.agent("a1");
+    api.create_pending("/web");
+    let state = api.state();
     let view = platformd::scheduler::SchedulingView::of(&state, Default::default());
     let placements = platformd::scheduler::run_cycle(&view, state.now).placements;
-    bench.record(Command::LaunchTasks { placements, seen_at: 0 });
+    api.record(Command::LaunchTasks { placements, seen_at: 0 });
     let running = |row: &InstanceRow| {
         let status = TaskStatus::new(TaskState::Running, state.now, "");
         (row.task.as_ref().unwrap().id.clone(), status)
     };
-    let statuses = bench.state().instances.values().map(|row| running(row)).collect();
-    bench.record(Command::RecordStatuses { agent: AgentId::new("a1"), statuses });
-    bench.agent("a2");
-    bench
+    let statuses = api.state().instances.values().map(|row| running(row)).collect();
+    api.record(Command::RecordStatuses { agent: AgentId::new("a1"), statuses });
+    api.agent("a2");
+    api
 }
 
-fn moving(bench: &Bench) -> usize {
-    bench.state().instances.values().filter(|row| row.is_relocating()).count()
+fn moving(api: &TestApi) -> usize {
+    api.state().instances.values().filter(|row| row.is_relocating()).count()
 }
 
 #[tokio::test]
 async fn get_previews_rebalance_and_post_applies_it() {
-    let bench = unbalanced().await;
-    let plan = bench.get("/v1/rebalance").await.expect_status(200).json();
+    let api = unbalanced().await;
+    let plan = api.get("/v1/rebalance").await.expect_status(200).json();
     let moves = plan["moves"].as_array().unwrap();
     assert_eq!(moves.len(), 2, "{plan}");
     assert_eq!((&moves[0]["from"]["id"], &moves[0]["to"]["id"]), (&json!("a1"), &json!("a2")));
     assert!(moves[0]["reason"].as_str().unwrap().contains("100% full"), "{plan}");
-    assert_eq!(moving(&bench), 0);
-    let one = bench.get("/v1/rebalance?maxMoves=1").await.expect_status(200).json();
+    assert_eq!(moving(&api), 0);
+    let one = api.get("/v1/rebalance?maxMoves=1").await.expect_status(200).json();
     assert_eq!(one["moves"].as_array().unwrap().len(), 1);
 
-    let done = bench.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
-    assert_eq!((&done["moves"], moving(&bench)), (&plan["moves"], 2));
-    let again = bench.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
-    assert_eq!((again["moves"].as_array().unwrap().len(), moving(&bench)), (0, 2));
+    let done = api.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
+    assert_eq!((&done["moves"], moving(&api)), (&plan["moves"], 2));
+    let again = api.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
+    assert_eq!((again["moves"].as_array().unwrap().len(), moving(&api)), (0, 2));
     assert_eq!(again["ongoing"].as_array().unwrap().len(), 2);
-    bench.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2}));
-    assert_eq!(moving(&bench), 0);
+    api.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2}));
+    assert_eq!(moving(&api), 0);
 }
 
 #[tokio::test]
 async fn rebalance_rejects_invalid_limits() {
-    let bench = Bench::default();
+    let api = TestApi::default();
     for query in ["maxMoves=0", "maxMovesPerApp=100000", "maxMoves=x", "moves=1"] {
         let path = format!("/v1/rebalance?{query}");
-        bench.get(&path).await.expect_status(400);
-        bench.send_text("POST", &path, &[], "").await.expect_status(400);
+        api.get(&path).await.expect_status(400);
+        api.send_text("POST", &path, &[], "").await.expect_status(400);
     }
-    bench.post("/v1/rebalance", json!({"maxMoves": 1})).await.expect_status(400);
+    api.post("/v1/rebalance", json!({"maxMoves": 1})).await.expect_status(400);
 }

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, Process, eventually, get, http, put};
+use super::harness::{Cluster, Process, apply, eventually, get, http, put};
 
 #[test]
 fn keeps_tasks_after_agent_restart() {
     let mut cluster = Cluster::start(1, 1, "process");
     let app = json!({"id": "/a", "cmd": "echo $$ > pid; exec sleep 1000", "cpus": 0.1, "mem": 16});
-    put(&cluster.http[0], "/a", &app).unwrap();
+    apply(&cluster.http[0], "/a", &app);
     let before = cluster.running("/a", 1);
     let pid = || {
         let tasks = std::path::Path::new(&cluster.data_dir("agent0")).join("tasks");
@@ -39,7 +39,7 @@ fn keeps_tasks_after_agent_restart() {
 fn rejects_agent_with_copied_data_directory() {
     let mut cluster = Cluster::start(1, 1, "process");
     let sleeps = |n| json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "instances": n});
-    put(&cluster.http[0], "/a", &sleeps(1)).unwrap();
+    apply(&cluster.http[0], "/a", &sleeps(1));
     let before = cluster.running("/a", 1);
     cluster.copy_data_dir("agent0", "copy");
     let mut copy = cluster.spawn_agent(0, "copy");
@@ -49,7 +49,7 @@ fn rejects_agent_with_copied_data_directory() {
         cluster.agents[0].as_mut().unwrap().kill();
         cluster.start_agent(0);
         cluster.agents[0].as_mut().unwrap().word_after("registered with the");
-        put(&cluster.http[0], "/a", &sleeps(round)).unwrap();
+        apply(&cluster.http[0], "/a", &sleeps(round));
         let tasks = cluster.running("/a", round);
         assert!(tasks.iter().any(|task| task["id"] == before[0]["id"]));
         for task in tasks.iter().filter(|task| task["id"] != before[0]["id"]) {
@@ -74,7 +74,7 @@ fn accepts_original_agent_after_copy_stops() {
     original.word_after("registration refused");
     copy.kill();
     original.word_after("registered with the");
-    put(&cluster.http[0], "/a", &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16})).unwrap();
+    apply(&cluster.http[0], "/a", &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16}));
     cluster.running("/a", 1);
 }
 
@@ -82,14 +82,14 @@ fn accepts_original_agent_after_copy_stops() {
 fn reports_disk_pressure_once_while_disk_is_not_writable() {
     let cluster = Cluster::start(1, 1, "process");
     let sleeps = |n| json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "instances": n});
-    put(&cluster.http[0], "/a", &sleeps(1)).unwrap();
+    apply(&cluster.http[0], "/a", &sleeps(1));
     let before = cluster.running("/a", 1);
     let agent = cluster.agents[0].as_ref().unwrap();
     agent.limit_files(Some(1));
     eventually("the agent reports disk pressure", || {
         agent.text().contains("accepting no new tasks").then_some(())
     });
-    put(&cluster.http[0], "/a", &sleeps(2)).unwrap();
+    apply(&cluster.http[0], "/a", &sleeps(2));
     eventually("explain names the disk pressure", || {
         let explanation = get(&cluster.http[0], "/v2/apps/a/explain")?.body;
         explanation.contains("disk pressure: cannot write to ").then_some(())
@@ -184,7 +184,7 @@ fn deletes_app_that_filled_agent_disk() {
     // Fills the disk before the agent has recorded that the task runs, and after.
     for cmd in [fill.to_owned(), format!("sleep 2; {fill}")] {
         // The memory limit of a task includes its files in a tmpfs.
-        put(&api, "/full", &json!({"cmd": cmd, "cpus": 0.1, "mem": 256})).unwrap();
+        apply(&api, "/full", &json!({"cmd": cmd, "cpus": 0.1, "mem": 256}));
         eventually("the disk is full", || (disk.free_bytes() == 0).then_some(()));
         cluster.agents[0].as_mut().unwrap().kill();
         cluster.start_agent(0);
@@ -195,7 +195,7 @@ fn deletes_app_that_filled_agent_disk() {
         });
         eventually("its files are removed", || (disk.free_bytes() > 32 << 20).then_some(()));
     }
-    put(&api, "/next", &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16})).unwrap();
+    apply(&api, "/next", &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16}));
     cluster.running("/next", 1);
 }
 
@@ -205,7 +205,7 @@ fn accepts_no_new_tasks_under_disk_pressure() {
     let mut cluster = cluster_on(&disk);
     let api = cluster.http[0].clone();
     let app = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16});
-    put(&api, "/a", &app).unwrap();
+    apply(&api, "/a", &app);
     let before = cluster.running("/a", 1);
     for free_bytes in [16 << 20, 0] {
         let filler = disk.fill(free_bytes);
@@ -218,7 +218,7 @@ fn accepts_no_new_tasks_under_disk_pressure() {
         });
         cluster.agents[0].as_mut().unwrap().kill();
         cluster.start_agent(0);
-        put(&api, "/b", &app).unwrap();
+        apply(&api, "/b", &app);
         eventually("explain names the disk pressure", || {
             get(&api, "/v2/apps/b/explain")?.body.contains("disk pressure: ").then_some(())
         });
@@ -243,7 +243,7 @@ fn find(dir: &std::path::Path, name: &str) -> Option<std::path::PathBuf> {
 fn relaunches_ended_task_under_same_instance() {
     let cluster = Cluster::start(1, 1, "process");
     let app = json!({"id": "/a", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "backoffSeconds": 0});
-    put(&cluster.http[0], "/a", &app).unwrap();
+    apply(&cluster.http[0], "/a", &app);
     let task = cluster.running("/a", 1).remove(0);
     let id = task["id"].as_str().unwrap().to_owned();
     let killed = http(&cluster.http[0], "DELETE", &format!("/v2/apps/a/tasks/{id}"), &[], "").unwrap();
@@ -344,16 +344,11 @@ fn replaces_tasks_of_lost_agent_without_duplicates() {
     let mut cluster =
         Cluster::start_with(1, 2, "process", &["--agent-timeout", "3s", "--agent-restart-grace", "1s"]);
     let app = json!({"id": "/a", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16});
-    put(&cluster.http[0], "/a", &app).unwrap();
+    apply(&cluster.http[0], "/a", &app);
     let before = cluster.running("/a", 1).remove(0);
     let agents = cluster.ask("/v1/agents").unwrap().json();
     let holder = before["slaveId"].as_str().unwrap().to_owned();
-    let n = (0..2)
-        .find(|n| {
-            let dir = cluster.data_dir(&format!("agent{n}"));
-            contains_file(std::path::Path::new(&dir), before["id"].as_str().unwrap())
-        })
-        .expect("an agent has the task");
+    let n = agent_of(&cluster, before["id"].as_str().unwrap());
     assert_eq!(agents["agents"].as_array().unwrap().len(), 2);
     cluster.agents[n].as_mut().unwrap().kill();
     let moved = eventually("the task runs elsewhere", || {
@@ -377,6 +372,15 @@ fn replaces_tasks_of_lost_agent_without_duplicates() {
     });
     let after = cluster.running("/a", 1).remove(0);
     assert_eq!(after["id"], moved["id"]);
+}
+
+/// The number of the agent that has the data of a task.
+pub fn agent_of(cluster: &Cluster, task: &str) -> usize {
+    let has_task = |n: &usize| {
+        let dir = cluster.data_dir(&format!("agent{n}"));
+        contains_file(std::path::Path::new(&dir), task)
+    };
+    (0..cluster.agents.len()).find(has_task).expect("an agent has the task")
 }
 
 fn contains_file(dir: &std::path::Path, name: &str) -> bool {

@@ -1,20 +1,30 @@
-//! Runs the commands of `docs/cli.md` and compares their output with the transcripts.
+//! Runs the commands of documents such as `docs/cli.md`, and compares their output with the transcripts.
 
 use std::path::Path;
 use std::process::Command;
 
+use platformd::testkit::not_run;
 use regex::Regex;
 use rustix::process::Signal;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
 
-use super::harness::{Cluster, Process, eventually, get, kill_tasks_below, put, task_ports};
-use crate::spawned::platformd;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::harness::{Cluster, Process, apply, eventually, get, kill_tasks_below, put, task_ports};
+use crate::spawned::{free_addresses, platformd};
 
 /// Line of a transcript that stands for any number of lines.
 const ANY_LINES: &str = "...";
 
 /// What differs between runs, and its replacement before the comparison.
-const VARIABLE: [(&str, &str); 9] = [
+const VARIABLE: [(&str, &str); 16] = [
+    (r"^\d+ +leader\b", "MEMBER leader"),
+    (r"was (created|changed) by [^ :]+", "was $1 by USER"),
+    (r"\b\d{14}[A-Z][A-Za-z0-9]{4}\b", "RUN"),
+    (r"\bin \d+[smhd]\b", "in DURATION"),
     (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z", "TIME"),
     (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UUID"),
     (r"\b[0-9a-f]{8}\b", "ID"),
@@ -22,7 +32,10 @@ const VARIABLE: [(&str, &str); 9] = [
     (r"\b\d+(s|m| s)\b", "DURATION"),
     (r"\d+(\.\d+)? of \d+(\.\d+)? (GiB )?in use", "USED"),
     (r"\d+ MiB free", "FREE"),
-    (r"\b1\d{4}\b", "PORT"),
+    (r"\b0(\.\d+)?/", "USED/"),
+    (r"\d+Mi/", "USED/"),
+    (r"\b[123]\d{4}\b", "PORT"),
+    (r"\b(created|changed|scaled|restarted|deleted|paused) by [\w.-]+", "$1 by USER"),
     (r" +", " "),
 ];
 
@@ -77,25 +90,55 @@ impl Drop for StateDir {
 
 #[test]
 fn documented_commands_print_documented_output() {
+    run_transcripts(include_str!("../../../docs/cli.md"));
+}
+
+#[test]
+fn documented_queries_find_apps() {
+    run_transcripts(include_str!("../../../docs/discovery.md"));
+}
+
+#[test]
+fn documented_key_value_commands_print_documented_output() {
+    run_transcripts(include_str!("../../../docs/kv.md"));
+}
+
+#[test]
+fn documented_job_commands_print_documented_output() {
+    run_transcripts(include_str!("../../../docs/jobs.md"));
+}
+
+/// Runs the commands of a document against one `platformd dev`, except those of programs that are not installed.
+fn run_transcripts(document: &str) {
     let dir = StateDir(tempfile::tempdir().unwrap());
-    let data_dir = dir.0.path().join("state");
-    let addresses = ["--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--runtime", "process"];
+    let (data_dir, dns) = (dir.0.path().join("state"), free_addresses(1).remove(0));
+    let addresses =
+        ["--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--dns", &dns, "--runtime", "process"];
     let data_dir = data_dir.to_str().unwrap();
     let resources = format!("cpus:4;mem:4096;{}", task_ports());
     let resources = ["--resources", &resources, "--data-dir", data_dir, "--proxy", "off"];
     let mut dev = Process::start(&[&["dev"], addresses.as_slice(), &resources].concat());
     let api = dev.word_after("API      http://");
     eventually("dev is ready", || get(&api, "/ready").filter(|answer| answer.status == 200));
+    let dns_port = dns.replace("127.0.0.1:", "-p ");
     let binaries = Path::new(env!("CARGO_BIN_EXE_platformd")).parent().unwrap().to_str().unwrap();
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap());
 
-    let transcripts = transcripts(include_str!("../../../docs/cli.md"));
-    assert!(transcripts.len() > 10, "{} commands", transcripts.len());
+    let transcripts = transcripts(document);
+    assert!(transcripts.len() > 3, "{} commands", transcripts.len());
     for Transcript { command, output } in transcripts {
-        let mut shell = Command::new("timeout");
-        shell.args(["60", "bash", "-c", &format!("set -o pipefail; {command}")]);
-        shell.current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", &path).env("PLATFORMD_URL", &api);
-        let result = shell.output().unwrap();
+        let run = |command: &str| {
+            let mut shell = Command::new("timeout");
+            shell.args(["60", "bash", "-c", &format!("set -o pipefail; {command}")]);
+            shell.current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", &path);
+            shell.env("PLATFORMD_URL", format!("http://{api}")).output().unwrap()
+        };
+        let program = command.split(' ').next().unwrap();
+        if !run(&format!("command -v {program}")).status.success() {
+            not_run(&command, &format!("{program} is not installed"));
+            continue;
+        }
+        let result = run(&command.replace("localhost:8080", &api).replace("-p 8600", &dns_port));
         let text = [result.stdout, result.stderr].concat();
         let text = String::from_utf8(text).unwrap();
         let expected: Vec<String> = output.iter().map(|line| normalize(line)).collect();
@@ -125,17 +168,30 @@ fn run(api: &str, arguments: &[&str]) -> (i32, String, String) {
 fn prints_output_of_running_and_crashed_tasks_through_every_master() {
     let cluster = Cluster::start(3, 1, "process");
     let app = |cmd: &str| json!({"cmd": cmd, "cpus": 0.1, "mem": 16, "portDefinitions": []});
-    put(&cluster.http[0], "/runs", &app("echo out; echo err >&2; exec sleep 1000")).unwrap();
+    apply(&cluster.http[0], "/runs", &app("echo out; echo err >&2; exec sleep 1000"));
     cluster.running("/runs", 1);
     for api in &cluster.http {
         eventually("the output arrives", || (run(api, &["logs", "runs"]).1 == "out\nerr\n").then_some(()));
     }
-    let (code, _, errors) = run(&cluster.http[1], &["run", "--name", "crashes", "--", "echo why; exit 3"]);
+    // It seems to run for a second.
+    let command = "echo why; sleep 1; exit 3";
+    let (code, _, errors) = run(&cluster.http[1], &["run", "--name", "crashes", "--", command]);
     assert_eq!(code, 6, "{errors}");
     assert!(errors.contains("error: /crashes does not start: task failed"), "{errors}");
     for api in &cluster.http {
         assert_eq!(run(api, &["logs", "--previous", "crashes"]).1, "why\n");
     }
+    let file = cluster.dir.path().join("late.json");
+    let definition =
+        json!({"id": "/late", "cmd": "echo no database; sleep 2; exit 3", "cpus": 0.1, "mem": 16});
+    std::fs::write(&file, definition.to_string()).unwrap();
+    let (code, output, errors) = run(&cluster.http[1], &["deploy", file.to_str().unwrap()]);
+    assert_eq!(code, 6, "{output}{errors}");
+    assert!(output.contains("no database") && !output.contains("Done"), "{output}");
+    let (code, _, errors) = run(&cluster.http[1], &["run", "--name", "ends", "--", "echo done"]);
+    assert_eq!(code, 6, "{errors}");
+    assert!(errors.contains("error: /ends does not start: task ended"), "{errors}");
+    assert_eq!(run(&cluster.http[1], &["logs", "--previous", "ends"]).1, "done\n");
     let (code, _, errors) = run(&cluster.http[2], &["logs", "run"]);
     assert_eq!((code, errors.as_str()), (1, "error: app /run not found; did you mean /runs?\n"));
 }
@@ -163,10 +219,94 @@ fn rollback_restores_previous_definition_and_keeps_scale() {
     assert_eq!(run(api, &["scale", "web", "2"]).0, 0);
     deploy("two");
     assert_eq!(current(), ("two".to_owned(), 2), "a file without instances keeps their number");
+    assert_eq!(run(api, &["stop", "web"]).0, 0);
+    assert_eq!(current(), ("two".to_owned(), 0));
+    assert_eq!(run(api, &["start", "web"]).0, 0);
+    assert_eq!(current(), ("two".to_owned(), 2), "start restores the number of instances");
     assert_eq!(run(api, &["restart", "web"]).0, 0);
     for expected in ["one", "two"] {
         let (code, output, errors) = run(api, &["rollback", "web"]);
         assert_eq!(code, 0, "{output}{errors}");
         assert_eq!(current(), (expected.to_owned(), 2));
+    }
+    assert_eq!(run(api, &["update", "web", "--env", "GREETING=three"]).0, 0);
+    assert_eq!(current(), ("three".to_owned(), 2));
+    assert_eq!(run(api, &["update", "web", "--detach", "--", "exit 3"]).0, 0);
+    let (code, _, errors) = run(api, &["wait", "web"]);
+    assert!(code == 6 && errors.contains("/web was rolled back"), "{errors}");
+    assert_eq!(run(api, &["wait", "web"]).0, 6, "the deployment has ended");
+    let (code, output, errors) = run(api, &["rollback", "web"]);
+    assert!(code == 0 && output.contains("already rolled back"), "{output}{errors}");
+    assert_eq!(current(), ("three".to_owned(), 2), "the failed upgrade has been undone before");
+}
+
+#[test]
+fn restarts_only_the_named_instance() {
+    let cluster = Cluster::start(1, 1, "process");
+    let api = &cluster.http[0];
+    let app =
+        json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "instances": 2, "portDefinitions": []});
+    put(api, "/web", &app).unwrap();
+    let running = || {
+        let response = get(api, "/v2/apps/web/tasks")?.json();
+        let tasks = response["tasks"].as_array()?.iter().filter(|task| task["state"] == "TASK_RUNNING");
+        let ids: Vec<String> = tasks.map(|task| task["id"].as_str().unwrap().to_owned()).collect();
+        (ids.len() == 2).then_some(ids)
+    };
+    let before = eventually("both instances run", running);
+    let (instance, _) = before[0].split_once("._app.").unwrap();
+    let (_, id) = instance.split_at(instance.len() - 8);
+    let (code, _, errors) = run(api, &["delete", id]);
+    assert!(code == 1 && errors.contains(&format!("'platformd restart {id}'")), "{errors}");
+    let (code, output, errors) = run(api, &["restart", id]);
+    assert!(code == 0 && output.starts_with("/web: stopping instance"), "{output}{errors}");
+    let after = eventually("the task is replaced", || running().filter(|ids| !ids.contains(&before[0])));
+    assert!(after.contains(&before[1]), "{before:?} {after:?}");
+}
+
+/// Certificate for `localhost` and its key.
+const CERTIFICATE: &str = "tests/it/localhost.pem";
+
+/// Accepts TLS connections and forwards them to `http`.
+async fn serve_tls(listener: TcpListener, http: String) {
+    let certificate = CertificateDer::from_pem_file(CERTIFICATE).unwrap();
+    let key = PrivateKeyDer::from_pem_file(CERTIFICATE).unwrap();
+    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = config.unwrap().with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+    loop {
+        let (client, _) = listener.accept().await.unwrap();
+        // Fails if the client does not trust the certificate.
+        let Ok(mut client) = acceptor.accept(client).await else {
+            continue;
+        };
+        let mut master = TcpStream::connect(&http).await.unwrap();
+        let _ = copy_bidirectional(&mut client, &mut master).await;
+    }
+}
+
+#[test]
+fn talks_to_load_balancer_with_certificate() {
+    let cluster = Cluster::start(1, 0, "process");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+    runtime.spawn(serve_tls(listener, cluster.http[0].clone()));
+    let (code, output, errors) = run(&url, &["ps", "--ca-file", CERTIFICATE]);
+    assert_eq!((code, errors.as_str()), (0, ""), "{output}");
+    assert!(output.starts_with("No apps."), "{output}");
+    let (code, _, errors) = run(&url, &["ps"]);
+    assert!(code == 1 && errors.contains("certificate"), "{errors}");
+}
+
+#[test]
+fn writes_man_page_for_each_command() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(run("", &["man", dir.path().to_str().unwrap()]).0, 0);
+    for (page, text) in [("platformd.1", "platformd-deploy(1)"), ("platformd-agents-drain.1", "Drain agents")]
+    {
+        let page = std::fs::read_to_string(dir.path().join(page)).unwrap().replace('\\', "");
+        assert!(page.contains(text), "{page}");
     }
 }

@@ -6,7 +6,7 @@ use platformd::testkit::image::{TestImage, docker};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::harness::{Process, eventually, get, http, kill_tasks_below, put, running};
+use super::harness::{Process, apply, eventually, get, http, kill_tasks_below, put, running};
 use crate::spawned::{free_addresses, hello_app, platformd};
 
 struct Dev {
@@ -48,6 +48,7 @@ fn dev_runs_scales_updates_and_resumes_example_app() {
     let address = process.word_after("answers at http://");
     assert!(get(&address, "/").unwrap().body.starts_with("hello from /hello"));
 
+    running(std::slice::from_ref(&api), "/hello", 1);
     let started = put(&api, "//hello", &json!({"instances": 3})).unwrap();
     assert_eq!(started.status, 200, "{}", started.body);
     let tasks = running(std::slice::from_ref(&api), "/hello", 3);
@@ -57,7 +58,7 @@ fn dev_runs_scales_updates_and_resumes_example_app() {
     }
 
     let env = json!({"env": {"GREETING": "welcome"}});
-    assert_eq!(put(&api, "/hello", &env).unwrap().status, 200);
+    assert_eq!(apply(&api, "/hello", &env).status, 200);
     let replaced = running(std::slice::from_ref(&api), "/hello", 3);
     assert!(replaced.iter().all(|task| tasks.iter().all(|old| old["id"] != task["id"])));
     let port = &replaced[0]["ports"][0];
@@ -82,6 +83,33 @@ fn dev_runs_scales_updates_and_resumes_example_app() {
 }
 
 #[test]
+fn dev_deploys_example_group_in_order_of_dependencies() {
+    let dev = Dev::new();
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/group.json");
+    let (_process, api) = dev.start(&["--runtime", "process", file]);
+    let mut started = Vec::new();
+    for (app, instances) in [("/shop/data/prices", 1), ("/shop/back/catalogue", 1), ("/shop/front", 2)] {
+        let tasks = running(std::slice::from_ref(&api), app, instances);
+        started.extend(tasks.iter().map(|task| task["startedAt"].as_str().unwrap().to_owned()).min());
+    }
+    assert!(started.is_sorted(), "{started:?}");
+    eventually("the deployment is finished", || {
+        get(&api, "/v2/deployments").filter(|answer| answer.json() == json!([]))
+    });
+
+    let shown = get(&api, "/v2/groups/shop").unwrap().json();
+    assert_eq!(shown["groups"][0]["apps"][0]["id"], "/shop/back/catalogue");
+    let json = [("content-type", "application/json")];
+    let answer = http(&api, "PUT", "/v2/groups/shop", &json, &shown.to_string()).unwrap();
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    assert_eq!(
+        get(&api, "/v2/deployments").unwrap().json(),
+        json!([]),
+        "an unchanged group needs no deployment"
+    );
+}
+
+#[test]
 fn dev_reports_path_of_invalid_app_field() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("bad.json");
@@ -91,6 +119,22 @@ fn dev_reports_path_of_invalid_app_field() {
     let mut process = Process::start(&[arguments.as_slice(), &[dir.path().join("d"), file]].concat());
     assert_eq!(process.wait().code(), Some(2));
     eventually("the error is printed", || process.text().contains("/instances").then_some(()));
+}
+
+#[test]
+fn dev_reports_unknown_fields_and_crashing_apps() {
+    let dev = Dev::new();
+    let file = dev.dir.path().join("app.json");
+    let app = json!({"id": "/crash", "cmd": "sleep 0.1; echo 'no database' >&2; exit 3", "instnces": 2});
+    std::fs::write(&file, app.to_string()).unwrap();
+    let (process, _) = dev.start(&["--runtime", "process", file.to_str().unwrap()]);
+    for line in [
+        "Warning  unknown field '/instnces'; did you mean 'instances'?",
+        "Failed   /crash: Command exited with status 3: no database",
+    ] {
+        eventually(line, || process.text().contains(line).then_some(()));
+    }
+    assert_eq!(process.stop(Signal::INT), Some(0));
 }
 
 #[test]
@@ -124,7 +168,7 @@ fn dev_resumes_with_previous_number_of_masters() {
         let dev = Dev::new();
         let (mut first, api) = dev.start(&["--runtime", "process", "--masters", existing]);
         eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
-        assert_eq!(put(&api, "/a", &json!({"cmd": "true", "instances": 0})).unwrap().status, 201);
+        assert_eq!(apply(&api, "/a", &json!({"cmd": "true", "instances": 0})).status, 201);
         first.signal(Signal::INT);
         assert_eq!(first.wait().code(), Some(0));
         assert!(!first.text().contains("WARN"), "masters stop together without warnings: {}", first.text());
@@ -195,7 +239,7 @@ fn second_signal_stops_dev_immediately() {
             "taskKillGracePeriodSeconds": 600,
         });
         eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
-        put(&api, "/stubborn", &stubborn).unwrap();
+        apply(&api, "/stubborn", &stubborn);
         running(std::slice::from_ref(&api), "/stubborn", 1);
         process.signal(first);
         eventually("dev starts to stop", || process.text().contains("Stopping tasks").then_some(()));
@@ -217,11 +261,11 @@ fn dev_lists_resumed_apps_at_start() {
     let (mut first, api) = dev.start(&["--runtime", "process"]);
     eventually("dev suggests a first app", || first.text().contains("Try      platformd run").then_some(()));
     for n in 0..12 {
-        put(&api, &format!("/a{n:02}"), &json!({"cmd": "true", "instances": 0})).unwrap();
+        apply(&api, &format!("/a{n:02}"), &json!({"cmd": "true", "instances": 0}));
     }
     let busy = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "portDefinitions": []});
-    assert_eq!(put(&api, "/a05", &busy).unwrap().status, 200);
-    put(&api, "/a05", &json!({"instances": 1})).unwrap();
+    assert_eq!(apply(&api, "/a05", &busy).status, 200);
+    apply(&api, "/a05", &json!({"instances": 1}));
     running(std::slice::from_ref(&api), "/a05", 1);
     first.signal(Signal::INT);
     assert!(first.wait().success(), "{}", first.text());
@@ -251,7 +295,7 @@ fn removes_containers_on_ctrl_c_and_app_deletion() {
         "container": {"type": "DOCKER", "docker": {"image": image.name()},
             "portMappings": [{"containerPort": 8080, "hostPort": 0}]},
         "networks": [{"mode": "container/bridge"}]});
-    assert_eq!(put(&api, &id, &app).unwrap().status, 201);
+    assert_eq!(apply(&api, &id, &app).status, 201);
     running(std::slice::from_ref(&api), &id, 2);
     assert_eq!(containers().lines().count(), 2);
     first.signal(Signal::INT);
@@ -310,7 +354,7 @@ fn publishes_container_ports_on_own_agent_address() {
         "container": {"type": "DOCKER", "docker": {"image": image.name()},
             "portMappings": [{"containerPort": 8080, "hostPort": 0}]},
         "networks": [{"mode": "container/bridge"}]});
-    assert_eq!(put(&api, "/far", &app).unwrap().status, 201);
+    assert_eq!(apply(&api, "/far", &app).status, 201);
     let task = &running(std::slice::from_ref(&api), "/far", 1)[0];
     assert_eq!(task["host"], "127.0.0.2");
     eventually("the container responds at the address of its agent", || {

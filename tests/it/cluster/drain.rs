@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::harness::{Cluster, Process, eventually, get, http, put};
+use super::harness::{Cluster, Process, apply, eventually, get, http, put};
 
 const INSTANCES: u64 = 18;
 
@@ -56,7 +56,7 @@ fn drains_agent_without_losing_capacity_despite_leader_failure() {
     // One replacement at a time, so that the leader fails during the drain.
     let app = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "instances": INSTANCES,
         "upgradeStrategy": {"minimumHealthCapacity": 1.0, "maximumOverCapacity": 0.0}});
-    put(&cluster.http[0], "/web", &app).unwrap();
+    apply(&cluster.http[0], "/web", &app);
     let tasks = cluster.running("/web", INSTANCES);
     let id = tasks[0]["slaveId"].as_str().unwrap().to_owned();
     let (_, before) = agent(&cluster, &id).unwrap();
@@ -82,12 +82,12 @@ fn drains_agent_without_losing_capacity_despite_leader_failure() {
     cluster.start_agent(dir);
     cluster.agents[dir].as_mut().unwrap().word_after("registered with the");
     let more = json!({"instances": INSTANCES + 6});
-    put(&other, "/web", &more).unwrap();
+    apply(&other, "/web", &more);
     cluster.running("/web", INSTANCES + 6);
     assert_eq!(agent(&cluster, &id), Some(("drained".to_owned(), 0)));
     let mut activate = Process::start(&["agents", "activate", &id, "--url", &url]);
     assert_eq!(activate.wait().code(), Some(0), "{}", activate.text());
-    put(&other, "/web", &json!({"instances": INSTANCES + 12})).unwrap();
+    apply(&other, "/web", &json!({"instances": INSTANCES + 12}));
     cluster.running("/web", INSTANCES + 12);
     assert!(agent(&cluster, &id).is_some_and(|(status, tasks)| status == "ready" && tasks > 0));
 }

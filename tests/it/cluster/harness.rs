@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use platformd::testkit::image::docker;
 use serde_json::Value;
 
 use crate::spawned::free_addresses;
-pub use crate::spawned::{DEADLINE, Process, Response, eventually, get, http, put};
+pub use crate::spawned::{DEADLINE, Process, Response, apply, eventually, get, http, put};
 
 /// A port range for the tasks of one agent. It overlaps neither the ephemeral ports nor those of other tests.
 pub fn task_ports() -> String {
@@ -29,8 +30,15 @@ pub struct Cluster {
     runtime: &'static str,
     /// Further arguments of masters.
     flags: &'static [&'static str],
-    /// `--proxy` of agents that are started later. Only one of them can serve a port on this machine.
+    /// `--proxy` of agents that are added later. Each needs a loopback address of its own, at which its tasks are reached,
+    /// too.
     pub proxy: &'static str,
+    /// `--allow` of agents that are started later.
+    pub allow: &'static str,
+    /// Further arguments of agents that are started later.
+    pub agent_flags: Vec<String>,
+    /// `--proxy` of each agent.
+    proxies: Vec<&'static str>,
     /// Docker socket for agents that are started later. `None` means the default.
     pub docker_socket: Option<std::path::PathBuf>,
 }
@@ -60,6 +68,9 @@ impl Cluster {
             runtime,
             flags,
             proxy: "off",
+            allow: "exec",
+            agent_flags: Vec::new(),
+            proxies: vec!["off"; agents],
             docker_socket: None,
         };
         (0..masters).for_each(|n| cluster.start_master(n));
@@ -125,6 +136,9 @@ impl Cluster {
     pub fn spawn_agent(&self, n: usize, dir: &str) -> Process {
         let (data_dir, masters) = (self.data_dir(dir), self.cluster.join(","));
         let socket = self.docker_socket.as_ref().map(|path| path.to_str().unwrap());
+        let proxy = self.proxies[n];
+        let (allow, secrets) =
+            (format!("{},host-volumes={}", self.allow, self.data_dir("shared")), self.data_dir("secrets"));
         let mut args = vec![
             "agent",
             "--data-dir",
@@ -134,7 +148,7 @@ impl Cluster {
             "--masters",
             &masters,
             "--hostname",
-            "localhost",
+            if matches!(proxy, "off" | "127.0.0.1") { "localhost" } else { proxy },
             "--resources",
             &self.resources[n],
             "--attributes",
@@ -142,8 +156,13 @@ impl Cluster {
             "--runtime",
             self.runtime,
             "--proxy",
-            self.proxy,
+            proxy,
+            "--allow",
+            &allow,
+            "--secrets-dir",
+            &secrets,
         ];
+        args.extend(self.agent_flags.iter().map(String::as_str));
         args.extend(socket.iter().flat_map(|socket| ["--docker-socket", *socket]));
         Process::start_with_file_limits(&args)
     }
@@ -159,6 +178,7 @@ impl Cluster {
         self.agents.push(None);
         self.resources.push(format!("cpus:4;mem:2048;disk:1000;{}", task_ports()));
         self.attributes.push("kind:test".to_owned());
+        self.proxies.push(self.proxy);
         self.start_agent(n);
         eventually("the new agent registers", || {
             let listed = self.ask("/v1/agents")?.json();
@@ -232,6 +252,20 @@ impl Drop for Cluster {
         self.agents.iter_mut().for_each(|agent| drop(agent.take()));
         self.masters.iter_mut().for_each(|master| drop(master.take()));
         kill_tasks_below(self.dir.path());
+        if self.runtime != "process" {
+            remove_containers_below(self.dir.path());
+        }
+    }
+}
+
+/// Removes all containers whose sandbox is below `dir`.
+fn remove_containers_below(dir: &Path) {
+    let listed =
+        docker(&["ps", "--all", "--no-trunc", "--format", "{{.ID}} {{.Mounts}}"]).unwrap_or_default();
+    for (id, mounts) in listed.lines().filter_map(|line| line.split_once(' ')) {
+        if mounts.split(',').any(|mount| Path::new(mount).starts_with(dir)) {
+            let _ = docker(&["rm", "--force", "--volumes", id]);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use platformd::testkit::image::{TestImage, docker};
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, eventually, get, http, put};
+use super::harness::{Cluster, apply, eventually, get, http};
 use crate::docker_proxy::{CREATE, DockerProxy, Fault, REMOVE, START, STOP};
 
 const FAULTS: [Fault; 3] = [Fault::NotReceived, Fault::NoResponse, Fault::FalseError];
@@ -44,7 +44,7 @@ fn leaves_no_container_behind_after_any_engine_fault() {
     let id = unique("faults");
     let app = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32, "instances": 6,
         "container": {"type": "DOCKER", "docker": {"image": image.name()}}});
-    put(&api, &id, &app).unwrap();
+    apply(&api, &id, &app);
     eventually("the containers are those of the running tasks", || {
         let tasks = ids(&cluster.running(&id, 6));
         (proxy.pending_faults().is_empty() && containers(&id) == tasks).then_some(())
@@ -68,12 +68,12 @@ fn replaces_tasks_after_loss_of_agent_data_directory() {
     let api = cluster.http[0].clone();
     let image = TestImage::shared("e2e-1");
     let (process, container) = (unique("process"), unique("container"));
-    put(&api, &process, &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16})).unwrap();
+    apply(&api, &process, &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16}));
     let old_process = ids(&cluster.running(&process, 1));
     if let Some(image) = &image {
         let docker = json!({"type": "DOCKER", "docker": {"image": image.name()}});
         let app = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32, "container": docker});
-        put(&api, &container, &app).unwrap();
+        apply(&api, &container, &app);
         cluster.running(&container, 1);
     }
     cluster.agents[0].as_mut().unwrap().kill();

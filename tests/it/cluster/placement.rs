@@ -1,8 +1,10 @@
 //! Constraints, preferences and the suggestions of `platformd explain`.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, eventually, put};
+use super::harness::{Cluster, apply, eventually, http, put};
 use crate::spawned::platformd;
 
 fn app(constraint: &Value) -> Value {
@@ -60,6 +62,35 @@ fn suggested_change_lets_pending_app_run() {
     let free = explanation["ineligibleAgents"][0]["reasons"][0]["free"].as_f64().unwrap();
     assert_eq!(put(free), 200);
     cluster.running("/wide", 1);
+}
+
+#[test]
+fn runs_on_every_agent_and_leaves_drained_one() {
+    let mut cluster = Cluster::start(1, 2, "process");
+    let master = cluster.http[0].clone();
+    let app = |seconds: u32| {
+        json!({"cmd": format!("exec sleep {seconds}"), "cpus": 0.1, "mem": 16, "placement": {"everyAgent": true},
+               "upgradeStrategy": {"minimumHealthCapacity": 0.3, "maximumOverCapacity": 0}})
+    };
+    let agents =
+        |tasks: &[Value]| tasks.iter().map(|task| task["slaveId"].to_string()).collect::<BTreeSet<_>>();
+    assert_eq!(apply(&master, "/logs", &app(1_000)).status, 201);
+    assert_eq!(agents(&cluster.running("/logs", 2)).len(), 2);
+    cluster.add_agent();
+    assert_eq!(agents(&cluster.running("/logs", 3)).len(), 3);
+    assert_eq!(apply(&master, "/logs", &app(2_000)).status, 200);
+    let tasks = cluster.running("/logs", 3);
+    assert_eq!(agents(&tasks).len(), 3);
+    assert!(tasks.iter().all(|task| task["version"] == tasks[0]["version"]), "{tasks:?}");
+
+    let agent = tasks[0]["slaveId"].as_str().unwrap();
+    let drained = http(&master, "POST", &format!("/v1/agents/{agent}/drain"), &[], "{}").unwrap();
+    assert_eq!(drained.status, 200, "{}", drained.body);
+    let left = cluster.running("/logs", 2);
+    assert!(left.iter().all(|task| task["slaveId"] != agent), "{left:?}");
+    let output = platformd(&["ps", "--url", &format!("http://{master}")]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("2/2 every agent"), "{text}");
 }
 
 #[test]

@@ -66,8 +66,8 @@ impl SecuredCluster {
 
     fn agent(&self, name: &str, http: &str, secret: Option<&str>) -> Process {
         let resources = format!("cpus:4;mem:2048;disk:1000;{}", task_ports());
-        let args =
-            ["--http", http, "--hostname", "localhost", "--runtime", "process", "--resources", &resources];
+        let mut args = vec!["--http", http, "--hostname", "localhost", "--runtime", "process"];
+        args.extend(["--resources", &resources, "--allow", "exec"]);
         self.process("agent", name, &args, secret)
     }
 
@@ -144,6 +144,12 @@ fn requires_secrets_and_credentials_for_access() {
     let shown = String::from_utf8_lossy(&asked.stdout).into_owned();
     assert!(asked.status.success() && shown.contains("localhost"), "{asked:?}");
     assert_eq!(run(&["agents", "list", "--url", &url]).status.code(), Some(1));
+    let credentials = ["--http-credentials", &secured.file("credentials")];
+    let executed =
+        run(&[&["exec", "--url", &url], credentials.as_slice(), &["a", "echo", "inside"]].concat());
+    assert_eq!(String::from_utf8_lossy(&executed.stdout), "inside\n", "{executed:?}");
+    let refused = run(&["exec", "--url", &url, "a", "echo", "inside"]);
+    assert!(refused.stdout.is_empty() && refused.status.code() == Some(1), "{refused:?}");
 
     // Logs contain neither secrets nor passwords.
     let logs: Vec<String> = secured.masters.iter().flatten().chain([&agent]).map(Process::text).collect();

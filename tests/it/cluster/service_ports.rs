@@ -4,7 +4,7 @@ use platformd::testkit::image::TestImage;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, eventually, get, http, put, running};
+use super::harness::{Cluster, apply, eventually, get, http, running};
 use crate::spawned::free_addresses;
 
 /// A cluster with one agent and its proxy.
@@ -35,11 +35,19 @@ fn answer(port: u16) -> String {
     .body
 }
 
+fn wait_for_metric(cluster: &Cluster, start: &str) {
+    eventually(start, || {
+        let agents = cluster.ask("/v1/agents")?.json();
+        let metrics = get(agents["agents"][0]["http"].as_str()?, "/metrics")?.body;
+        metrics.lines().any(|line| line.starts_with(start)).then_some(())
+    });
+}
+
 #[test]
 fn service_port_answers_without_agent_and_after_end_of_proxy() {
     let mut cluster = a_cluster("process");
     let port = free_port();
-    assert_eq!(put(&cluster.http[0], "/web", &hello(port)).unwrap().status, 201);
+    assert_eq!(apply(&cluster.http[0], "/web", &hello(port)).status, 201);
     let first = answer(port);
     assert!(first.starts_with("hello from /web"), "{first}");
 
@@ -50,6 +58,8 @@ fn service_port_answers_without_agent_and_after_end_of_proxy() {
     cluster.start_agent(0);
     running(&cluster.http, "/web", 1);
     assert_eq!(get(&format!("127.0.0.1:{port}"), "/").unwrap().body, first, "after the agent's restart");
+    let requests = format!("platformd_proxy_requests_total{{service_port=\"{port}\",result=\"2xx\"}} 2");
+    wait_for_metric(&cluster, &requests);
 
     // The next proxy gets the table of the running agent.
     let proxy = proxy_process(&cluster.data_dir("agent0")).unwrap();
@@ -66,21 +76,17 @@ fn proxy_leaves_service_port_to_task_with_the_same_host_port() {
     let mut app = hello(port);
     app["requirePorts"] = json!(true);
     app["instances"] = json!(0);
-    assert_eq!(put(&cluster.http[0], "/own", &app).unwrap().status, 201);
+    assert_eq!(apply(&cluster.http[0], "/own", &app).status, 201);
     eventually("the proxy listens", || {
         get(&format!("127.0.0.1:{port}"), "/").filter(|answer| answer.status == 503)
     });
-    assert_eq!(put(&cluster.http[0], "/own", &json!({"instances": 1})).unwrap().status, 200);
+    assert_eq!(apply(&cluster.http[0], "/own", &json!({"instances": 1})).status, 200);
     let task = &running(&cluster.http, "/own", 1)[0];
     assert_eq!(task["ports"], json!([port]));
     assert!(answer(port).contains(task["id"].as_str().unwrap()));
-    let metrics = eventually("the agent serves metrics", || {
-        let agents = cluster.ask("/v1/agents")?.json();
-        get(agents["agents"][0]["http"].as_str()?, "/metrics")
-    });
-    assert!(metrics.body.contains("platformd_agent_closed_service_ports 1"), "{}", metrics.body);
+    wait_for_metric(&cluster, "platformd_agent_closed_service_ports 1");
 
-    assert_eq!(put(&cluster.http[0], "/own", &json!({"instances": 0})).unwrap().status, 200);
+    assert_eq!(apply(&cluster.http[0], "/own", &json!({"instances": 0})).status, 200);
     eventually("the proxy listens again", || {
         get(&format!("127.0.0.1:{port}"), "/").filter(|answer| answer.status == 503)
     });
@@ -97,7 +103,7 @@ fn service_port_reaches_container() {
             "portMappings": [{"containerPort": 8080, "hostPort": 0, "servicePort": port}]},
         "networks": [{"mode": "container/bridge"}],
     });
-    assert_eq!(put(&cluster.http[0], "/container", &app).unwrap().status, 201);
+    assert_eq!(apply(&cluster.http[0], "/container", &app).status, 201);
     // Without health checks, the task is ready after 5 s.
     answer(port);
     assert_eq!(http(&cluster.http[0], "DELETE", "/v2/apps/container", &[], "").unwrap().status, 200);

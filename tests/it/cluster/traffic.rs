@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use serde_json::json;
 
-use super::harness::{Cluster, eventually, http, put};
+use super::harness::{Cluster, apply, eventually, http};
 use crate::spawned::free_addresses;
 
 const CLIENTS: usize = 8;
@@ -60,7 +60,7 @@ impl Load {
 }
 
 #[test]
-fn answers_all_requests_during_upgrade_scaling_and_drain() {
+fn answers_all_requests_during_upgrade_rollback_scaling_and_drain() {
     let mut cluster = Cluster::start(1, 0, "process");
     cluster.proxy = "127.0.0.1";
     cluster.add_agent();
@@ -75,20 +75,41 @@ fn answers_all_requests_during_upgrade_scaling_and_drain() {
         "portDefinitions": [{"port": port}],
         "healthChecks": [{"protocol": "HTTP", "path": "/", "portIndex": 0, "intervalSeconds": 1}],
     });
-    put(&api, "/web", &app).unwrap();
+    apply(&api, "/web", &app);
     cluster.running("/web", 4);
     eventually("the service port answers", || {
         http(&address, "POST", "/", &[], "").filter(|it| it.status == 200)
     });
     let load = Load::start(&address);
     load.go_on();
+    let usage = eventually("requests are measured", || {
+        let usage = cluster.ask("/v1/usage?app=/web")?.json();
+        (usage["apps"][0]["traffic"]["requestsPerSecond"].as_f64()? > 0.0).then_some(usage)
+    });
+    assert!(usage["apps"][0]["traffic"]["p50Millis"].as_f64().unwrap() >= 100.0, "{usage}");
+    assert_eq!(
+        (usage["apps"][0]["tasks"].as_u64(), usage["instances"].as_array().unwrap().len()),
+        (Some(4), 4)
+    );
 
-    put(&api, "/web", &json!({"env": {"RESPONSE_DELAY_MS": "200", "GREETING": "new"}})).unwrap();
+    apply(&api, "/web", &json!({"env": {"RESPONSE_DELAY_MS": "200", "GREETING": "new"}}));
     cluster.running("/web", 4);
     assert!(http(&address, "GET", "/", &[], "").unwrap().body.starts_with("new from /web"));
     load.go_on();
 
-    put(&api, "/web", &json!({"instances": 2})).unwrap();
+    // A version that crashes is rolled back, and the good instances are not touched.
+    let good = cluster.running("/web", 4);
+    let failing = apply(&api, "/web", &json!({"cmd": "exit 3"})).json();
+    let deployment = format!("/v1/deployments/{}", failing["deploymentId"].as_str().unwrap());
+    let failed = eventually("the upgrade has failed", || {
+        cluster.ask(&deployment).map(|it| it.json()).filter(|it| it["status"] == "failed")
+    });
+    assert!(failed["reason"].as_str().unwrap().contains("failed 4 times"), "{failed}");
+    let ids = |tasks: &[serde_json::Value]| tasks.iter().map(|task| task["id"].clone()).collect::<Vec<_>>();
+    assert_eq!(ids(&cluster.running("/web", 4)), ids(&good));
+    load.go_on();
+
+    apply(&api, "/web", &json!({"instances": 2}));
     let tasks = cluster.running("/web", 2);
     load.go_on();
 

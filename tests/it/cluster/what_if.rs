@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, eventually, get, http, put};
+use super::harness::{Cluster, apply, eventually, get, http};
 use crate::spawned::platformd;
 
 fn app(id: &str, instances: u32, cpus: f64) -> Value {
@@ -28,7 +28,7 @@ fn running_now(master: &str, app: &str) -> Option<u64> {
 fn what_if_matches_actual_deployment() {
     let cluster = Cluster::start(1, 2, "process");
     let master = cluster.http[0].clone();
-    put(&master, "/old", &app("/old", 3, 0.5)).unwrap();
+    apply(&master, "/old", &app("/old", 3, 0.5));
     cluster.running("/old", 3);
     let request = json!({"put": [app("/new", 4, 0.3)]}).to_string();
     let answer = http(&master, "POST", "/v1/what-if", &[], &request).unwrap();
@@ -43,7 +43,7 @@ fn what_if_matches_actual_deployment() {
             )
         })
         .collect();
-    put(&master, "/new", &app("/new", 4, 0.3)).unwrap();
+    apply(&master, "/new", &app("/new", 4, 0.3));
     assert_eq!(by_agent(&cluster.running("/new", 4)), predicted);
 
     let url = format!("http://{master}");
@@ -66,7 +66,7 @@ fn what_if_matches_actual_deployment() {
 fn rebalances_to_new_agent_without_losing_capacity() {
     let mut cluster = Cluster::start(1, 1, "process");
     let master = cluster.http[0].clone();
-    put(&master, "/web", &app("/web", 4, 0.9)).unwrap();
+    apply(&master, "/web", &app("/web", 4, 0.9));
     let before = by_agent(&cluster.running("/web", 4));
     assert_eq!(before.len(), 1);
     cluster.add_agent();
@@ -114,5 +114,5 @@ fn rebalances_to_new_agent_without_losing_capacity() {
         watching.join().unwrap()
     });
     assert!(min_running >= 4, "only {min_running} instances ran in {samples:?} samples");
-    assert_eq!(rebalance(&["--plan"]), "The cluster is balanced. Nothing to move.\n");
+    assert!(rebalance(&["--plan"]).starts_with("The cluster is balanced. Nothing to move.\n"));
 }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use platformd::agent::driver::combined::CombinedDriver;
 use platformd::agent::driver::docker::{Allow, DEFAULT_SOCKET, DockerDriver, DockerSettings};
-use platformd::agent::driver::{DriverError, TaskDriver, TaskHandle};
+use platformd::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
 use platformd::domain::{
     AgentId, LaunchContainer, PortBinding, PortProtocol, Process, Scalar, TaskId, TaskLaunch, Volume,
 };
@@ -80,8 +81,10 @@ impl TestRuntime for Containers {
             privileged: false,
             parameters: Vec::new(),
             host_network: true,
+            network: None,
             volumes: Vec::new(),
             tty: false,
+            pull_secret: None,
         });
         launch
     }
@@ -100,7 +103,7 @@ async fn runtime() -> Option<Containers> {
 }
 
 driver_suite!(runtime());
-driver_suite!(runtime(); returns_output_while_task_runs_and_afterwards);
+driver_suite!(runtime(); returns_output_while_task_runs_and_afterwards, runs_commands_beside_task);
 
 fn container(launch: &mut TaskLaunch) -> &mut LaunchContainer {
     launch.container.as_mut().unwrap()
@@ -118,12 +121,12 @@ fn inspect(handle: &TaskHandle, format: &str) -> String {
     docker(&["inspect", "--format", format, container_id(handle)]).unwrap().trim().to_owned()
 }
 
-fn free_port() -> u16 {
+pub(super) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Waits until an HTTP server on the port responds, and returns the body.
-async fn get_body(port: u16) -> String {
+pub(super) async fn get_body(port: u16) -> String {
     eventually("the server responds", || {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
@@ -182,6 +185,30 @@ async fn keeps_image_entrypoint_with_or_without_arguments() {
     assert!(bound.contains("\"HostIp\":\"127.0.0.1\""), "{bound}");
     let [address] = started.ip_addresses.try_into().unwrap();
     assert!(address.parse::<Ipv4Addr>().is_ok(), "{address}");
+    clean_up(&driver, &started.handle).await;
+}
+
+/// A Docker network that is deleted when this value is dropped.
+struct TestNetwork(String);
+
+impl Drop for TestNetwork {
+    fn drop(&mut self) {
+        let _best_effort = docker(&["network", "rm", &self.0]);
+    }
+}
+
+#[tokio::test]
+async fn joins_user_defined_network() {
+    let network = TestNetwork(format!("pd-test-{}", platformd::env::random_uuid()));
+    let Some(runtime) = runtime().await else { return };
+    docker(&["network", "create", &network.0]).unwrap();
+    let driver = runtime.driver();
+    let mut launch = runtime.launch("exec sleep 1000");
+    (container(&mut launch).host_network, container(&mut launch).network) = (false, Some(network.0.clone()));
+    let started = driver.start(&launch, CancellationToken::new()).await.unwrap();
+    let names = "{{range $name, $network := .NetworkSettings.Networks}}{{$name}}{{end}}";
+    assert_eq!(inspect(&started.handle, names), network.0);
+    assert_eq!(started.ip_addresses.len(), 1);
     clean_up(&driver, &started.handle).await;
 }
 
@@ -284,7 +311,12 @@ async fn reports_container_out_of_memory_kill() {
 async fn names_required_allow_flag_in_error() {
     let Some(runtime) = runtime().await else { return };
     let driver = runtime.driver();
-    let volume = Volume { container_path: "/data".to_owned(), host_path: "/etc".to_owned(), read_only: true };
+    let volume = Volume {
+        container_path: "/data".to_owned(),
+        host_path: "/etc".to_owned(),
+        read_only: true,
+        ..Volume::default()
+    };
     let mut launch = runtime.launch("exit 0");
     container(&mut launch).volumes.push(volume);
     assert!(refused(&driver, &launch).await.contains("--allow host-volumes"));
@@ -309,6 +341,7 @@ async fn mounts_allowed_volumes_and_sandbox() {
         container_path: "/data".to_owned(),
         host_path: shared.display().to_string(),
         read_only: true,
+        ..Volume::default()
     });
     let handle = start(&driver, &launch).await;
     assert_ne!(wait_for_end(&driver, &handle).await.exit.code, Some(0), "the volume is read-only");
@@ -347,13 +380,7 @@ async fn never_touches_foreign_containers() {
         docker(&["run", "--detach", "--name", &name, runtime.image.name()]).unwrap().trim().to_owned();
     let answer = within(driver.start(&launch, CancellationToken::new())).await;
     let listed = within(driver.list()).await.unwrap();
-    let handle = TaskHandle {
-        task: launch.task.clone(),
-        container: Some(foreign.clone()),
-        pid: None,
-        pid_started: None,
-        previous_agent: None,
-    };
+    let handle = TaskHandle { container: Some(foreign.clone()), ..TaskHandle::new(launch.task.clone()) };
     within(driver.stop(&handle, Duration::ZERO)).await.unwrap();
     within(driver.remove(&handle)).await.unwrap();
     let running = docker(&["inspect", "--format", "{{.State.Running}}", &foreign]);
@@ -400,8 +427,15 @@ async fn keeps_waiting_for_task_during_docker_outage() {
     docker(&["kill", "--signal", "TERM", container_id(&handle)]).unwrap();
     assert!(!waiting.is_finished(), "the end cannot be seen yet");
     let _proxy = DockerProxy::start(socket);
-    let ended = within(waiting).await.unwrap().unwrap();
-    assert_eq!(ended.exit.code, Some(143), "{ended:?}");
+    let ended = within(waiting).await.unwrap();
+    if docker(&["info", "--format", "{{.LiveRestoreEnabled}}"]).unwrap().trim() == "true" {
+        assert_eq!(ended.unwrap().exit.code, Some(143));
+    } else {
+        assert!(
+            matches!(ended, Err(DriverError::Interrupted(_))),
+            "an engine ends its containers: {ended:?}"
+        );
+    }
     clean_up(&driver, &handle).await;
 }
 
@@ -487,4 +521,19 @@ async fn finds_containers_of_agent_that_lost_its_data_directory() {
     assert_eq!(within(driver.list()).await.unwrap(), std::slice::from_ref(&found));
     clean_up(&driver, &found).await;
     assert_eq!(within(driver.list()).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn keeps_output_of_removed_container() {
+    let Some(runtime) = runtime().await else { return };
+    let driver = CombinedDriver::new(Some(runtime.driver()), None);
+    let driver: Arc<dyn TaskDriver> =
+        Arc::new(driver.keep_output_in(runtime.dir.path().join("output"), 1 << 20));
+    let handle = start(&driver, &runtime.launch("echo started; sleep 0.3; echo why >&2; exit 1")).await;
+    wait_for_end(&driver, &handle).await;
+    within(driver.remove(&handle)).await.unwrap();
+    assert!(docker(&["inspect", container_id(&handle)]).is_err(), "the container was not removed");
+    let lines = suite::read_output(&driver, &handle, OutputRange::default()).await;
+    let texts: Vec<_> = lines.iter().map(|line| (line.is_stderr, &line.text[..])).collect();
+    assert_eq!(texts, [(false, &b"started\n"[..]), (true, &b"why\n"[..])]);
 }

@@ -2,5 +2,6 @@
 
 mod docker;
 mod fake;
+mod pod;
 mod process;
 mod suite;

@@ -1,5 +1,6 @@
 //! Tests of the process driver and its shim.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +8,10 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use platformd::agent::driver::cgroup::Cgroups;
+use platformd::agent::driver::combined::CombinedDriver;
 use platformd::agent::driver::process::{ProcessDriver, ProcessSettings};
-use platformd::agent::driver::{DriverError, TaskDriver, TaskHandle};
-use platformd::domain::{AgentId, Process, Scalar, TaskLaunch};
+use platformd::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
+use platformd::domain::{AgentId, Process, Scalar, TaskId, TaskLaunch, Volume};
 
 use super::suite::{self, TestRuntime, clean_up, driver_suite, eventually, start, wait_for_end, within};
 
@@ -53,7 +55,7 @@ fn runtime() -> std::future::Ready<Option<Processes>> {
 }
 
 driver_suite!(runtime());
-driver_suite!(runtime(); returns_output_while_task_runs_and_afterwards);
+driver_suite!(runtime(); returns_output_while_task_runs_and_afterwards, runs_commands_beside_task);
 
 fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
@@ -99,6 +101,46 @@ async fn passes_only_task_environment_to_process() {
     assert_eq!(lines, ["GREETING=hello".to_owned(), format!("MESOS_SANDBOX={}", sandbox.display())]);
     clean_up(&driver, &handle).await;
     assert!(!runtime.task_dir(&handle).exists());
+}
+
+#[tokio::test]
+async fn resets_signals_that_agent_ignores() {
+    let runtime = Processes::new();
+    let mut settings = runtime.settings();
+    let script = format!("#!/bin/sh\ntrap '' HUP INT TERM\nexec '{}' \"$@\"\n", settings.shim.display());
+    settings.shim = runtime.dir.path().join("nohup");
+    // Written by another process: a script that this one has open for writing, also in a fork, cannot be run.
+    let mut writer = std::process::Command::new("/bin/sh");
+    writer.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&settings.shim).arg(script);
+    assert!(writer.status().unwrap().success());
+    let driver: Arc<dyn TaskDriver> = Arc::new(ProcessDriver::new(settings).unwrap());
+    for signal in [1, 2, 15] {
+        let handle = start(&driver, &runtime.launch(&format!("kill -{signal} $$; exit 0"))).await;
+        assert_eq!(wait_for_end(&driver, &handle).await.exit.signal, Some(signal));
+        clean_up(&driver, &handle).await;
+    }
+}
+
+#[tokio::test]
+async fn protects_read_only_volumes() {
+    if !rustix::process::geteuid().is_root() {
+        return platformd::testkit::not_run("read-only volumes of processes", "needs root");
+    }
+    let runtime = Processes::new();
+    let driver = runtime.driver();
+    let shared = runtime.dir.path().join("shared");
+    std::fs::create_dir(&shared).unwrap();
+    std::fs::write(shared.join("given"), "old").unwrap();
+    let host_path = shared.display().to_string();
+    let mut launch = runtime.launch(&format!("cat {host_path}/given; echo new > {host_path}/given"));
+    launch.volumes =
+        vec![Volume { container_path: host_path.clone(), host_path, read_only: true, ..Volume::default() }];
+    let handle = start(&driver, &launch).await;
+    assert_ne!(wait_for_end(&driver, &handle).await.exit.code, Some(0));
+    assert_eq!(read(runtime.task_dir(&handle).join("stdout")), "old");
+    assert_eq!(read(shared.join("given")), "old");
+    std::fs::write(shared.join("given"), "only the task is restricted").unwrap();
+    clean_up(&driver, &handle).await;
 }
 
 #[tokio::test]
@@ -289,5 +331,38 @@ async fn rejects_task_ids_with_path_traversal() {
         launch.task = platformd::domain::TaskId::new(id);
         let refused = within(runtime.driver().start(&launch, CancellationToken::new())).await;
         assert!(matches!(refused, Err(DriverError::Refused(_))), "{id:?}: {refused:?}");
+    }
+}
+
+/// An app in a crash loop, faster than the scheduler would start it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keeps_output_of_crash_loop_within_budget() {
+    const ATTEMPTS: usize = 1_000;
+    const BUDGET: u64 = 1 << 20;
+    let runtime = Processes::new();
+    let output = runtime.dir.path().join("output");
+    let driver = CombinedDriver::new(None, Some(runtime.driver())).keep_output_in(output.clone(), BUDGET);
+    let driver: Arc<dyn TaskDriver> = Arc::new(driver);
+    let crash = async |attempt: usize| {
+        let mut launch = runtime.launch(&format!("echo attempt {attempt}; head -c 9000 /dev/zero; exit 1"));
+        launch.task = TaskId::new(format!("crashes.instance-1._app.{attempt}"));
+        let handle = start(&driver, &launch).await;
+        assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(1));
+        within(driver.remove(&handle)).await.unwrap();
+        handle
+    };
+    let disk_usage = || {
+        let files = std::fs::read_dir(&output).unwrap().flatten();
+        files.filter_map(|file| Some(file.metadata().ok()?.blocks() * 512)).sum::<u64>()
+    };
+    let mut last = Vec::new();
+    for attempt in (0..ATTEMPTS).step_by(5) {
+        let attempts = (attempt..attempt + 5).map(&crash);
+        last = futures_util::future::join_all(attempts).await;
+        assert!(disk_usage() <= BUDGET, "{} bytes after attempt {attempt}", disk_usage());
+    }
+    for (handle, attempt) in last.iter().zip(ATTEMPTS - 5..) {
+        let lines = suite::read_output(&driver, handle, OutputRange::default()).await;
+        assert_eq!(lines[0].text, format!("attempt {attempt}\n"));
     }
 }

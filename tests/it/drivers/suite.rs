@@ -5,11 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use platformd::agent::driver::{DriverError, Ended, OutputRange, Started, TaskDriver, TaskHandle};
+use platformd::agent::driver::command::RunningCommand;
+use platformd::agent::driver::{
+    DriverError, Ended, OutputLine, OutputRange, Started, TaskDriver, TaskHandle,
+};
 use platformd::domain::{Process, Resources, Scalar, TaskId, TaskLaunch};
+use platformd::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -59,15 +64,25 @@ pub fn a_launch(shell_command: &str) -> TaskLaunch {
         process: Process::Shell(shell_command.to_owned()),
         container: None,
         env: BTreeMap::from([("GREETING".to_owned(), "hello".to_owned())]),
+        secrets: BTreeMap::new(),
+        fetch: Vec::new(),
+        volumes: Vec::new(),
+        agent_volumes: Vec::new(),
+        mounts: Vec::new(),
         user: None,
         resources: Resources {
             cpus: Scalar::from_thousandths(100),
             mem: Scalar::from_thousandths(64_000),
             ..Resources::default()
         },
+        limits: Default::default(),
         ports: Vec::new(),
         health_checks: Vec::new(),
+        readiness_check: None,
         kill_grace: Duration::from_secs(3),
+        min_ready: Duration::ZERO,
+        reload_index: 0,
+        containers: Vec::new(),
     }
 }
 
@@ -115,21 +130,95 @@ pub async fn reports_exit_code(runtime: &impl TestRuntime) {
     }
 }
 
+fn a_command(handle: &TaskHandle, shell_command: &str) -> ExecRequest {
+    ExecRequest {
+        task: handle.task.clone(),
+        command: ["/bin/sh", "-c", shell_command].map(str::to_owned).to_vec(),
+        has_input: true,
+        terminal: None,
+    }
+}
+
+/// Returns stdout, stderr and the exit code.
+async fn finish(command: RunningCommand) -> (String, String, i32) {
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let RunningCommand { input, mut output, control } = command;
+    while let Some(part) = within(output.next()).await {
+        match part.unwrap() {
+            ExecOutput::Stdout(data) => stdout.extend(data),
+            ExecOutput::Stderr(data) => stderr.extend(data),
+            other => panic!("{other:?}"),
+        }
+    }
+    drop(input);
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (text(stdout), text(stderr), within(control.wait()).await.unwrap())
+}
+
+pub async fn runs_commands_beside_task(runtime: &impl TestRuntime) {
+    let driver = runtime.driver();
+    let handle = start(&driver, &runtime.launch("exec sleep 600")).await;
+    let run = async |request: &ExecRequest| within(driver.run_command(&handle, request)).await.unwrap();
+
+    let mut command =
+        run(&a_command(&handle, "read name; echo \"$GREETING $name\"; read more || echo end >&2; exit 7"))
+            .await;
+    let mut input = command.input.take().unwrap();
+    input.write_all(b"you\n").await.unwrap();
+    input.shutdown().await.unwrap();
+    drop(input);
+    assert_eq!(finish(command).await, ("hello you\n".to_owned(), "end\n".to_owned(), 7));
+
+    let terminal = Some(TerminalSize { columns: 100, rows: 30 });
+    let request = a_command(&handle, "test -t 0 && test -t 2 && read name && echo is $name");
+    let mut command = run(&ExecRequest { terminal, ..request }).await;
+    command.control.resize(TerminalSize { columns: 90, rows: 20 }).await;
+    command.input.as_mut().unwrap().write_all(b"terminal\r").await.unwrap();
+    let (shown, _, code) = finish(command).await;
+    assert!(shown.ends_with("is terminal\r\n") && code == 0, "{code}: {shown:?}");
+
+    let missing = ExecRequest { command: vec!["/no/such".to_owned()], ..a_command(&handle, "") };
+    let (stdout, stderr, code) = finish(run(&missing).await).await;
+    assert!(code == 126 || code == 127, "{code}: {stdout}{stderr}");
+    assert!(format!("{stdout}{stderr}").contains("/no/such"), "{stdout}{stderr}");
+
+    let command = run(&a_command(&handle, "sleep 600")).await;
+    command.control.kill().await;
+    assert_eq!(finish(command).await.2, 137);
+
+    within(driver.stop(&handle, Duration::ZERO)).await.unwrap();
+    wait_for_end(&driver, &handle).await;
+    let refused = driver.run_command(&handle, &a_command(&handle, "exit 0")).await;
+    assert!(matches!(refused, Err(DriverError::Missing)));
+    clean_up(&driver, &handle).await;
+}
+
+pub async fn read_output(
+    driver: &Arc<dyn TaskDriver>,
+    handle: &TaskHandle,
+    range: OutputRange,
+) -> Vec<OutputLine> {
+    let parts: Vec<_> = within(driver.output(handle, range)).await.expect("has output").collect().await;
+    parts.into_iter().flat_map(Result::unwrap).collect()
+}
+
 /// Not for the fake driver, whose tasks write nothing.
 pub async fn returns_output_while_task_runs_and_afterwards(runtime: &impl TestRuntime) {
     let driver = runtime.driver();
-    let read = async |handle: &TaskHandle, range: OutputRange| {
-        let parts: Vec<_> = within(driver.output(handle, range)).await.expect("has output").collect().await;
-        let bytes: Vec<u8> = parts.into_iter().flat_map(|part| part.unwrap().to_vec()).collect();
-        String::from_utf8(bytes).unwrap()
-    };
+    let read = async |handle: &TaskHandle, range: OutputRange| read_output(&driver, handle, range).await;
     let handle =
         start(&driver, &runtime.launch("echo one; sleep 0.3; echo two >&2; sleep 0.3; echo three")).await;
     let all = OutputRange { follow: true, ..OutputRange::default() };
-    assert_eq!(within(read(&handle, all)).await, "one\ntwo\nthree\n");
+    let lines = within(read(&handle, all)).await;
+    let texts: Vec<_> = lines.iter().map(|line| std::str::from_utf8(&line.text).unwrap()).collect();
+    assert_eq!(texts, ["one\n", "two\n", "three\n"]);
+    assert_eq!(lines.iter().map(|line| line.is_stderr).collect::<Vec<_>>(), [false, true, false]);
+    assert!(lines[0].at.unwrap() < lines[1].at.unwrap() && lines[1].at < lines[2].at, "{lines:?}");
     wait_for_end(&driver, &handle).await;
     let last = OutputRange { tail: Some(2), ..OutputRange::default() };
-    assert_eq!(within(read(&handle, last)).await, "two\nthree\n");
+    assert_eq!(within(read(&handle, last)).await, lines[1..]);
+    let since = OutputRange { since: lines[2].at, ..OutputRange::default() };
+    assert_eq!(within(read(&handle, since)).await, lines[2..]);
     clean_up(&driver, &handle).await;
     assert!(matches!(driver.output(&handle, last).await, Err(DriverError::Missing)));
 }

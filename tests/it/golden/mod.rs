@@ -11,13 +11,17 @@ use std::time::Duration;
 
 use platformd::domain::{
     Action, ActionKind, Affinity, AgentConditions, AgentId, AgentInfo, AppId, AppVersion,
-    AttributePreference, Attributes, ClusterId, DeploymentId, Goal, Incarnation, InstanceId, Plan,
-    PortRanges, Preferences, Reserved, Resources, RunSpec, Scalar, SpecVersion, Spread, Step, Strategy,
-    Target, TaskId, TaskState, TaskStatus, Timestamp, ValueMatch,
+    AttributePreference, Attributes, ClusterId, ConcurrencyPolicy, DeploymentId, Goal, Incarnation,
+    InstanceId, JobDefinition, JobId, Plan, PortRanges, Preferences, Reserved, Resources, RestartPolicy,
+    RunCause, RunId, RunSpec, Scalar, Schedule, SpecVersion, Spread, Step, Strategy, Target, TaskId,
+    TaskState, TaskStatus, Timestamp, ValueMatch,
 };
 use platformd::env::ManualClock;
 use platformd::raft::{self, RaftHandle, RaftSettings};
-use platformd::state::{AppChange, Command, LogEntry, Placement, RequestKey, StartDeployment, codec};
+use platformd::state::{
+    AppChange, Command, GroupChanges, JobContent, KvOperation, KvWrite, LogEntry, Placement, PutJob,
+    RequestKey, Session, StartDeployment, StartRun, codec,
+};
 use platformd::store::StateStore;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -47,6 +51,7 @@ fn an_agent(id: &str) -> AgentInfo {
         id: AgentId::new(id),
         hostname: format!("{id}.example"),
         http: "10.0.0.1:5051".into(),
+        ip_address: None,
         totals: Resources {
             cpus: Scalar::from_thousandths(4000),
             mem: Scalar::from_thousandths(8_192_000),
@@ -80,16 +85,31 @@ fn version_1_commands() -> LogEntry {
         mem: Scalar::from_thousandths(32_000),
         ..RunSpec::default()
     };
-    let content = AppVersion { app: app.clone(), spec, last_scaling: version, last_config_change: version };
+    let content = AppVersion {
+        app: app.clone(),
+        spec,
+        last_scaling: version,
+        last_config_change: version,
+        keys_index: 0,
+    };
     let action = Action { app: app.clone(), kind: ActionKind::Start, tasks_to_kill: vec![instance.clone()] };
     let start = StartDeployment {
         id: deployment.clone(),
         version,
         plan: Plan { steps: vec![Step { actions: vec![action] }] },
-        changes: vec![AppChange { app: app.clone(), expected: None, content: Some(Box::new(content)) }],
+        changes: vec![AppChange {
+            app: app.clone(),
+            expected: None,
+            content: Some(Box::new(content)),
+            same_as: None,
+        }],
+        groups: GroupChanges::new(),
         assigned_ports: vec![10_000],
         force: true,
         request: Some(RequestKey { key: "key".into(), digest: "digest".into() }),
+        is_rollback: false,
+        failed: None,
+        origin: None,
     };
     let placement = Placement {
         instance: instance.clone(),
@@ -184,6 +204,21 @@ fn reads_log_entry_with_planned_stops() {
 }
 
 #[test]
+fn reads_log_entry_with_paused_upgrade() {
+    let [lost, replacement] = ["1", "2"].map(|id| InstanceId::new(format!("team_web.instance-{id}")));
+    let deployment = DeploymentId::new("d1");
+    let commands = vec![
+        Command::PauseUpgrade { deployment: deployment.clone() },
+        Command::ReplaceLost { instances: vec![(lost, replacement)] },
+        Command::ResumeUpgrade { deployment },
+    ];
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_007), commands };
+    let bytes = read_or_write("entry-paused.bin", &codec::encode(&entry));
+    let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
+    assert_eq!(read, entry);
+}
+
+#[test]
 fn reads_log_entry_with_drains() {
     let agent = AgentId::new("agent-1");
     let deadline = Some(Timestamp::from_millis(1_767_225_600_009));
@@ -199,6 +234,47 @@ fn reads_log_entry_with_drains() {
 }
 
 #[test]
+fn reads_log_entry_with_removed_agent() {
+    let commands = vec![Command::RemoveAgent { agent: AgentId::new("agent-1") }];
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_010), commands };
+    let bytes = read_or_write("entry-removed-agent.bin", &codec::encode(&entry));
+    let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
+    assert_eq!(read, entry);
+}
+
+#[test]
+fn reads_log_entry_with_keys_and_sessions() {
+    let write = |key: &str| KvWrite { key: key.into(), value: vec![0, 255], flags: u64::MAX };
+    let (key, session) = (|| "a/b".to_owned(), || "s1".to_owned());
+    let operations = vec![
+        KvOperation::Set(write("a/b")),
+        KvOperation::SetIfUnchanged(write("a/b"), 7),
+        KvOperation::Lock(write("a/b"), session()),
+        KvOperation::Unlock(write("a/b"), session()),
+        KvOperation::Delete(key()),
+        KvOperation::DeleteIfUnchanged(key(), 7),
+        KvOperation::DeletePrefix(key()),
+        KvOperation::Get(key()),
+        KvOperation::GetPrefix(key()),
+        KvOperation::CheckIndex(key(), 7),
+        KvOperation::CheckSession(key(), session()),
+        KvOperation::CheckMissing(key()),
+    ];
+    let commands = vec![
+        Command::ChangeKeys { operations },
+        Command::CreateSession(Box::new(Session {
+            ttl: Some(Duration::from_secs(10)),
+            ..Session::new("s1")
+        })),
+        Command::EndSessions { sessions: vec![session()] },
+    ];
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_007), commands };
+    let bytes = read_or_write("entry-keys.bin", &codec::encode(&entry));
+    let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
+    assert_eq!(read, entry);
+}
+
+#[test]
 fn reads_log_entry_with_agent_conditions() {
     let conditions = AgentConditions {
         disk_pressure: Some("disk pressure".into()),
@@ -207,6 +283,66 @@ fn reads_log_entry_with_agent_conditions() {
     let commands = vec![Command::SetAgentConditions { agent: AgentId::new("agent-1"), conditions }];
     let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_003), commands };
     let bytes = read_or_write("entry-agent-conditions.bin", &codec::encode(&entry));
+    let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
+    assert_eq!(read, entry);
+}
+
+#[test]
+fn reads_log_entry_with_jobs() {
+    let (job, run) = (JobId::parse("team.backup").unwrap(), RunId::new("20260101000000Abc12"));
+    let owner = AppId::of_run(&job, &run);
+    let instance = InstanceId::new("team_backup_20260101000000Abc12.instance-1");
+    let due = Timestamp::from_millis(1_767_225_600_000);
+    let schedule = Schedule {
+        id: "nightly".into(),
+        cron: "0 0 * * *".into(),
+        timezone: "Europe/Vienna".into(),
+        starting_deadline: Duration::from_secs(900),
+        concurrency: ConcurrencyPolicy::Forbid,
+        enabled: true,
+    };
+    let definition = JobDefinition {
+        document: "{}".into(),
+        spec: RunSpec::default(),
+        restart: RestartPolicy::OnFailure { deadline: Some(Duration::from_secs(60)) },
+        dependencies: vec![JobId::parse("other").unwrap()],
+    };
+    let content = JobContent { definition: Arc::new(definition), schedules: vec![Arc::new(schedule)] };
+    let cause = RunCause::Schedule { schedule: "nightly".into(), due };
+    let start =
+        StartRun { job: job.clone(), run, instance: instance.clone(), cause, request: None, pinned: vec![] };
+    let commands = vec![
+        Command::PutJob(Box::new(PutJob { job: job.clone(), expected: Some(7), content: Some(content) })),
+        Command::PutJob(Box::new(PutJob { job, expected: None, content: None })),
+        Command::StartRun(Box::new(start)),
+        Command::StopRun { run: owner, reason: "late".into(), unless_started: true },
+        Command::ReplaceLostRunTask { instance: instance.clone(), replacement: instance },
+    ];
+    let entry = LogEntry { at: due, commands };
+    let bytes = read_or_write("entry-jobs.bin", &codec::encode(&entry));
+    let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
+    assert_eq!(read, entry);
+}
+
+#[test]
+fn reads_log_entry_with_number_of_agents_and_repeatable_run() {
+    let version = SpecVersion(Timestamp::from_millis(1_767_225_600_000));
+    let request = Some(RequestKey { key: "key".into(), digest: "digest".into() });
+    let (job, run) = (JobId::parse("backup").unwrap(), RunId::new("20260101000000Abc12"));
+    let instance = InstanceId::new("backup_20260101000000Abc12.instance-1");
+    let commands = vec![
+        Command::SetInstances { app: AppId::parse("/logs").unwrap(), version, instances: 3 },
+        Command::StartRun(Box::new(StartRun {
+            job,
+            run,
+            instance,
+            cause: RunCause::Request,
+            request,
+            pinned: vec![],
+        })),
+    ];
+    let entry = LogEntry { at: version.0, commands };
+    let bytes = read_or_write("entry-every-agent.bin", &codec::encode(&entry));
     let read: LogEntry = codec::decode("log entry", &bytes).unwrap();
     assert_eq!(read, entry);
 }
@@ -247,6 +383,7 @@ fn roles_and_preferences() -> LogEntry {
                     weight,
                 };
                 content.spec.placement = Some(Preferences {
+                    every_agent: false,
                     strategy: Some(Strategy::Binpack),
                     preferences: vec![
                         preference(ValueMatch::Value("ssd".into()), 50),

@@ -1,10 +1,10 @@
 //! Starts a proxy and sends it routing tables, as an agent does.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use platformd::domain::{AppId, ClusterId, TaskId};
-use platformd::protocol::{Endpoint, Fence, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
+use platformd::protocol::{Endpoint, Fence, ProxyReport, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
 use platformd::transport::Connection;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -22,9 +22,19 @@ impl Proxy {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("proxy.sock");
-        let process =
-            Process::start(&["proxy", "--socket", socket.to_str().unwrap(), "--listen", "127.0.0.1"]);
-        Self { process, socket, _dir: dir }
+        Self { process: start(&socket), socket, _dir: dir }
+    }
+
+    /// Starts a proxy that takes over from this one. Returns the previous process.
+    pub async fn replace(&mut self) -> Process {
+        let previous = std::mem::replace(&mut self.process, start(&self.socket));
+        let pid = self.process.pid().as_raw_nonzero().get();
+        until("the next proxy takes over", async || {
+            let stream = UnixStream::connect(&self.socket).await.unwrap();
+            stream.peer_cred().unwrap().pid() == Some(pid)
+        })
+        .await;
+        previous
     }
 
     pub async fn connect_agent(&self) -> Agent {
@@ -37,6 +47,10 @@ impl Proxy {
         agent.index = report.fence.map_or(0, |fence| fence.index);
         agent
     }
+}
+
+fn start(socket: &Path) -> Process {
+    Process::start(&["proxy", "--socket", socket.to_str().unwrap(), "--listen", "127.0.0.1"])
 }
 
 pub struct Agent {
@@ -59,8 +73,9 @@ impl Agent {
     }
 
     pub async fn report(&mut self) -> RoutesApplied {
-        let received = timeout(DEADLINE, self.connection.receive()).await.expect("the proxy reports");
-        received.unwrap().expect("the proxy keeps the connection open")
+        let received = timeout(DEADLINE, self.connection.receive::<ProxyReport>()).await;
+        let received = received.expect("the proxy reports").unwrap();
+        received.expect("the proxy keeps the connection open").routes
     }
 
     /// Waits for a report that meets the condition.

@@ -187,3 +187,19 @@ async fn reports_ports_that_are_in_use() {
     agent.report_with(|report| report.fence.as_ref() == Some(&next)).await;
     TcpListener::bind(("127.0.0.1", port)).unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwards_chunked_bodies_with_any_method() {
+    let (proxy, port) = (Proxy::start(), free_port());
+    let mut agent = proxy.connect_agent().await;
+    let a = Backend::http("a").await;
+    agent.apply(vec![routes(port, TrafficMode::Http, &[&a])]).await;
+    for method in ["GET", "POST"] {
+        let head = "/echo HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked";
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        stream.write_all(format!("{method} {head}\r\n\r\n5\r\nquery\r\n0\r\n\r\n").as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.ends_with("\r\n\r\nquery"), "{method}: {answer}");
+    }
+}

@@ -1,4 +1,4 @@
-//! Replacing instances while clients send requests.
+//! Replacing instances and the proxy itself while clients send requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::HOST;
+use hyper::header::{CONNECTION, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use platformd::protocol::TrafficMode;
@@ -18,6 +18,7 @@ use super::harness::{Proxy, free_port, routes, until};
 
 const CLIENTS: usize = 8;
 const SWITCHES: usize = 20;
+const REPLACEMENTS: usize = 5;
 /// Requests per client between two switches, at least.
 const REQUESTS: usize = 30;
 
@@ -45,15 +46,53 @@ async fn send_requests(port: u16, stop: Arc<AtomicBool>, succeeded: Arc<AtomicUs
             Request::builder().method(method).uri("/").header(HOST, "a").body(Full::from(body)).unwrap();
         let result = async {
             let response = sender.send_request(request).await?;
-            let status = response.status();
-            Ok::<_, hyper::Error>((status, response.into_body().collect().await?.to_bytes()))
+            let (head, body) = response.into_parts();
+            body.collect().await?;
+            Ok::<_, hyper::Error>((head.status, head.headers.contains_key(CONNECTION)))
         };
         match result.await {
-            Ok((StatusCode::OK, _)) => drop(succeeded.fetch_add(1, Ordering::SeqCst)),
+            Ok((StatusCode::OK, is_last)) => {
+                succeeded.fetch_add(1, Ordering::SeqCst);
+                if is_last {
+                    sender = connect(port).await;
+                }
+            }
             other => return Some(format!("request {number}: {other:?}")),
         }
     }
     None
+}
+
+struct Clients {
+    stop: Arc<AtomicBool>,
+    succeeded: Arc<AtomicUsize>,
+    running: Vec<JoinHandle<Option<String>>>,
+}
+
+impl Clients {
+    fn start(port: u16) -> Self {
+        let (stop, succeeded) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        let client = |_| tokio::spawn(send_requests(port, Arc::clone(&stop), Arc::clone(&succeeded)));
+        let running = (0..CLIENTS).map(client).collect();
+        Self { stop, succeeded, running }
+    }
+
+    /// Waits until some more requests have succeeded, or one has failed.
+    async fn go_on(&self) {
+        let enough = self.succeeded.load(Ordering::SeqCst) + CLIENTS * REQUESTS;
+        let is_done = || {
+            self.succeeded.load(Ordering::SeqCst) >= enough
+                || self.running.iter().any(JoinHandle::is_finished)
+        };
+        until("the clients send requests", async || is_done()).await;
+    }
+
+    async fn end(self) {
+        self.stop.store(true, Ordering::SeqCst);
+        for client in self.running {
+            assert_eq!(client.await.unwrap(), None);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,15 +101,9 @@ async fn loses_no_request_when_instances_are_replaced() {
     let mut agent = proxy.connect_agent().await;
     let mut current = [Backend::http("0a").await, Backend::http("0b").await];
     agent.apply(vec![routes(port, TrafficMode::Http, &current.each_ref())]).await;
-    let (stop, succeeded) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-    let clients: Vec<_> = (0..CLIENTS)
-        .map(|_| tokio::spawn(send_requests(port, Arc::clone(&stop), Arc::clone(&succeeded))))
-        .collect();
+    let clients = Clients::start(port);
     for switch in 1..=SWITCHES {
-        let enough = succeeded.load(Ordering::SeqCst) + CLIENTS * REQUESTS;
-        let is_done =
-            || succeeded.load(Ordering::SeqCst) >= enough || clients.iter().any(JoinHandle::is_finished);
-        until("the clients send requests", async || is_done()).await;
+        clients.go_on().await;
         let new = [Backend::http(&format!("{switch}a")).await, Backend::http(&format!("{switch}b")).await];
         let report = agent.apply(vec![routes(port, TrafficMode::Http, &new.each_ref())]).await;
         if !report.busy.is_empty() {
@@ -80,8 +113,28 @@ async fn loses_no_request_when_instances_are_replaced() {
             old.kill().await;
         }
     }
-    stop.store(true, Ordering::SeqCst);
-    for client in clients {
-        assert_eq!(client.await.unwrap(), None);
+    clients.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loses_no_request_when_the_proxy_is_replaced() {
+    let (mut proxy, port) = (Proxy::start(), free_port());
+    let mut current = Backend::http("0").await;
+    proxy.connect_agent().await.apply(vec![routes(port, TrafficMode::Http, &[&current])]).await;
+    let clients = Clients::start(port);
+    for replacement in 1..=REPLACEMENTS {
+        clients.go_on().await;
+        let mut previous = proxy.replace().await;
+        // The previous proxy gets this table, too. Otherwise it would send requests to the old instance.
+        let new = Backend::http(&replacement.to_string()).await;
+        let mut agent = proxy.connect_agent().await;
+        let report = agent.apply(vec![routes(port, TrafficMode::Http, &[&new])]).await;
+        if !report.busy.is_empty() {
+            agent.report_with(|report| report.busy.is_empty()).await;
+        }
+        std::mem::replace(&mut current, new).kill().await;
+        clients.go_on().await;
+        assert!(previous.wait().success(), "{}", previous.text());
     }
+    clients.end().await;
 }

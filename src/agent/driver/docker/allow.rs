@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use crate::agent::driver::DriverError;
+use crate::agent::driver::task_dir::resolve_in_sandbox;
 use crate::domain::LaunchContainer;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +42,7 @@ impl Allow {
             return Err(DriverError::Refused(text));
         }
         if path.is_relative() {
-            return create(&sandbox.join(path));
+            return create(&resolve_in_sandbox(sandbox, path).map_err(|error| unusable(path, &error))?);
         }
         let Some(root) = self.host_volumes.iter().find(|root| path.starts_with(root)) else {
             return Err(not_allowed(
@@ -51,8 +52,15 @@ impl Allow {
         };
         // Checked before creating the directory, since a symbolic link could point outside the allowed directory.
         let existing = path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(path);
+        if !existing.starts_with(root) {
+            let text = format!(
+                "directory {} of --allow host-volumes does not exist; create it on the agent",
+                root.display()
+            );
+            return Err(DriverError::Refused(text));
+        }
         let real = existing.canonicalize().map_err(|error| unusable(path, &error))?;
-        if real != existing || !existing.starts_with(root) {
+        if real != existing {
             let text = format!(
                 "volume path '{}' is a link to '{}'; use the real path, which must be in {}",
                 existing.display(),
@@ -140,5 +148,28 @@ mod tests {
         assert_eq!(allow.host_path("cache/a", dir.path()).unwrap(), dir.path().join("cache/a"));
         check_refused(allow.host_path("../other", dir.path()), "..");
         check_refused(allow.host_path("", dir.path()), "must not be empty");
+    }
+
+    #[test]
+    fn follows_links_only_within_sandbox() {
+        let dir = tempfile::tempdir().unwrap();
+        let sandbox = dir.path().canonicalize().unwrap().join("sandbox");
+        std::fs::create_dir_all(sandbox.join("v1")).unwrap();
+        for (link, target) in [("root", "/"), ("up", ".."), ("dangling", "../new"), ("current", "v1")] {
+            std::os::unix::fs::symlink(target, sandbox.join(link)).unwrap();
+        }
+        let resolve = |path| Allow::default().host_path(path, &sandbox);
+        for path in ["root", "root/etc", "up/new"] {
+            check_refused(resolve(path), "leads out of the sandbox");
+        }
+        check_refused(resolve("dangling"), "cannot be used");
+        assert!(!dir.path().join("new").exists());
+        assert_eq!(resolve("current/logs").unwrap(), sandbox.join("v1/logs"));
+    }
+
+    #[test]
+    fn reports_missing_allowed_directory() {
+        let allow = Allow { host_volumes: vec!["/no-such-directory".into()], ..Allow::default() };
+        check_refused(allow.host_path("/no-such-directory/a", Path::new("/none")), "does not exist");
     }
 }

@@ -14,13 +14,13 @@ use crate::agent::driver::limits::Limits;
 use crate::domain::{LaunchContainer, PortBinding, PortProtocol, Process, TaskLaunch};
 
 pub(super) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
-/// Set by Marathon.
+/// Marathon sets this label too.
 const LABEL_MESOS: &str = "MESOS_TASK_ID";
 /// Size at which container logs are rotated.
 const LOG_SIZE_MAX: &str = "10m";
 const LOG_FILES_MAX: &str = "2";
 
-/// Also creates missing host directories of volumes.
+/// Builds the request, and creates missing host directories of volumes.
 ///
 /// # Errors
 /// [`DriverError::Refused`] if the agent does not allow an option.
@@ -37,7 +37,7 @@ pub(super) fn create_request(
         Process::Image => (None, None),
     };
     let mut host = host_config(launch, container, settings);
-    host.mounts = Some(mounts(container, sandbox, settings)?);
+    host.mounts = Some(mounts(launch, container, sandbox, settings)?);
     let mut body = ContainerCreateBody {
         image: Some(container.image.clone()),
         entrypoint,
@@ -45,9 +45,10 @@ pub(super) fn create_request(
         env: Some(environment(launch)),
         labels: Some(labels(launch, settings)),
         tty: Some(container.tty),
+        user: launch.user.clone(),
         ..ContainerCreateBody::default()
     };
-    if !container.host_network {
+    if has_own_network(container) {
         let map = port_map(&launch.ports, settings);
         body.exposed_ports = Some(map.keys().cloned().collect());
         host.port_bindings = Some(map);
@@ -58,13 +59,23 @@ pub(super) fn create_request(
 }
 
 fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &DockerSettings) -> HostConfig {
-    let limits = Limits::of(&launch.resources);
+    let limits = Limits::of(&launch.resources, launch.limits);
+    let network = match &container.network {
+        _ if container.host_network => "host",
+        Some(name) => name.as_str(),
+        None => settings.bridge.as_str(),
+    };
     let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
     let log_options = [("max-size", LOG_SIZE_MAX), ("max-file", LOG_FILES_MAX)];
     let log_options = log_options.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let name_servers =
+        settings.name_servers.iter().filter(|_| container.host_network || has_own_network(container));
+    let name_servers: Vec<String> = name_servers.map(ToString::to_string).collect();
     HostConfig {
-        network_mode: Some(if container.host_network { "host" } else { settings.bridge.as_str() }.to_owned()),
+        dns: (!name_servers.is_empty()).then_some(name_servers),
+        network_mode: Some(network.to_owned()),
         cpu_shares: Some(signed(limits.cpu_shares)),
+        nano_cpus: limits.cpu_quota.map(|thousandths| signed(thousandths.saturating_mul(1_000_000))),
         memory: limits.memory_bytes.map(signed),
         pids_limit: Some(signed(limits.pids)),
         privileged: Some(container.privileged),
@@ -76,6 +87,11 @@ fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &Dock
         }),
         ..HostConfig::default()
     }
+}
+
+/// False if the container shares the network of the host or of another container, including ports.
+fn has_own_network(container: &LaunchContainer) -> bool {
+    !container.host_network && !container.network.as_ref().is_some_and(|name| name.starts_with("container:"))
 }
 
 fn environment(launch: &TaskLaunch) -> Vec<String> {
@@ -95,6 +111,7 @@ fn labels(launch: &TaskLaunch, settings: &DockerSettings) -> HashMap<String, Str
 }
 
 fn mounts(
+    launch: &TaskLaunch,
     container: &LaunchContainer,
     sandbox: &Path,
     settings: &DockerSettings,
@@ -106,14 +123,23 @@ fn mounts(
         read_only: Some(read_only),
         ..Mount::default()
     };
+    let target = |path: &str| match path {
+        path if path.starts_with('/') => path.to_owned(),
+        path => format!("{SANDBOX_INSIDE}/{path}"),
+    };
     let mut mounts = vec![bind(sandbox, SANDBOX_INSIDE.to_owned(), false)];
+    let own = launch.mounts.iter();
+    mounts.extend(own.map(|mount| bind(&mount.source, target(&mount.container_path), mount.read_only)));
     for volume in &container.volumes {
-        let source = settings.allow.host_path(&volume.host_path, sandbox)?;
-        let target = match volume.container_path.as_str() {
-            path if path.starts_with('/') => path.to_owned(),
-            path => format!("{SANDBOX_INSIDE}/{path}"),
+        // As in Marathon, `hostPath` may name a persistent volume, to mount that volume at an absolute path.
+        let persistent = launch.mounts.iter().find(|mount| mount.container_path == volume.host_path);
+        let source = match persistent {
+            Some(mount) => mount.source.clone(),
+            None => settings.allow.host_path(&volume.host_path, sandbox)?,
         };
-        mounts.push(bind(&source, target, volume.read_only));
+        // The agent writes to the directory with the files of keys, so a task must not be able to put links there.
+        let read_only = volume.read_only || persistent.is_some_and(|mount| mount.read_only);
+        mounts.push(bind(&source, target(&volume.container_path), read_only));
     }
     Ok(mounts)
 }
@@ -144,7 +170,7 @@ mod tests {
 
     use super::*;
     use crate::agent::driver::docker::Allow;
-    use crate::domain::{AgentId, Resources, Scalar, TaskId};
+    use crate::domain::{AgentId, HostMount, Resources, Scalar, TaskId, Volume};
     use crate::testkit::a_container;
 
     fn launch(process: Process) -> TaskLaunch {
@@ -154,15 +180,25 @@ mod tests {
             process,
             container: None,
             env: BTreeMap::from([("PORT0".to_owned(), "31000".to_owned())]),
+            secrets: BTreeMap::new(),
+            fetch: Vec::new(),
+            volumes: Vec::new(),
+            agent_volumes: Vec::new(),
+            mounts: Vec::new(),
             user: None,
             resources: Resources {
                 cpus: Scalar::from_thousandths(500),
                 mem: Scalar::from_thousandths(64_000),
                 ..Resources::default()
             },
+            limits: Default::default(),
             ports: vec![PortBinding { host: 31000, container: 80, transport: PortProtocol::UdpTcp }],
             health_checks: Vec::new(),
+            readiness_check: None,
             kill_grace: Duration::from_secs(3),
+            min_ready: Duration::ZERO,
+            reload_index: 0,
+            containers: Vec::new(),
         }
     }
 
@@ -181,6 +217,22 @@ mod tests {
 
     fn strings(items: &[&str]) -> Option<Vec<String>> {
         Some(items.iter().map(|item| (*item).to_owned()).collect())
+    }
+
+    #[test]
+    fn sets_name_servers_unless_network_belongs_to_another_container() {
+        let settings = DockerSettings {
+            name_servers: vec!["172.17.0.1".parse().unwrap()],
+            ..DockerSettings::with_defaults(AgentId::new("agent-1"), "/tasks".into())
+        };
+        let dns = |host_network, network: Option<&str>| {
+            let network = network.map(str::to_owned);
+            let container = LaunchContainer { host_network, network, ..a_container("web:1") };
+            host_config(&launch(Process::Image), &container, &settings).dns
+        };
+        assert_eq!(dns(false, None), strings(&["172.17.0.1"]));
+        assert_eq!(dns(true, None), strings(&["172.17.0.1"]));
+        assert_eq!(dns(false, Some("container:first")), None);
     }
 
     #[test]
@@ -231,5 +283,23 @@ mod tests {
             body(Process::Image, |c| c.parameters.push(("init".to_owned(), "false".to_owned()))).unwrap();
         assert_eq!(request.host_config.unwrap().init, Some(false));
         assert!(matches!(body(Process::Image, |c| c.privileged = true), Err(DriverError::Refused(_))));
+    }
+
+    #[test]
+    fn keeps_second_mount_of_read_only_volume_read_only() {
+        let (mut launch, mut container) = (launch(Process::Image), a_container("web:1"));
+        launch.mounts.push(HostMount {
+            source: "/tasks/t/files".into(),
+            container_path: "/files".into(),
+            read_only: true,
+        });
+        container.volumes.push(Volume {
+            container_path: "/again".into(),
+            host_path: "/files".into(),
+            ..Volume::default()
+        });
+        let settings = DockerSettings::with_defaults(AgentId::new("agent-1"), "/tasks".into());
+        let mounts = mounts(&launch, &container, Path::new("/tasks/t/sandbox"), &settings).unwrap();
+        assert_eq!(mounts.last().unwrap().read_only, Some(true));
     }
 }

@@ -1,4 +1,4 @@
-//! Registry credentials from a Docker configuration file (`--docker-config`).
+//! Registry credentials from a Docker configuration file (`--docker-config`, or the app's secret in `pullConfig`).
 //!
 //! The file is read for each pull, so that changes take effect immediately. Credential helpers are not supported.
 
@@ -9,6 +9,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bollard::auth::DockerCredentials;
 use serde::Deserialize;
+
+use super::DockerSettings;
+use crate::domain::LaunchContainer;
 
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// Names of the default registry in configuration files.
@@ -30,11 +33,24 @@ struct Auth {
     identity_token: Option<String>,
 }
 
-/// Credentials for the registry of `image`, if the file has any.
+/// Credentials for the registry of a container's image: those of the app, or else those of the agent.
 ///
 /// # Errors
-/// If the file is unreadable or invalid.
-pub(super) fn for_image(file: &Path, image: &str) -> Result<Option<DockerCredentials>, String> {
+/// If a file is missing, unreadable or invalid.
+pub(super) fn for_container(
+    container: &LaunchContainer,
+    settings: &DockerSettings,
+) -> Result<Option<DockerCredentials>, String> {
+    if let Some(file) = &container.pull_secret
+        && let Some(credentials) = for_image(Path::new(file), &container.image)?
+    {
+        return Ok(Some(credentials));
+    }
+    settings.docker_config.as_ref().map_or(Ok(None), |file| for_image(file, &container.image))
+}
+
+/// Credentials for the registry of `image`, if the file has any.
+fn for_image(file: &Path, image: &str) -> Result<Option<DockerCredentials>, String> {
     let config = read(file)?;
     let registry = registry_of(image);
     let matches = |key: &str| {
@@ -54,7 +70,7 @@ pub fn check_config(file: &Path) -> Result<(), String> {
 fn read(file: &Path) -> Result<Config, String> {
     let text = std::fs::read(file).map_err(|error| format!("read {}: {error}", file.display()))?;
     serde_json::from_slice(&text)
-        .map_err(|error| format!("read {} (--docker-config): {error}", file.display()))
+        .map_err(|error| format!("read {} as a Docker configuration: {error}", file.display()))
 }
 
 impl Auth {
@@ -143,8 +159,8 @@ mod tests {
     fn names_invalid_docker_config_in_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "{").unwrap();
-        assert!(for_image(file.path(), "web").unwrap_err().contains("--docker-config"));
-        assert!(check_config(file.path()).unwrap_err().contains("--docker-config"));
+        assert!(for_image(file.path(), "web").unwrap_err().contains("as a Docker configuration"));
+        assert!(check_config(file.path()).unwrap_err().contains("as a Docker configuration"));
         assert!(check_config(Path::new("/nope")).unwrap_err().contains("/nope"));
         std::fs::write(file.path(), "{}").unwrap();
         assert_eq!(check_config(file.path()), Ok(()));

@@ -3,24 +3,28 @@
 use std::fmt::Display;
 use std::future::Future;
 use std::io;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bollard::container::LogOutput;
 use bollard::errors::Error;
-use bollard::exec::{StartExecOptions, StartExecResults};
+use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ExecConfig};
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, ListContainersOptionsBuilder,
-    LogsOptionsBuilder, RemoveContainerOptionsBuilder, StopContainerOptionsBuilder,
-    WaitContainerOptionsBuilder,
+    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, KillContainerOptionsBuilder,
+    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder,
+    StopContainerOptionsBuilder, UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
 };
-use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
-use futures_util::StreamExt as _;
+use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, body_full};
+use futures_util::{Stream, StreamExt as _};
 use hyper::header::{HeaderName, HeaderValue};
+use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
-use crate::agent::driver::{DriverError, OutputRange, OutputStream};
+use crate::agent::driver::{DriverError, OutputLine, OutputRange, OutputStream, Usage};
+use crate::domain::Timestamp;
+use crate::protocol::{ExecRequest, TerminalSize};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Queries usually take milliseconds.
@@ -37,6 +41,9 @@ const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 const TEXT_CHARS_MAX: usize = 300;
 /// Header that carries registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
+
+pub(super) type CommandInput = Pin<Box<dyn AsyncWrite + Send>>;
+pub(super) type LogStream = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
@@ -137,6 +144,13 @@ impl Engine {
         }
     }
 
+    /// Whether the engine ends its containers when it is restarted. `false` if it does not answer.
+    pub(super) async fn ends_containers(&self) -> bool {
+        let Ok(docker) = self.docker() else { return false };
+        let info = within(QUERY_TIMEOUT, docker.info()).await;
+        info.is_ok_and(|info| info.live_restore_enabled != Some(true))
+    }
+
     /// Sends the image's stop signal, and KILL after `grace`. Returns when the container has ended.
     pub(super) async fn stop(&self, id: &str, grace: Duration) -> Result<(), CallError> {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1000)).unwrap_or(i32::MAX);
@@ -144,6 +158,36 @@ impl Engine {
         let limit = grace.saturating_add(STOP_MARGIN);
         let docker = self.docker()?.clone().with_timeout(limit);
         within(limit, docker.stop_container(id, Some(options))).await
+    }
+
+    /// Unpacks a tar archive in the root directory of a container that may not run yet.
+    pub(super) async fn unpack(&self, id: &str, archive: Vec<u8>) -> Result<(), CallError> {
+        let options =
+            UploadToContainerOptionsBuilder::default().path("/").no_overwrite_dir_non_dir("1").build();
+        let archive = body_full(archive.into());
+        within(CHANGE_TIMEOUT, self.docker()?.upload_to_container(id, Some(options), archive)).await
+    }
+
+    /// Sends HUP to the main process of a container.
+    pub(super) async fn reload(&self, id: &str) -> Result<(), CallError> {
+        let options = KillContainerOptionsBuilder::default().signal("SIGHUP").build();
+        within(QUERY_TIMEOUT, self.docker()?.kill_container(id, Some(options))).await
+    }
+
+    /// `None` if the engine reports no usage. Like `docker stats`, does not count file caches that the kernel can drop.
+    pub(super) async fn usage(&self, id: &str) -> Result<Option<Usage>, CallError> {
+        let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
+        let mut responses = self.docker()?.stats(id, Some(options));
+        let response = async { responses.next().await.transpose() };
+        let Some(stats) = within(QUERY_TIMEOUT, response).await? else { return Ok(None) };
+        let cpu_nanos = stats.cpu_stats.and_then(|cpu| cpu.cpu_usage?.total_usage);
+        let memory = stats.memory_stats.and_then(|memory| {
+            let details = memory.stats.unwrap_or_default();
+            let cache = details.get("inactive_file").or(details.get("total_inactive_file")).copied();
+            Some(memory.usage?.saturating_sub(cache.unwrap_or(0)))
+        });
+        let usage = |(nanos, memory_bytes)| Usage { cpu_time: Duration::from_nanos(nanos), memory_bytes };
+        Ok(cpu_nanos.zip(memory).map(usage))
     }
 
     /// Refuses to remove a running container, unless `force` is set.
@@ -202,12 +246,46 @@ impl Engine {
             Ok::<(), CallError>(())
         };
         let in_time = timeout(limit, run).await.ok().transpose()?.is_some();
-        let found = within(QUERY_TIMEOUT, self.docker()?.inspect_exec(&exec)).await?;
-        let to_i32 = |number: Option<i64>| number.and_then(|number| i32::try_from(number).ok());
-        Ok(match to_i32(found.exit_code) {
-            Some(code) if in_time => ExecResult::Exited(code),
-            _ => ExecResult::TimedOut { pid: to_i32(found.pid).filter(|pid| *pid > 0) },
+        Ok(match self.inspect_command(&exec).await? {
+            (Some(code), _) if in_time => ExecResult::Exited(code),
+            (_, pid) => ExecResult::TimedOut { pid },
         })
+    }
+
+    /// Starts a command in a running container. Returns its id, its input and its output.
+    pub(super) async fn start_command(
+        &self,
+        container: &str,
+        request: &ExecRequest,
+    ) -> Result<(String, CommandInput, LogStream), CallError> {
+        let has_terminal = request.terminal.is_some();
+        let config = ExecConfig {
+            cmd: Some(request.command.clone()),
+            attach_stdin: Some(request.has_input),
+            attach_stdout: Some(true),
+            attach_stderr: Some(true),
+            tty: Some(has_terminal),
+            console_size: request.terminal.map(|size| vec![size.rows.into(), size.columns.into()]),
+            ..ExecConfig::default()
+        };
+        let exec = within(QUERY_TIMEOUT, self.docker()?.create_exec(container, config)).await?.id;
+        let options = StartExecOptions { detach: false, tty: has_terminal, output_capacity: None };
+        match within(QUERY_TIMEOUT, self.docker()?.start_exec(&exec, Some(options))).await? {
+            StartExecResults::Attached { output, input } => Ok((exec, input, output)),
+            StartExecResults::Detached => Err(CallError::Refused("the command was detached".to_owned())),
+        }
+    }
+
+    pub(super) async fn resize_command(&self, exec: &str, size: TerminalSize) -> Result<(), CallError> {
+        let options = ResizeExecOptions { height: size.rows, width: size.columns };
+        within(QUERY_TIMEOUT, self.docker()?.resize_exec(exec, options)).await
+    }
+
+    /// Returns the exit code of a command and its process id on the host, as far as they are known.
+    pub(super) async fn inspect_command(&self, exec: &str) -> Result<(Option<i32>, Option<i32>), CallError> {
+        let found = within(QUERY_TIMEOUT, self.docker()?.inspect_exec(exec)).await?;
+        let to_i32 = |number: Option<i64>| number.and_then(|number| i32::try_from(number).ok());
+        Ok((to_i32(found.exit_code), to_i32(found.pid).filter(|pid| *pid > 0)))
     }
 
     pub(super) fn output(&self, id: &str, range: OutputRange) -> Result<OutputStream, CallError> {
@@ -215,12 +293,19 @@ impl Engine {
         let options = LogsOptionsBuilder::default()
             .stdout(true)
             .stderr(true)
+            .timestamps(true)
             .follow(range.follow)
             .since(i32::try_from(since).unwrap_or(i32::MAX))
             .tail(&range.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string()))
             .build();
-        let parts = self.docker()?.logs(id, Some(options));
-        Ok(parts.map(|part| part.map(LogOutput::into_bytes).map_err(io::Error::other)).boxed())
+        let lines = self.docker()?.logs(id, Some(options)).map(|part| part.map(output_line));
+        // The engine's `since` has a resolution of seconds.
+        let is_early = move |line: &OutputLine| line.at.is_some() && line.at < range.since;
+        let parts = lines.map(move |line| match line {
+            Ok(line) => Ok(Some(line).filter(|line| !is_early(line)).into_iter().collect()),
+            Err(error) => Err(io::Error::other(error)),
+        });
+        Ok(parts.boxed())
     }
 
     /// Returns an empty string if there is none.
@@ -235,6 +320,16 @@ impl Engine {
             _ => String::new(),
         }
     }
+}
+
+/// Splits `2026-01-31T12:00:00.123456789Z text`.
+fn output_line(part: LogOutput) -> OutputLine {
+    let is_stderr = matches!(part, LogOutput::StdErr { .. });
+    let text = part.into_bytes();
+    let end = text.iter().position(|byte| *byte == b' ').unwrap_or(0);
+    let at = text.get(..end).and_then(|at| Timestamp::parse(std::str::from_utf8(at).ok()?));
+    let text = if at.is_some() { text.slice(end + 1..) } else { text };
+    OutputLine { at, is_stderr, text }
 }
 
 /// The engine expects URL-safe base64 in this header, but the client library writes standard base64. The engine would

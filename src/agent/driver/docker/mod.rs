@@ -4,10 +4,13 @@
 //! label. Ended containers exist until [`TaskDriver::remove`], since Docker stores the exit status with them.
 
 mod allow;
+mod command;
 mod create;
 mod credentials;
+mod end;
 mod engine;
 mod parameters;
+mod start;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -23,12 +26,14 @@ use tokio_util::sync::CancellationToken;
 pub use self::allow::Allow;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, ExecResult, unavailable};
+use super::command::RunningCommand;
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
-use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle};
+use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
 use crate::agent::process_identity::ProcessIdentity;
-use crate::domain::{AgentId, Exit, LaunchContainer, TaskId, TaskLaunch, Timestamp};
+use crate::domain::{AgentId, LaunchContainer, TaskId, TaskLaunch};
 use crate::env;
+use crate::protocol::ExecRequest;
 
 /// A task directory with this file belongs to the process driver.
 const PROCESS_RECORD: &str = crate::agent::shim::records::LAUNCH;
@@ -47,8 +52,6 @@ const PULLS_MAX: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 const STOP_RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
-/// The engine may report an out-of-memory kill shortly after the end of the container.
-const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct DockerSettings {
@@ -62,6 +65,8 @@ pub struct DockerSettings {
     pub allow: Allow,
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
+    /// Name servers of containers. If empty, the engine chooses them.
+    pub name_servers: Vec<IpAddr>,
 }
 
 impl DockerSettings {
@@ -74,6 +79,7 @@ impl DockerSettings {
             bridge: "bridge".to_owned(),
             allow: Allow::default(),
             docker_config: None,
+            name_servers: Vec::new(),
         }
     }
 }
@@ -153,15 +159,15 @@ impl DockerDriver {
         let body = create::create_request(launch, container, sandbox, &self.settings)?;
         let name = container_name(&launch.task);
         if container.force_pull && !self.exists(&name).await? {
-            self.pull(&container.image, cancellation).await?;
+            self.pull(container, cancellation).await?;
         }
         let mut created = self.create(&name, body.clone()).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
-            self.pull(&container.image, cancellation).await?;
+            self.pull(container, cancellation).await?;
             created = self.create(&name, body).await;
         }
         match created {
-            Ok(id) => self.start_new(&id, &launch.task, container).await,
+            Ok(id) => self.start_new(&id, launch, container).await,
             Err(CallError::Conflict(_)) => self.resume_container(&name, launch, container).await,
             Err(error) => Err(error
                 .into_driver_error(format!("cannot create a container from image '{}'", container.image))),
@@ -189,11 +195,12 @@ impl DockerDriver {
     async fn start_new(
         &self,
         id: &str,
-        task: &TaskId,
+        launch: &TaskLaunch,
         container: &LaunchContainer,
     ) -> Result<Started, DriverError> {
+        let task = &launch.task;
         let permit = self.starts.acquire().await;
-        let outcome = self.engine.start(id).await;
+        let outcome = start::link_files_and_start(&self.engine, id, launch).await;
         drop(permit);
         let reason = match outcome {
             Ok(()) => return self.started(id, task, container).await,
@@ -210,7 +217,7 @@ impl DockerDriver {
             }
             Ok(_) | Err(CallError::NotFound(_)) => {
                 let _best_effort = self.engine.remove(id, true).await;
-                Err(start_error(&reason, &container.image))
+                Err(start::start_error(&reason, &container.image))
             }
             Err(error) => {
                 Err(unavailable(format!("{reason}; cannot inspect the container: {error:?}"), false))
@@ -238,7 +245,7 @@ impl DockerDriver {
         if has_run(&found.inspect) {
             self.started(&found.id, &launch.task, container).await
         } else {
-            self.start_new(&found.id, &launch.task, container).await
+            self.start_new(&found.id, launch, container).await
         }
     }
 
@@ -258,22 +265,24 @@ impl DockerDriver {
     }
 
     /// Can be cancelled, since nothing was created yet.
-    async fn pull(&self, image: &str, cancellation: &CancellationToken) -> Result<(), DriverError> {
+    async fn pull(
+        &self,
+        container: &LaunchContainer,
+        cancellation: &CancellationToken,
+    ) -> Result<(), DriverError> {
         tokio::select! {
             biased;
             () = cancellation.cancelled() => {
-                Err(unavailable(format!("the pull of image '{image}' was cancelled"), true))
+                Err(unavailable(format!("the pull of image '{}' was cancelled", container.image), true))
             }
-            result = self.pull_uncancelled(image) => result,
+            result = self.pull_uncancelled(container) => result,
         }
     }
 
-    async fn pull_uncancelled(&self, image: &str) -> Result<(), DriverError> {
-        let credentials = match &self.settings.docker_config {
-            Some(file) => credentials::for_image(file, image)
-                .map_err(|error| DriverError::Failed(format!("cannot {error}")))?,
-            None => None,
-        };
+    async fn pull_uncancelled(&self, container: &LaunchContainer) -> Result<(), DriverError> {
+        let image = container.image.as_str();
+        let credentials = credentials::for_container(container, &self.settings)
+            .map_err(|error| DriverError::Failed(format!("cannot {error}")))?;
         let _permit = self.pulls.acquire().await;
         tracing::info!(image, "pulling image");
         self.engine.pull(image, credentials).await.map_err(|error| match error {
@@ -298,46 +307,6 @@ impl DockerDriver {
             Ok(_) | Err(CallError::NotFound(_)) => Err(DriverError::Missing),
             Err(error) => Err(error.into_driver_error("cannot inspect the container")),
         }
-    }
-
-    /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
-    async fn wait_for_end(&self, handle: &TaskHandle) -> Result<Ended, DriverError> {
-        let mut delay = RETRY_DELAY;
-        loop {
-            let result = match self.find(handle).await {
-                Ok(found) if has_ended(&found.inspect) => return Ok(self.describe_end(handle, found).await),
-                Ok(found) if has_run(&found.inspect) => self.engine.wait(&found.id).await,
-                Ok(_) | Err(DriverError::Missing) => return Err(DriverError::Missing),
-                Err(DriverError::Unavailable { reason, .. }) => Err(CallError::NoResponse(reason)),
-                Err(other) => return Err(other),
-            };
-            match result {
-                Ok(()) => delay = RETRY_DELAY,
-                Err(error) => {
-                    tracing::debug!(task = %handle.task, ?error, ?delay, "failed to wait for container; retrying");
-                    sleep(delay).await;
-                    delay = (delay * 2).min(RETRY_DELAY_MAX);
-                }
-            }
-        }
-    }
-
-    async fn describe_end(&self, handle: &TaskHandle, found: ContainerInfo) -> Ended {
-        let mut state = found.inspect.state.unwrap_or_default();
-        if state.exit_code == Some(137) && state.oom_killed != Some(true) {
-            sleep(OOM_EVENT_DELAY).await;
-            if let Ok(ContainerInfo {
-                inspect: ContainerInspectResponse { state: Some(later), .. }, ..
-            }) = self.find(handle).await
-            {
-                state = later;
-            }
-        }
-        let last_stderr_line = match state.exit_code {
-            Some(0) => String::new(),
-            _ => self.engine.last_stderr_line(&found.id).await,
-        };
-        ended(&state, &last_stderr_line)
     }
 
     async fn stop_task(&self, handle: &TaskHandle, grace: Duration) -> Result<(), DriverError> {
@@ -455,6 +424,14 @@ impl TaskDriver for DockerDriver {
         self.stop_task(handle, grace).boxed()
     }
 
+    fn reload<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        _launch: &'a TaskLaunch,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        self.reload_task(handle).boxed()
+    }
+
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -476,6 +453,19 @@ impl TaskDriver for DockerDriver {
                 .map_err(|error| error.into_driver_error("cannot read the output"))
         }
         .boxed()
+    }
+
+    fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
+        async move { self.engine.usage(&self.find(handle).await.ok()?.id).await.ok()? }.boxed()
+    }
+
+    fn run_command<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        request: &'a ExecRequest,
+    ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
+        async move { command::start(self.engine.clone(), &self.find(handle).await?.id, request).await }
+            .boxed()
     }
 
     fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>> {
@@ -505,13 +495,7 @@ fn container_name(task: &TaskId) -> String {
 }
 
 fn handle(task: &TaskId, id: &str) -> TaskHandle {
-    TaskHandle {
-        task: task.clone(),
-        container: Some(id.to_owned()),
-        pid: None,
-        pid_started: None,
-        previous_agent: None,
-    }
+    TaskHandle { container: Some(id.to_owned()), ..TaskHandle::new(task.clone()) }
 }
 
 fn is_started_by(agent: &AgentId, task: &TaskId, inspect: &ContainerInspectResponse) -> bool {
@@ -545,31 +529,4 @@ fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {
         .collect();
     found.sort();
     found
-}
-
-fn ended(state: &ContainerState, last_stderr_line: &str) -> Ended {
-    let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
-    let out_of_memory = state.oom_killed == Some(true);
-    let detail = state.error.as_deref().filter(|text| !text.is_empty()).unwrap_or(last_stderr_line);
-    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
-    let message = match code {
-        _ if out_of_memory => "Killed by the kernel: used more memory than the app's 'mem' allows".to_owned(),
-        Some(code) => format!("Container exited with status {code}{detail}"),
-        None => format!("Container ended{detail}"),
-    };
-    let at = state.finished_at.as_deref().filter(|at| *at != UNSET_TIME).and_then(Timestamp::parse);
-    Ended { exit: Exit { code, signal: None, out_of_memory }, at, message }
-}
-
-/// Only the error text distinguishes permanent failures from temporary ones.
-fn start_error(reason: &str, image: &str) -> DriverError {
-    let is_permanent =
-        ["executable file not found", "no such file or directory", "permission denied", "exec format error"]
-            .iter()
-            .any(|text| reason.to_lowercase().contains(text));
-    if is_permanent {
-        DriverError::Refused(format!("cannot run the command in image '{image}': {reason}"))
-    } else {
-        DriverError::Failed(format!("cannot start a container from image '{image}': {reason}"))
-    }
 }

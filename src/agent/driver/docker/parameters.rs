@@ -19,6 +19,13 @@ pub(super) fn apply(
     body: &mut ContainerCreateBody,
     host: &mut HostConfig,
 ) -> Result<(), DriverError> {
+    // Docker refuses the default options for log rotation with drivers that write no files.
+    if parameters
+        .iter()
+        .any(|(key, value)| key == "log-driver" && !["json-file", "local"].contains(&value.as_str()))
+    {
+        host.log_config = None;
+    }
     parameters.iter().try_for_each(|(key, value)| apply_one(key, value, body, host))
 }
 
@@ -166,6 +173,17 @@ mod tests {
         for key in SUPPORTED.split(", ") {
             let values = ["1", "true", "a=1", "64m"];
             assert!(values.iter().any(|value| applied(key, value).is_ok()), "{key}");
+        }
+    }
+
+    #[test]
+    fn keeps_default_log_options_only_for_drivers_with_files() {
+        for (driver, is_rotated) in [("json-file", true), ("syslog", false)] {
+            let (mut body, mut host) = applied("log-opt", "max-size=1m").unwrap();
+            let parameters = [("log-opt".into(), "tag=web".into()), ("log-driver".into(), driver.into())];
+            apply(&parameters, &mut body, &mut host).unwrap();
+            let options = host.log_config.unwrap().config.unwrap();
+            assert_eq!((options.contains_key("max-size"), options["tag"].as_str()), (is_rotated, "web"));
         }
     }
 }

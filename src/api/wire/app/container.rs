@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::super::reader::{Fields, Item, Problems};
+use super::volumes;
 use crate::domain::{Container, ContainerKind, DockerImage, PortMapping, PortProtocol, Volume};
 
 pub(super) const PORT_MAX: u32 = u16::MAX as u32;
@@ -37,10 +38,11 @@ pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
         .unwrap_or_default();
     let docker = read_docker(&mut inner, kind);
     let mappings = read_mappings(&mut inner);
-    let volumes = inner.list("volumes").unwrap_or_default();
-    let volumes = volumes.iter().filter_map(|item| read_volume(item, inner.problems())).collect();
-    inner.unsupported("linuxInfo", "seccomp and IPC settings are");
-    inner.unsupported("appc", "appc images are");
+    let items = inner.list("volumes").unwrap_or_default();
+    let volumes: Vec<Volume> =
+        items.iter().filter_map(|item| volumes::read(item, inner.problems())).collect();
+    inner.unsupported("linuxInfo", "seccomp and IPC settings");
+    inner.unsupported("appc", "appc images");
 
     let (image, legacy_mappings, network) = docker.unwrap_or_default();
     let has_items = |list: &Option<Vec<_>>| list.as_ref().is_some_and(|list| !list.is_empty());
@@ -53,9 +55,10 @@ pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
     Some(ContainerDraft { container, mappings, network })
 }
 
-type Docker = (Option<DockerImage>, Option<Vec<PortMapping>>, Option<LegacyNetwork>);
+/// The image, the legacy port mappings and the legacy network of `container.docker`.
+type DockerFields = (Option<DockerImage>, Option<Vec<PortMapping>>, Option<LegacyNetwork>);
 
-fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<Docker> {
+fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFields> {
     let mut inner = container.object("docker")?;
     let image = inner.non_empty_text("image");
     let image = inner.required("image", image);
@@ -70,16 +73,30 @@ fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<Docker> {
         _ => None,
     });
     let mappings = read_mappings(&mut inner);
-    inner.unsupported("pullConfig", "pull secrets are");
-    inner.unsupported("credential", "registry credentials of an app are");
+    let pull_secret = read_pull_secret(&mut inner, kind);
+    inner.unsupported("credential", "credentials of the Docker containerizer");
     if kind == ContainerKind::Mesos && (privileged || !parameters.is_empty()) {
         // Marathon ignores both for this type.
         inner.problems().warn("only type DOCKER has privileged and parameters, ignored at", inner.path());
         (privileged, parameters) = (false, Vec::new());
     }
     inner.finish();
-    let docker = image.map(|image| DockerImage { image, force_pull, privileged, parameters });
+    let docker = image.map(|image| DockerImage { image, force_pull, privileged, parameters, pull_secret });
     Some((docker, mappings, network))
+}
+
+/// The name of the secret with the registry's credentials.
+fn read_pull_secret(docker: &mut Fields, kind: ContainerKind) -> Option<String> {
+    let mut inner = docker.object("pullConfig")?;
+    let secret = inner.non_empty_text("secret");
+    let secret = inner.required("secret", secret);
+    inner.finish();
+    if kind == ContainerKind::Docker {
+        let message =
+            "pullConfig is not supported with Docker containerizer; set the container's type to MESOS";
+        docker.violation("pullConfig", message);
+    }
+    secret
 }
 
 fn read_parameters(docker: &mut Fields) -> Vec<(String, String)> {
@@ -94,39 +111,6 @@ fn read_parameters(docker: &mut Fields) -> Vec<(String, String)> {
         Some((key?, value?))
     };
     items.iter().filter_map(read).collect()
-}
-
-fn read_volume(item: &Item, problems: &Problems) -> Option<Volume> {
-    let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let container_path = inner.non_empty_text("containerPath");
-    let container_path = inner.required("containerPath", container_path);
-    let unsupported: [(&'static str, &str); 3] = [
-        ("persistent", "persistent volumes are"),
-        ("external", "external volumes are"),
-        ("secret", "secret volumes are"),
-    ];
-    let mut is_rejected = false;
-    for (name, what) in unsupported {
-        if inner.value(name).is_some() {
-            is_rejected = true;
-            inner.violation(name, format!("{what} not supported by this version yet; use a host volume"));
-        }
-    }
-    if is_rejected {
-        inner.skip(&["hostPath", "mode"]);
-        inner.finish();
-        return None;
-    }
-    let host_path = inner.non_empty_text("hostPath");
-    let host_path = inner.required("hostPath", host_path);
-    let read_only = inner.choice("mode", |text| match text.to_ascii_uppercase().as_str() {
-        "RO" => Some(true),
-        "RW" => Some(false),
-        _ => None,
-    });
-    let read_only = inner.required("mode", read_only);
-    inner.finish();
-    Some(Volume { container_path: container_path?, host_path: host_path?, read_only: read_only? })
 }
 
 fn read_mappings(fields: &mut Fields) -> Option<Vec<PortMapping>> {

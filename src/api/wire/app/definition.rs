@@ -1,24 +1,24 @@
 //! Decodes full definitions, applies defaults and converts legacy fields.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Item, Problems, items_at, text_at};
-use super::{health, network, placement};
+use super::{health, inputs, network, placement, readiness, volumes};
 use crate::domain::{
-    AppId, Backoff, Constraint, IdError, KillSelection, Millionths, Operator, RunSpec, Scalar, Timestamp,
-    UnreachableStrategy, UpgradeStrategy,
+    AppId, Backoff, Canary, Constraint, IdError, KeyChangeAction, KillSelection, Millionths, Operator,
+    RolloutOptions, RunSpec, Scalar, Timestamp, UnreachableStrategy, UpgradeStrategy,
 };
 
 /// Largest integer in Marathon's JSON.
-pub(super) const INT_MAX: u32 = i32::MAX as u32;
+pub(in crate::api::wire) const INT_MAX: u32 = i32::MAX as u32;
 /// Largest value of a [`Scalar`].
-const AMOUNT_MAX: f64 = 1e12;
+pub(in crate::api::wire) const AMOUNT_MAX: f64 = 1e12;
 /// Largest value of [`Millionths`].
-const FACTOR_MAX: f64 = 1e9;
+pub(in crate::api::wire) const FACTOR_MAX: f64 = 1e9;
 
 /// Fields of responses, which clients may send back. They have no effect.
 const READ_ONLY: [&str; 12] = [
@@ -62,6 +62,13 @@ pub fn decode_app(body: &Value, base_group: &str) -> Result<Decoded, AppError> {
     Ok(Decoded { id, spec, warnings })
 }
 
+/// Warnings about a definition that has errors. An unknown field often causes the errors.
+pub fn warnings_about(body: &Value) -> Vec<String> {
+    let problems = Problems::default();
+    read_app(body, "", "/", &problems);
+    problems.into_only_warnings()
+}
+
 /// Decodes the definition at `path` in a larger document.
 pub(in super::super) fn read_app(
     value: &Value,
@@ -81,27 +88,33 @@ pub(in super::super) fn read_app(
     let mut spec = RunSpec::default();
     read_process(&mut fields, &mut spec);
     read_amounts(&mut fields, &mut spec);
+    inputs::read(&mut fields, &mut spec);
     read_placement(&mut fields, &mut spec);
     read_policies(&mut fields, &mut spec);
     spec.dependencies = read_dependencies(&mut fields, &group);
     spec.placement = placement::read(&mut fields, &group);
     let settings = network::read(&mut fields);
     spec.container = settings.container;
+    volumes::read_residency(&mut fields, &mut spec);
+    if spec.user.is_some() && spec.docker_image().is_some() {
+        problems.warn("a DOCKER container has the user of its image, ignored:", &fields.path_of("user"));
+    }
     spec.networks = settings.networks;
     spec.port_definitions = settings.port_definitions;
     spec.require_ports = settings.require_ports;
     spec.health_checks = health::read_all(&mut fields);
+    spec.readiness_checks = readiness::read_all(&mut fields);
     reject_unsupported(&mut fields);
     fields.finish();
     Some((id, spec))
 }
 
-pub(super) fn parse_version(raw: &str) -> Result<Timestamp, String> {
+pub(in super::super) fn parse_version(raw: &str) -> Result<Timestamp, String> {
     let message = || format!("Invalid timestamp provided '{raw}'. Expecting ISO-8601 datetime string.");
     Timestamp::parse(raw).ok_or_else(message)
 }
 
-fn read_id(fields: &mut Fields, base_group: &str) -> Option<AppId> {
+pub(in crate::api::wire) fn read_id(fields: &mut Fields, base_group: &str) -> Option<AppId> {
     let raw = fields.non_empty_text("id")?;
     match AppId::resolve(&raw, base_group) {
         Ok(id) => Some(id),
@@ -120,32 +133,10 @@ fn read_process(fields: &mut Fields, spec: &mut RunSpec) {
     spec.cmd = fields.non_empty_text("cmd");
     spec.args = fields.texts("args").unwrap_or_default();
     spec.user = fields.text("user");
-    spec.env = read_env(fields);
     spec.labels = fields.text_map("labels").unwrap_or_default();
     spec.executor = fields.text("executor").unwrap_or_default();
     spec.tty = fields.flag("tty").unwrap_or_default();
     spec.kill_grace = seconds(fields, "taskKillGracePeriodSeconds");
-}
-
-/// Reports `{"secret": ...}` as unsupported, not as a wrong type.
-fn read_env(fields: &mut Fields) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::new();
-    let Some(value) = fields.value("env") else { return env };
-    let Some(map) = value.as_object() else {
-        fields.json_error("env", "error.expected.jsobject");
-        return env;
-    };
-    for (name, value) in map {
-        let path = format!("{}/{name}", fields.path_of("env"));
-        if value.get("secret").is_some() {
-            fields
-                .problems()
-                .violation(&path, "secrets are not supported by this version yet; set a plain string");
-        } else if let Some(text) = text_at(value, &path, fields.problems()) {
-            env.insert(name.clone(), text);
-        }
-    }
-    env
 }
 
 fn read_amounts(fields: &mut Fields, spec: &mut RunSpec) {
@@ -207,13 +198,15 @@ fn read_policies(fields: &mut Fields, spec: &mut RunSpec) {
     };
     spec.upgrade = read_upgrade(fields).unwrap_or_default();
     spec.unreachable = read_unreachable(fields).unwrap_or_default();
-    spec.kill_selection = fields
-        .choice("killSelection", |text| match text.to_ascii_uppercase().as_str() {
-            "YOUNGEST_FIRST" => Some(KillSelection::YoungestFirst),
-            "OLDEST_FIRST" => Some(KillSelection::OldestFirst),
-            _ => None,
-        })
-        .unwrap_or_default();
+    spec.kill_selection = read_kill_selection(fields).unwrap_or_default();
+}
+
+pub(in crate::api::wire) fn read_kill_selection(fields: &mut Fields) -> Option<KillSelection> {
+    fields.choice("killSelection", |text| match text.to_ascii_uppercase().as_str() {
+        "YOUNGEST_FIRST" => Some(KillSelection::YoungestFirst),
+        "OLDEST_FIRST" => Some(KillSelection::OldestFirst),
+        _ => None,
+    })
 }
 
 fn read_upgrade(fields: &mut Fields) -> Option<UpgradeStrategy> {
@@ -224,12 +217,43 @@ fn read_upgrade(fields: &mut Fields) -> Option<UpgradeStrategy> {
     };
     let minimum = fraction("minimumHealthCapacity");
     let maximum = fraction("maximumOverCapacity");
+    let options = read_options(&mut inner);
     inner.finish();
-    Some(UpgradeStrategy { minimum_health_capacity: minimum?, maximum_over_capacity: maximum? })
+    Some(UpgradeStrategy { minimum_health_capacity: minimum?, maximum_over_capacity: maximum?, options })
+}
+
+/// The fields that Marathon does not have.
+pub(in crate::api::wire) fn read_options(fields: &mut Fields) -> RolloutOptions {
+    let canary = fields.object("canary").and_then(|mut inner| {
+        let share = inner.integer("share", 1, 99);
+        let share = inner.required("share", share);
+        let duration = seconds(&mut inner, "seconds");
+        inner.finish();
+        Some(Canary { share: share?, duration })
+    });
+    RolloutOptions {
+        deadline: seconds(fields, "deadlineSeconds"),
+        bake: seconds(fields, "bakeSeconds"),
+        canary,
+        auto_rollback: fields.flag("autoRollback"),
+        drain: seconds(fields, "drainSeconds"),
+        min_ready: seconds(fields, "minReadySeconds"),
+        on_key_change: read_on_key_change(fields),
+    }
+}
+
+fn read_on_key_change(fields: &mut Fields) -> Option<KeyChangeAction> {
+    let text = fields.text("onKeyChange")?;
+    let known = [KeyChangeAction::Restart, KeyChangeAction::Signal];
+    let action = known.into_iter().find(|action| action.as_str() == text);
+    if action.is_none() {
+        fields.violation("onKeyChange", "must be 'restart' or 'signal'");
+    }
+    action
 }
 
 /// Either `"disabled"` or an object.
-fn read_unreachable(fields: &mut Fields) -> Option<UnreachableStrategy> {
+pub(in crate::api::wire) fn read_unreachable(fields: &mut Fields) -> Option<UnreachableStrategy> {
     if let Some(text) = fields.value("unreachableStrategy")?.as_str() {
         if !text.eq_ignore_ascii_case("disabled") {
             fields.json_error("unreachableStrategy", "error.unknown.enum.literal");
@@ -243,7 +267,8 @@ fn read_unreachable(fields: &mut Fields) -> Option<UnreachableStrategy> {
     Some(UnreachableStrategy::After { inactive, expunge })
 }
 
-fn read_dependencies(fields: &mut Fields, group: &str) -> BTreeSet<String> {
+/// Dependencies with absolute ids. Relative ones are resolved against `group`.
+pub(in super::super) fn read_dependencies(fields: &mut Fields, group: &str) -> BTreeSet<String> {
     let mut dependencies = BTreeSet::new();
     for item in fields.list("dependencies").unwrap_or_default() {
         let Some(raw) = text_at(item.value, &item.path, fields.problems()) else { continue };
@@ -260,20 +285,8 @@ fn read_dependencies(fields: &mut Fields, group: &str) -> BTreeSet<String> {
 
 /// Rejects Marathon's features that are not supported yet; docs/decisions/gaps.md lists them.
 fn reject_unsupported(fields: &mut Fields) {
-    let has_items = |fields: &mut Fields, name| {
-        fields.value(name).and_then(Value::as_array).is_some_and(|list| !list.is_empty())
-    };
-    if has_items(fields, "uris") && has_items(fields, "fetch") {
-        fields.violation("uris", "may not be set in conjunction with fetch");
-    }
-    fields.unsupported("fetch", "artifacts to fetch are");
-    fields.unsupported("uris", "artifacts to fetch are");
-    fields.unsupported("readinessChecks", "readiness checks are");
-    fields.unsupported("check", "checks are");
-    fields.unsupported("secrets", "secrets are");
-    fields.unsupported("resourceLimits", "resource limits are");
-    fields.unsupported("executorResources", "resources of executors are");
-    fields.unsupported_even_empty("residency", "persistent volumes and residency are");
+    fields.unsupported("check", "checks");
+    fields.unsupported("executorResources", "resources of executors");
 }
 
 pub(super) fn seconds(fields: &mut Fields, name: &'static str) -> Option<Duration> {

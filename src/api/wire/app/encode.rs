@@ -1,18 +1,21 @@
 //! Encodes definitions, with `ports` and `uris` for older clients.
 
+use std::time::Duration;
+
 use serde_json::{Map, Value, json};
 
 use super::super::decode::into_map;
 use super::super::number::{millionths, scalar};
-use super::{health, placement};
+use super::super::pod::containers_json;
+use super::{health, inputs, placement, readiness, volumes};
 use crate::domain::{
     AppId, AppVersion, Constraint, Container, ContainerKind, DeploymentId, KillSelection, Network,
-    PortDefinition, PortMapping, RunSpec, SpecVersion, UnreachableStrategy, Volume,
+    PortDefinition, PortMapping, RunSpec, SpecVersion, UnreachableStrategy, UpgradeStrategy,
 };
 
 /// The app as `versions/{version}` returns it. Other responses add fields.
 pub fn app_json(id: &AppId, app: &AppVersion) -> Map<String, Value> {
-    let mut map = with_legacy(id, &app.spec);
+    let mut map = definition_json(id, &app.spec);
     // Every change updates at least one of the two.
     let version = app.last_scaling.max(app.last_config_change);
     map.insert("version".to_owned(), json!(version.to_string()));
@@ -28,7 +31,7 @@ pub fn app_json(id: &AppId, app: &AppVersion) -> Map<String, Value> {
 
 /// Response to a POST: the app as requested, without assigned service ports and `versionInfo`.
 pub fn created_json(id: &AppId, spec: &RunSpec, version: SpecVersion, deployment: &DeploymentId) -> Value {
-    let mut map = with_legacy(id, spec);
+    let mut map = definition_json(id, spec);
     map.insert("version".to_owned(), json!(version.to_string()));
     for count in ["tasksStaged", "tasksRunning", "tasksHealthy", "tasksUnhealthy"] {
         map.insert(count.to_owned(), json!(0));
@@ -37,11 +40,13 @@ pub fn created_json(id: &AppId, spec: &RunSpec, version: SpecVersion, deployment
     Value::Object(map)
 }
 
-fn with_legacy(id: &AppId, spec: &RunSpec) -> Map<String, Value> {
+/// A definition without its version.
+pub fn definition_json(id: &AppId, spec: &RunSpec) -> Map<String, Value> {
     let mut map = canonical(spec);
     map.insert("id".to_owned(), json!(id.as_str()));
     map.insert("ports".to_owned(), json!(spec.service_ports()));
-    map.insert("uris".to_owned(), json!([]));
+    let uris: Vec<&String> = spec.fetch.iter().map(|artifact| &artifact.uri).collect();
+    map.insert("uris".to_owned(), json!(uris));
     map
 }
 
@@ -49,7 +54,7 @@ fn with_legacy(id: &AppId, spec: &RunSpec) -> Map<String, Value> {
 pub(super) fn canonical(spec: &RunSpec) -> Map<String, Value> {
     let mut map = into_map(json!({
         "args": spec.args,
-        "env": spec.env,
+        "env": inputs::write_env(spec),
         "instances": spec.instances,
         "cpus": scalar(spec.cpus),
         "mem": scalar(spec.mem),
@@ -65,15 +70,12 @@ pub(super) fn canonical(spec: &RunSpec) -> Map<String, Value> {
         "maxLaunchDelaySeconds": spec.backoff.max.as_secs(),
         "healthChecks": spec.health_checks.iter().map(health::write).collect::<Vec<_>>(),
         "dependencies": spec.dependencies,
-        "upgradeStrategy": {
-            "minimumHealthCapacity": millionths(spec.upgrade.minimum_health_capacity),
-            "maximumOverCapacity": millionths(spec.upgrade.maximum_over_capacity),
-        },
+        "upgradeStrategy": upgrade(&spec.upgrade),
         "labels": spec.labels,
         "killSelection": kill_selection(spec.kill_selection),
         "unreachableStrategy": unreachable(spec.unreachable),
-        "fetch": [],
-        "readinessChecks": [],
+        "fetch": spec.fetch.iter().map(inputs::write_artifact).collect::<Vec<_>>(),
+        "readinessChecks": spec.readiness_checks.iter().map(readiness::write).collect::<Vec<_>>(),
     }));
     let mut put = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
@@ -84,14 +86,42 @@ pub(super) fn canonical(spec: &RunSpec) -> Map<String, Value> {
     put("cmd", spec.cmd.as_ref().map(|cmd| json!(cmd)));
     put("user", spec.user.as_ref().map(|user| json!(user)));
     put("container", spec.container.as_ref().map(|inner| container(inner, is_host)));
+    put("secrets", inputs::write_secrets(spec));
+    put("resourceLimits", inputs::write_limits(spec.limits));
     let roles = &spec.accepted_resource_roles;
     put("acceptedResourceRoles", (!roles.is_empty()).then(|| json!(roles)));
     put("placement", spec.placement.as_ref().map(placement::write));
     put("taskKillGracePeriodSeconds", spec.kill_grace.map(|grace| json!(grace.as_secs())));
+    put("residency", spec.residency.map(volumes::write_residency));
     put("tty", spec.tty.then_some(Value::Bool(true)));
+    put("containers", spec.pod.as_ref().map(|pod| json!(containers_json(pod))));
     let definitions = || spec.port_definitions.iter().map(port_definition).collect();
     put("portDefinitions", is_host.then(definitions));
     map
+}
+
+pub(in crate::api::wire) fn upgrade(strategy: &UpgradeStrategy) -> Value {
+    let mut map = into_map(json!({
+        "minimumHealthCapacity": millionths(strategy.minimum_health_capacity),
+        "maximumOverCapacity": millionths(strategy.maximum_over_capacity),
+    }));
+    let seconds = |duration: Option<Duration>| duration.map(|duration| json!(duration.as_secs()));
+    let options = &strategy.options;
+    let canary = options.canary.map(|canary| match canary.duration {
+        Some(duration) => json!({"share": canary.share, "seconds": duration.as_secs()}),
+        None => json!({"share": canary.share}),
+    });
+    let written = [
+        ("deadlineSeconds", seconds(options.deadline)),
+        ("bakeSeconds", seconds(options.bake)),
+        ("canary", canary),
+        ("autoRollback", options.auto_rollback.map(Value::Bool)),
+        ("drainSeconds", seconds(options.drain)),
+        ("minReadySeconds", seconds(options.min_ready)),
+        ("onKeyChange", options.on_key_change.map(|action| json!(action.as_str()))),
+    ];
+    map.extend(written.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+    Value::Object(map)
 }
 
 fn constraint(constraint: &Constraint) -> Value {
@@ -101,7 +131,7 @@ fn constraint(constraint: &Constraint) -> Value {
     }
 }
 
-fn network(network: &Network) -> Value {
+pub(in crate::api::wire) fn network(network: &Network) -> Value {
     match network {
         Network::Host => json!({"mode": "host"}),
         Network::Bridge => json!({"mode": "container/bridge"}),
@@ -126,34 +156,27 @@ fn container(container: &Container, is_host: bool) -> Value {
         ContainerKind::Docker => "DOCKER",
         ContainerKind::Mesos => "MESOS",
     };
-    let volumes: Vec<Value> = container.volumes.iter().map(volume).collect();
+    let volumes: Vec<Value> = container.volumes.iter().map(volumes::write).collect();
     let mut map = into_map(json!({"type": kind, "volumes": volumes}));
     if let Some(docker) = &container.docker {
         let parameters: Vec<Value> =
             docker.parameters.iter().map(|(key, value)| json!({"key": key, "value": value})).collect();
-        map.insert(
-            "docker".to_owned(),
-            json!({
-                "image": docker.image,
-                "forcePullImage": docker.force_pull,
-                "privileged": docker.privileged,
-                "parameters": parameters,
-            }),
-        );
+        let mut written = into_map(json!({
+            "image": docker.image,
+            "forcePullImage": docker.force_pull,
+            "privileged": docker.privileged,
+            "parameters": parameters,
+        }));
+        if let Some(secret) = &docker.pull_secret {
+            written.insert("pullConfig".to_owned(), json!({"secret": secret}));
+        }
+        map.insert("docker".to_owned(), Value::Object(written));
     }
     if !is_host {
         let mappings = container.port_mappings.iter().map(port_mapping).collect();
         map.insert("portMappings".to_owned(), mappings);
     }
     Value::Object(map)
-}
-
-fn volume(volume: &Volume) -> Value {
-    json!({
-        "containerPath": volume.container_path,
-        "hostPath": volume.host_path,
-        "mode": if volume.read_only { "RO" } else { "RW" },
-    })
 }
 
 fn port_mapping(mapping: &PortMapping) -> Value {
@@ -175,14 +198,14 @@ fn port_mapping(mapping: &PortMapping) -> Value {
     Value::Object(map)
 }
 
-fn kill_selection(selection: KillSelection) -> &'static str {
+pub(in crate::api::wire) fn kill_selection(selection: KillSelection) -> &'static str {
     match selection {
         KillSelection::YoungestFirst => "YOUNGEST_FIRST",
         KillSelection::OldestFirst => "OLDEST_FIRST",
     }
 }
 
-fn unreachable(strategy: UnreachableStrategy) -> Value {
+pub(in crate::api::wire) fn unreachable(strategy: UnreachableStrategy) -> Value {
     match strategy {
         UnreachableStrategy::Disabled => json!("disabled"),
         UnreachableStrategy::After { inactive, expunge } => json!({

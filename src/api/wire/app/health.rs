@@ -43,21 +43,34 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
     let needs_index = protocol != HealthProtocol::Command && fixed.is_none();
     let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
     let check = HealthCheck {
-        protocol,
         path: inner.text("path"),
         port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
         port: fixed,
         command: read_command(&mut inner),
-        grace_period: seconds(&mut inner, "gracePeriodSeconds").unwrap_or(GRACE_PERIOD),
-        interval: seconds(&mut inner, "intervalSeconds").unwrap_or(INTERVAL),
-        timeout: seconds(&mut inner, "timeoutSeconds").unwrap_or(TIMEOUT),
-        max_consecutive_failures: inner.integer("maxConsecutiveFailures", 0, INT_MAX).unwrap_or(FAILURES),
-        delay: seconds(&mut inner, "delaySeconds").unwrap_or(DELAY),
         ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
         ipv6: read_ipv6(&mut inner),
+        ..read_times(&mut inner, protocol)
     };
     inner.finish();
     Some(check)
+}
+
+/// A check without a port or command.
+pub(in crate::api::wire) fn read_times(fields: &mut Fields, protocol: HealthProtocol) -> HealthCheck {
+    HealthCheck {
+        protocol,
+        path: None,
+        port_index: None,
+        port: None,
+        command: None,
+        grace_period: seconds(fields, "gracePeriodSeconds").unwrap_or(GRACE_PERIOD),
+        interval: seconds(fields, "intervalSeconds").unwrap_or(INTERVAL),
+        timeout: seconds(fields, "timeoutSeconds").unwrap_or(TIMEOUT),
+        max_consecutive_failures: fields.integer("maxConsecutiveFailures", 0, INT_MAX).unwrap_or(FAILURES),
+        delay: seconds(fields, "delaySeconds").unwrap_or(DELAY),
+        ignore_http_1xx: false,
+        ipv6: false,
+    }
 }
 
 fn read_command(fields: &mut Fields) -> Option<String> {
@@ -82,16 +95,20 @@ fn supports_ignore_http_1xx(protocol: HealthProtocol) -> bool {
     matches!(protocol, HealthProtocol::Http | HealthProtocol::Https)
 }
 
-pub(super) fn write(check: &HealthCheck) -> Value {
-    let mut map: Map<String, Value> = into_map(json!({
+pub(in crate::api::wire) fn write_times(check: &HealthCheck) -> Map<String, Value> {
+    into_map(json!({
         "gracePeriodSeconds": check.grace_period.as_secs(),
         "intervalSeconds": check.interval.as_secs(),
         "maxConsecutiveFailures": check.max_consecutive_failures,
-        "protocol": check.protocol.as_str(),
-        "ipProtocol": if check.ipv6 { "IPv6" } else { "IPv4" },
         "timeoutSeconds": check.timeout.as_secs(),
         "delaySeconds": check.delay.as_secs(),
-    }));
+    }))
+}
+
+pub(in crate::api::wire) fn write(check: &HealthCheck) -> Value {
+    let mut map = write_times(check);
+    map.insert("protocol".to_owned(), json!(check.protocol.as_str()));
+    map.insert("ipProtocol".to_owned(), json!(if check.ipv6 { "IPv6" } else { "IPv4" }));
     if let Some(path) = &check.path {
         map.insert("path".to_owned(), json!(path));
     }

@@ -20,8 +20,8 @@ pub struct Embeds {
     pub last_task_failure: Option<Option<TaskFailure>>,
     /// From `wire::counts::task_stats`.
     pub task_stats: Option<Value>,
-    /// Whether to add `readinessCheckResults`, which is always empty.
-    pub readiness: bool,
+    /// From [`readiness_results_json`](super::readiness_results_json).
+    pub readiness: Option<Vec<Value>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ impl AppInfo<'_> {
         let failure = embeds.last_task_failure.as_ref().and_then(Option::as_ref);
         put("lastTaskFailure", failure.map(|failure| failure_json(self.id, failure)));
         put("taskStats", embeds.task_stats.clone());
-        put("readinessCheckResults", embeds.readiness.then(|| json!([])));
+        put("readinessCheckResults", embeds.readiness.clone().map(Value::Array));
         Value::Object(map)
     }
 }

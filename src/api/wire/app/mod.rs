@@ -4,19 +4,24 @@
 //! into the JSON of the current one, and the result is decoded as a full definition.
 
 mod container;
-mod definition;
-mod encode;
-mod health;
+pub(super) mod definition;
+pub(super) mod encode;
+pub(super) mod health;
 mod info;
-mod network;
+pub(super) mod inputs;
+pub(super) mod network;
 mod placement;
+mod readiness;
 mod update;
+mod volumes;
 
-pub(super) use definition::read_app;
-pub use definition::{Decoded, decode_app};
-pub use encode::{app_json, created_json};
+pub use definition::{Decoded, decode_app, warnings_about};
+pub(super) use definition::{parse_version, read_app, read_dependencies};
+pub use encode::{app_json, created_json, definition_json};
+pub(in crate::api::wire) use health::write as health_check_json;
 pub(in crate::api::wire) use info::failure_json;
 pub use info::{AppInfo, Embeds};
+pub use readiness::readiness_results_json;
 pub use update::{AppUpdate, decode_update};
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ fn read_networks(fields: &mut Fields) -> Option<Vec<Network>> {
     Some(items.iter().filter_map(|item| read_network(item, fields.problems())).collect())
 }
 
-fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
+pub(in crate::api::wire) fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
     let mode = inner.choice("mode", |text| {
         let text = text.to_ascii_lowercase();

@@ -18,6 +18,7 @@ pub(super) fn read(fields: &mut Fields<'_, '_>, group: &str) -> Option<Preferenc
             inner.violation("strategy", "must be spread or binpack");
         }
     }
+    preferences.every_agent = inner.flag("everyAgent").unwrap_or_default();
     preferences.preferences = read_list(&mut inner, "preferences", preference);
     preferences.spread = read_list(&mut inner, "spread", spread);
     preferences.affinity = read_list(&mut inner, "affinity", |item| affinity(item, group));
@@ -87,7 +88,7 @@ fn required_text(item: &mut Fields<'_, '_>, name: &'static str) -> Option<String
     item.required(name, text)
 }
 
-/// `domain::validate` checks the range.
+/// The wide bounds only make the cast safe. `domain::validate` checks the actual range.
 fn weight(item: &mut Fields<'_, '_>, name: &'static str) -> Option<i32> {
     integer(item, name, (-1_000_000, 1_000_000), "must be a whole number from -100 to 100")
 }
@@ -114,6 +115,9 @@ pub(super) fn write(preferences: &Preferences) -> Value {
     let mut map = Map::new();
     if let Some(strategy) = preferences.strategy {
         map.insert("strategy".to_owned(), json!(strategy.as_str()));
+    }
+    if preferences.every_agent {
+        map.insert("everyAgent".to_owned(), json!(true));
     }
     let mut put = |name: &str, items: Vec<Value>| {
         if !items.is_empty() {

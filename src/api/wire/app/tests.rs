@@ -24,7 +24,7 @@ fn web() -> AppId {
 }
 
 fn version_of(spec: RunSpec) -> AppVersion {
-    AppVersion { app: web(), spec, last_scaling: NOW, last_config_change: NOW }
+    AppVersion { app: web(), spec, last_scaling: NOW, last_config_change: NOW, keys_index: 0 }
 }
 
 /// The response of a GET for `spec`, without embedded objects.

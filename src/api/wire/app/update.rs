@@ -69,16 +69,41 @@ impl AppUpdate {
     pub fn merge(&self, current: &RunSpec) -> Result<RunSpec, AppError> {
         let mut body = self.body.clone();
         body.retain(|name, _| is_content(name));
+        if current.pod.is_some() {
+            return scale_pod(&body, current);
+        }
+        let scales = body.get("instances").is_some_and(|count| *count != current.instances);
+        // A body with `placement` may be a definition that a client sends back, with a stale `instances`.
+        if scales
+            && !body.contains_key("placement")
+            && let Some(violation) = current.scaling_violation()
+        {
+            return Err(AppError::NotValid(vec![violation]));
+        }
         let mut merged = encode::canonical(current);
         replace_process(&body, &mut merged);
         replace_ports(&mut body, &mut merged, current);
         replace_networks(&body, &mut merged);
+        replace_artifacts(&mut body, &mut merged, current);
         merged.append(&mut body);
         self.decode(merged)
     }
 
     fn decode(&self, definition: Map<String, Value>) -> Result<RunSpec, AppError> {
         decode_app(&Value::Object(definition), &self.group).map(|decoded| decoded.spec)
+    }
+}
+
+/// Changes only `instances`, because the other fields of a pod differ from an app's fields.
+fn scale_pod(body: &Map<String, Value>, current: &RunSpec) -> Result<RunSpec, AppError> {
+    let instances = body.get("instances").and_then(Value::as_u64).and_then(|count| u32::try_from(count).ok());
+    match instances {
+        Some(instances) if body.len() == 1 => Ok(RunSpec { instances, ..current.clone() }),
+        _ => {
+            let message =
+                "this is a pod, of which only 'instances' can be changed here; use PUT /v2/pods/{id}";
+            Err(AppError::NotValid(vec![Violation::new("/", message)]))
+        }
     }
 }
 
@@ -93,6 +118,17 @@ fn replace_process(body: &Map<String, Value>, current: &mut Map<String, Value>) 
             current.remove("cmd");
         }
         _ => {}
+    }
+}
+
+/// Responses have `uris` beside `fetch`, so a client that changes `fetch` may send the current `uris` back.
+fn replace_artifacts(body: &mut Map<String, Value>, current: &mut Map<String, Value>, spec: &RunSpec) {
+    let Some(uris) = body.get("uris") else { return };
+    let is_unchanged = *uris == spec.fetch.iter().map(|artifact| artifact.uri.as_str()).collect::<Value>();
+    match body.get("fetch").and_then(Value::as_array) {
+        None => drop(current.remove("fetch")),
+        Some(fetch) if is_unchanged && !fetch.is_empty() => drop(body.remove("uris")),
+        Some(_) => {}
     }
 }
 

@@ -7,7 +7,7 @@ fn ignores_unchanged_agent_registration() {
     let mut test_cluster = TestCluster::with_agents(1);
     assert_eq!(test_cluster.record(vec![an_agent("a1").register()]).events, []);
     let later = test_cluster.record(vec![an_agent("a1").run(2).register()]);
-    assert_eq!(later.events, [Event::AgentRegistered(AgentId::new("a1"))]);
+    assert_eq!(agent_changes(&later), [AgentChange::Registered]);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn rejects_agent_with_different_identity_token() {
         assert_eq!(refused.refusal(), Some(&Refusal::AgentIdTaken(AgentId::new("a1"))));
     }
     let back = test_cluster.record(vec![register(2, Some("d1"))]);
-    assert_eq!(back.events, [Event::AgentRegistered(AgentId::new("a1"))]);
+    assert_eq!(agent_changes(&back), [AgentChange::Registered]);
 }
 
 #[test]

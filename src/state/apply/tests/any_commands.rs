@@ -3,10 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::domain::{ConcurrencyPolicy, JobDefinition, JobId, RestartPolicy, RunCause, RunId, Schedule};
 use crate::scheduler::{SchedulingView, run_cycle};
 use crate::state::codec::{decode, encode};
 use crate::state::digest::digest;
 use crate::state::invariants::broken_invariants;
+use crate::state::{JobContent, PutJob, StartRun};
 
 /// Random numbers that determine one command: its kind and three parameters.
 type Dice = (u8, u8, u8, u8);
@@ -19,18 +21,50 @@ fn pick<T: Clone>(from: &[T], at: u8) -> Option<T> {
     from.get(usize::from(at).checked_rem(from.len())?).cloned()
 }
 
+fn job_id(at: u8) -> JobId {
+    JobId::parse(if at.is_multiple_of(2) { "web" } else { "web.child" }).unwrap()
+}
+
+/// Creates, changes or deletes one of two jobs. The second one depends on the first.
+fn put_job(state: &ClusterState, a: u8, b: u8, c: u8) -> Command {
+    let job = job_id(a);
+    let expected = state.jobs.get(&job).map(|row| row.changed_at);
+    let schedule = Schedule {
+        id: "s".into(),
+        cron: "* * * * *".into(),
+        timezone: "UTC".into(),
+        starting_deadline: Duration::from_secs(u64::from(c) * 60),
+        concurrency: ConcurrencyPolicy::ALL[usize::from(b % 3)],
+        enabled: true,
+    };
+    let definition = JobDefinition {
+        document: "{}".into(),
+        spec: an_app("/x").spec(),
+        restart: if b.is_multiple_of(2) {
+            RestartPolicy::Never
+        } else {
+            RestartPolicy::OnFailure { deadline: None }
+        },
+        dependencies: if a.is_multiple_of(2) { Vec::new() } else { vec![job_id(0)] },
+    };
+    let schedules = if a.is_multiple_of(2) { vec![Arc::new(schedule)] } else { Vec::new() };
+    let content = JobContent { definition: Arc::new(definition), schedules };
+    Command::PutJob(Box::new(PutJob { job, expected, content: (!c.is_multiple_of(8)).then_some(content) }))
+}
+
 /// A command that may or may not fit the state.
 fn command(state: &ClusterState, (kind, a, b, c): Dice) -> Option<Command> {
     let agent = AgentId::new(pick(&AGENTS, a)?);
     let app = an_app(pick(&APPS, a)?).instances(u32::from(b % 4)).cmd(&format!("{}", c % 3)).any_ports(1);
     let app = if a % 2 == 1 { app.role("team") } else { app };
+    let app = if a % 4 == 3 { app.volume(5.0) } else { app };
     let rows: Vec<&InstanceRow> = state.instances.values().map(|row| &**row).collect();
     let some: Vec<InstanceId> =
         [a, b].into_iter().filter_map(|at| Some(pick(&rows, at)?.id.clone())).collect();
     let tasks: Vec<TaskId> = rows.iter().filter_map(|row| Some(row.task.as_ref()?.id.clone())).collect();
     let deployments: Vec<DeploymentId> = state.deployments.iter().map(|(id, _)| id.clone()).collect();
     let id = deployment(&format!("d{}", state.index));
-    Some(match kind % 27 {
+    Some(match kind % 34 {
         0 => {
             let agent = an_agent(pick(&AGENTS, a)?).cpus(1.0).ports(31_000, 31_010).run(u64::from(b % 4));
             let agent = match c % 3 {
@@ -61,6 +95,10 @@ fn command(state: &ClusterState, (kind, a, b, c): Dice) -> Option<Command> {
             let ids = (0..b % 4)
                 .map(|at| InstanceId::new_id(&app.id(), uuid::Uuid::from_u128(u128::from(c / 8 + at))));
             Command::CreateInstances { app: app.id(), version, ids: ids.collect() }
+        }
+        10 if c % 4 == 0 => {
+            let version = state.apps.get(&app.id())?.version;
+            Command::SetInstances { app: app.id(), version, instances: u32::from(b % 4) }
         }
         10 => Command::SetGoal { instances: some, goal: Goal::Decommissioned, reason: String::new() },
         11 => Command::StopTasks { tasks: pick(&tasks, a).into_iter().collect(), reason: String::new() },
@@ -107,6 +145,7 @@ fn command(state: &ClusterState, (kind, a, b, c): Dice) -> Option<Command> {
         },
         21 => Command::CancelRelocation { instances: some },
         22 => Command::DrainAgent { agent, deadline: (b % 2 == 0).then_some(state.now) },
+        23 if c % 4 == 0 => Command::RemoveAgent { agent },
         23 => Command::ActivateAgent { agent },
         24 => Command::Decommission {
             app: app.id(),
@@ -121,6 +160,36 @@ fn command(state: &ClusterState, (kind, a, b, c): Dice) -> Option<Command> {
             Command::StopDrained { tasks: tasks.take(usize::from(b % 3)).collect() }
         }
         26 => Command::ReturnToService { instances: some },
+        27 => put_job(state, a, b, c),
+        28 | 29 => {
+            let job = job_id(a);
+            let run = RunId::at(state.now, u128::from(b));
+            let instance =
+                InstanceId::new_id(&AppId::of_run(&job, &run), uuid::Uuid::from_u128(u128::from(c)));
+            let due = Timestamp::from_millis(i64::from(b) * 60_000);
+            let cause = match c % 3 {
+                0 => RunCause::Request,
+                1 => RunCause::Schedule { schedule: "s".into(), due },
+                _ => RunCause::Dependencies,
+            };
+            Command::StartRun(Box::new(StartRun { job, run, instance, cause, request: None, pinned: vec![] }))
+        }
+        30 => {
+            let runs: Vec<AppId> = state.runs.iter().map(|(owner, _)| owner.clone()).collect();
+            Command::StopRun { run: pick(&runs, a)?, reason: String::new(), unless_started: b % 2 == 0 }
+        }
+        31 => {
+            let row = state.instances.get(&pick(&some, 0)?)?;
+            let replacement = InstanceId::new_id(&row.app, uuid::Uuid::from_u128(u128::from(c)));
+            Command::ReplaceLostRunTask { instance: row.id.clone(), replacement }
+        }
+        32 if b % 2 == 0 => Command::PauseUpgrade { deployment: pick(&deployments, a)? },
+        32 => Command::ResumeUpgrade { deployment: pick(&deployments, a)? },
+        33 => {
+            let row = state.instances.get(&pick(&some, 0)?)?;
+            let replacement = InstanceId::new_id(&row.app, uuid::Uuid::from_u128(u128::from(c)));
+            Command::ReplaceLost { instances: vec![(row.id.clone(), replacement)] }
+        }
         17 => Command::MarkInactive { instances: some },
         18 => Command::Expunge { instances: some },
         _ if c % 2 == 0 => Command::RestoreInstances { instances: some },

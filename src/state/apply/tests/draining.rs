@@ -14,15 +14,34 @@ fn activate() -> Command {
 #[test]
 fn relocates_instances_until_agent_is_active() {
     let (mut test_cluster, id) = running(&an_app("/web"));
-    let changed = [Event::AgentDrainChanged(AgentId::new("a1"))];
-    assert_eq!(test_cluster.record(vec![drain(None)]).events, changed);
+    let started = [AgentChange::Draining { deadline: None }];
+    assert_eq!(agent_changes(&test_cluster.record(vec![drain(None)])), started);
     assert!(test_cluster.row(&id).is_relocating());
     assert_eq!(test_cluster.record(vec![drain(None)]).events, [], "a repeat changes nothing");
     test_cluster.record(vec![Command::CancelRelocation { instances: vec![id.clone()] }]);
     assert!(test_cluster.row(&id).is_relocating());
-    assert_eq!(test_cluster.record(vec![activate()]).events, changed);
+    assert_eq!(agent_changes(&test_cluster.record(vec![activate()])), [AgentChange::Activated]);
     assert!(!test_cluster.row(&id).is_relocating());
     assert_eq!(test_cluster.record(vec![activate()]).events, []);
+}
+
+#[test]
+fn removes_only_unreachable_agent_without_tasks() {
+    let (mut test_cluster, id) = running(&an_app("/web"));
+    let agent = AgentId::new("a1");
+    let remove = || Command::RemoveAgent { agent: agent.clone() };
+    let refusal = |cluster: &mut TestCluster| cluster.record(vec![remove()]).refusal().cloned();
+    assert_eq!(refusal(&mut test_cluster), Some(Refusal::AgentReturned(agent.clone())));
+    let run = test_cluster.state.agents.get(&agent).unwrap().info.incarnation.run;
+    let since = test_cluster.state.now;
+    test_cluster
+        .record(vec![drain(None), Command::MarkAgentUnreachable { agent: agent.clone(), run, since }]);
+    assert_eq!(refusal(&mut test_cluster), Some(Refusal::AgentInUse(agent.clone())));
+    let task = test_cluster.row(&id).task.as_ref().unwrap().id.clone();
+    let statuses = vec![(task, TaskStatus::new(TaskState::Gone, since, "lost"))];
+    let lost = Command::RecordStatuses { agent: agent.clone(), statuses };
+    assert_eq!(agent_changes(&test_cluster.record(vec![lost, remove()])), [AgentChange::Removed]);
+    assert!(test_cluster.state.agents.is_empty() && test_cluster.state.drains.is_empty());
 }
 
 #[test]

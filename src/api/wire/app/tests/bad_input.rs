@@ -189,15 +189,53 @@ fn rejects_semantically_invalid_apps() {
         "/",
         "must not specify both container.docker.network and networks",
     );
-    check(
+    invalid(
         json!({"uris": ["a"], "fetch": [{"uri": "b"}]}),
-        AppError::NotValid,
-        &[
-            ("/uris", "may not be set in conjunction with fetch"),
-            ("/fetch", "artifacts to fetch are not supported by this version yet; remove 'fetch'"),
-            ("/uris", "artifacts to fetch are not supported by this version yet; remove 'uris'"),
-        ],
+        "/uris",
+        "may not be set in conjunction with fetch",
     );
+}
+
+#[test]
+fn validates_readiness_checks_like_marathon() {
+    let check = |check: Value, expected: &[&str]| {
+        let ports = json!([{"port": 0, "name": "api"}]);
+        let found = match accept(&json!({"cmd": "x", "portDefinitions": ports, "readinessChecks": [check]})) {
+            Ok(_) => Vec::new(),
+            Err(AppError::NotValid(violations) | AppError::InvalidJson(violations)) => violations,
+        };
+        let found: Vec<String> =
+            found.iter().map(|violation| format!("{}: {}", violation.path, violation.message)).collect();
+        assert_eq!(found, expected, "{check}");
+    };
+    check(json!({"portName": "api"}), &[]);
+    check(json!({"portName": "api", "protocol": "HTTPS", "httpStatusCodesForReady": [200, 302]}), &[]);
+    check(json!({}), &["/readinessChecks(0)/portName: No port definition reference for portName http-api"]);
+    check(
+        json!({"portName": "api", "intervalSeconds": 5, "timeoutSeconds": 5}),
+        &["/readinessChecks(0)/timeoutSeconds: must be less than intervalSeconds"],
+    );
+    check(
+        json!({"portName": "api", "protocol": "TCP"}),
+        &["/readinessChecks(0)/protocol: error.unknown.enum.literal"],
+    );
+    check(
+        json!({"portName": "api", "httpStatusCodesForReady": [99]}),
+        &["/readinessChecks(0)/httpStatusCodesForReady(0): error.min"],
+    );
+    check(
+        json!({"portName": "api", "httpStatusCodesForReady": []}),
+        &["/readinessChecks(0)/httpStatusCodesForReady: error.minLength"],
+    );
+}
+
+#[test]
+fn adds_defaults_to_readiness_checks() {
+    let ports = json!([{"port": 0, "name": "http-api"}]);
+    let spec = accept(&json!({"cmd": "x", "portDefinitions": ports, "readinessChecks": [{}]})).unwrap();
+    let expected = json!([{"name": "readinessCheck", "protocol": "HTTP", "path": "/", "portName": "http-api",
+        "intervalSeconds": 30, "timeoutSeconds": 10, "httpStatusCodesForReady": [200], "preserveLastResponse": false}]);
+    assert_eq!(get_json(&spec)["readinessChecks"], expected);
 }
 
 #[test]
@@ -209,36 +247,74 @@ fn rejects_unsupported_app_fields() {
         let found = violations.iter().find(|violation| violation.path == path);
         assert!(found.is_some_and(|violation| violation.message.contains("not supported")), "{violations:?}");
     };
-    check_unsupported(json!({"fetch": [{"uri": "http://a/b"}]}), "/fetch");
-    check_unsupported(json!({"uris": ["http://a/b"]}), "/uris");
-    check_unsupported(json!({"readinessChecks": [{}]}), "/readinessChecks");
     check_unsupported(json!({"check": {"tcp": {}}}), "/check");
-    check_unsupported(json!({"secrets": {"a": {"source": "b"}}}), "/secrets");
-    check_unsupported(json!({"env": {"A": {"secret": "a"}}}), "/env/A");
-    check_unsupported(json!({"resourceLimits": {"cpus": "unlimited"}}), "/resourceLimits");
     check_unsupported(json!({"executorResources": {"cpus": 1}}), "/executorResources");
-    check_unsupported(json!({"residency": {"taskLostBehavior": "WAIT_FOREVER"}}), "/residency");
-    check_unsupported(json!({"residency": {}}), "/residency");
     check_unsupported(json!({"executor": "/opt/mine"}), "/executor");
-    check_unsupported(json!({"networks": [{"mode": "container", "name": "n"}]}), "/networks(0)");
-    check_unsupported(json!({"healthChecks": [{"protocol": "HTTPS"}]}), "/healthChecks(0)/protocol");
-    check_unsupported(json!({"healthChecks": [{"protocol": "MESOS_HTTPS"}]}), "/healthChecks(0)/protocol");
     check_unsupported(
         json!({"container": {"type": "MESOS", "linuxInfo": {"seccomp": {}}}}),
         "/container/linuxInfo",
     );
     check_unsupported(
-        json!({"container": {"docker": {"image": "i", "pullConfig": {"secret": "s"}}}}),
-        "/container/docker/pullConfig",
+        json!({"container": {"docker": {"image": "i", "credential": {"principal": "s"}}}}),
+        "/container/docker/credential",
     );
     check_unsupported(
         json!({"container": {"docker": {"image": "i", "network": "NONE"}}}),
         "/container/docker/network",
     );
     let volume = |kind: &str| json!({"container": {"docker": {"image": "i"}, "volumes": [{"containerPath": "a", "mode": "RW", kind: {}}]}});
-    check_unsupported(volume("persistent"), "/container/volumes(0)/persistent");
     check_unsupported(volume("external"), "/container/volumes(0)/external");
-    check_unsupported(volume("secret"), "/container/volumes(0)/secret");
+}
+
+#[test]
+fn validates_volumes_like_marathon() {
+    #[track_caller]
+    fn check(volume: Value, more: Value, paths: &[&str]) {
+        let mut body = json!({"id": "/db", "cmd": "x", "secrets": {"key": {"source": "db/key"}},
+            "container": {"type": "MESOS", "volumes": [volume]}});
+        body.as_object_mut().unwrap().append(&mut more.as_object().unwrap().clone());
+        let found: Vec<String> = match accept(&body) {
+            Ok(_) => Vec::new(),
+            Err(AppError::NotValid(violations)) => violations.into_iter().map(|it| it.path).collect(),
+            Err(other) => panic!("{body}: {other:?}"),
+        };
+        assert_eq!(found, paths, "{body}");
+    }
+    let persistent =
+        |path: &str, size: u32| json!({"containerPath": path, "mode": "RW", "persistent": {"size": size}});
+    let at = |field: &str| format!("/container/volumes(0){field}");
+    check(persistent("data", 10), json!({}), &[]);
+    check(persistent("data", 0), json!({}), &[&at("/persistent/size")]);
+    check(persistent("/data", 10), json!({}), &[&at("/containerPath")]);
+    check(persistent("..", 10), json!({}), &[&at("/containerPath")]);
+    let surge = json!({"upgradeStrategy": {"minimumHealthCapacity": 1, "maximumOverCapacity": 1}});
+    check(persistent("data", 10), surge, &["/upgradeStrategy/maximumOverCapacity"]);
+    check(persistent("data", 10), json!({"unreachableStrategy": {}}), &["/unreachableStrategy"]);
+    let disk = json!({"containerPath": "a", "mode": "RW", "persistent": {"size": 1, "type": "mount"}});
+    check(disk, json!({}), &[&at("/persistent/type")]);
+    let read_only = json!({"containerPath": "a", "mode": "RO", "persistent": {"size": 1}});
+    check(read_only, json!({}), &[&at("/mode")]);
+    check(json!({"containerPath": "key", "secret": "key"}), json!({}), &[]);
+    check(json!({"containerPath": "key", "secret": "other"}), json!({}), &[&at("/secret")]);
+    check(json!({"containerPath": "/etc/key", "secret": "key"}), json!({}), &[&at("/containerPath")]);
+    let both = json!({"containerPath": "a", "mode": "RW", "hostPath": "/a", "secret": "key"});
+    check(both, json!({}), &[&at("")]);
+}
+
+#[test]
+fn resident_apps_have_their_own_defaults() {
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+    let body = json!({"id": "/db", "cmd": "x", "container": {"type": "MESOS", "volumes": [volume]}});
+    let shown = get_json(&accept(&body).unwrap());
+    let residency = json!({"relaunchEscalationTimeoutSeconds": 3600, "taskLostBehavior": "WAIT_FOREVER"});
+    assert_eq!(shown["residency"], residency);
+    assert_eq!(shown["upgradeStrategy"], json!({"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0}));
+    assert_eq!(shown["unreachableStrategy"], "disabled");
+    let expected = json!([{"containerPath": "data", "mode": "RW",
+        "persistent": {"type": "root", "size": 10, "constraints": []}}]);
+    assert_eq!(shown["container"]["volumes"], expected);
+    let again = accept(&Value::Object(shown.clone())).unwrap();
+    assert_eq!(get_json(&again), shown);
 }
 
 /// Checks the error message for a constraint; `None` means it is valid.

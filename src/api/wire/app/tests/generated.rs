@@ -7,7 +7,7 @@ use super::*;
 use crate::domain::{
     Affinity, AttributePreference, Backoff, Container, ContainerKind, DockerImage, HealthCheck,
     HealthProtocol, KillSelection, Millionths, PortDefinition, PortMapping, PortProtocol, Preferences,
-    Scalar, Spread, Target, UnreachableStrategy, UpgradeStrategy, ValueMatch, Volume,
+    ReadinessCheck, Scalar, Spread, Target, UnreachableStrategy, UpgradeStrategy, ValueMatch, Volume,
 };
 
 fn texts() -> impl Strategy<Value = BTreeMap<String, String>> {
@@ -48,8 +48,10 @@ fn mappings() -> impl Strategy<Value = Vec<PortMapping>> {
 fn container() -> impl Strategy<Value = Container> {
     let docker =
         ("[a-z:/]{1,10}", any::<(bool, bool)>(), proptest::collection::vec(("[a-z]{1,5}", ".{0,5}"), 0..3));
-    let volume = ("/[a-z]{1,5}", "[a-z/]{1,5}", any::<bool>())
-        .prop_map(|(container_path, host_path, read_only)| Volume { container_path, host_path, read_only });
+    let volume =
+        ("/[a-z]{1,5}", "[a-z/]{1,5}", any::<bool>()).prop_map(|(container_path, host_path, read_only)| {
+            Volume { container_path, host_path, read_only, ..Volume::default() }
+        });
     (docker, proptest::collection::vec(volume, 0..3), any::<bool>()).prop_map(
         |((image, (force_pull, privileged), parameters), volumes, is_mesos)| {
             let docker = DockerImage {
@@ -57,6 +59,7 @@ fn container() -> impl Strategy<Value = Container> {
                 force_pull,
                 privileged: privileged && !is_mesos,
                 parameters: if is_mesos { vec![] } else { parameters },
+                pull_secret: None,
             };
             let kind = if is_mesos { ContainerKind::Mesos } else { ContainerKind::Docker };
             Container { kind, docker: Some(docker), volumes, port_mappings: vec![] }
@@ -95,6 +98,26 @@ fn health_check() -> impl Strategy<Value = HealthCheck> {
     )
 }
 
+fn readiness_check() -> impl Strategy<Value = ReadinessCheck> {
+    let texts = ("[a-z]{1,5}", "/[a-z]{0,5}", "[a-z]{1,5}");
+    let times = (seconds(), seconds());
+    let statuses = proptest::collection::btree_set(100..1000u16, 1..4);
+    (texts, times, statuses, any::<(bool, bool)>()).prop_map(
+        |((name, path, port_name), (interval, timeout), statuses, (is_https, preserve_last_response))| {
+            ReadinessCheck {
+                name,
+                is_https,
+                path,
+                port_name,
+                interval,
+                timeout,
+                ready_statuses: statuses.into_iter().collect(),
+                preserve_last_response,
+            }
+        },
+    )
+}
+
 fn unreachable() -> impl Strategy<Value = UnreachableStrategy> {
     let after = (seconds(), seconds())
         .prop_map(|(inactive, more)| UnreachableStrategy::After { inactive, expunge: inactive + more });
@@ -120,9 +143,9 @@ fn preferences() -> impl Strategy<Value = Preferences> {
         proptest::collection::vec(spread, 0..3),
         proptest::collection::vec(affinity, 0..3),
     );
-    (strategy, lists).prop_map(|(strategy, (preferences, spread, affinity))| {
+    (strategy, lists, any::<bool>()).prop_map(|(strategy, (preferences, spread, affinity), every_agent)| {
         let strategy = strategy.and_then(crate::domain::Strategy::parse);
-        Preferences { strategy, preferences, spread, affinity }
+        Preferences { strategy, preferences, spread, affinity, every_agent }
     })
 }
 
@@ -145,6 +168,7 @@ fn spec() -> impl Strategy<Value = RunSpec> {
         proptest::option::of(seconds()),
         any::<(bool, bool)>(),
         proptest::option::of(preferences()),
+        proptest::collection::vec(readiness_check(), 0..2),
     );
     (process, amounts, network, policies, rest).prop_map(
         |(
@@ -152,7 +176,7 @@ fn spec() -> impl Strategy<Value = RunSpec> {
             (instances, cpus, mem, disk, gpus),
             (is_host, port_definitions, mappings, container, require_ports),
             (initial, factor, max, minimum, over, unreachable),
-            (mut health_checks, kill_grace, (tty, oldest), placement),
+            (mut health_checks, kill_grace, (tty, oldest), placement, readiness_checks),
         )| {
             health_checks.dedup();
             let mut container = container;
@@ -161,11 +185,12 @@ fn spec() -> impl Strategy<Value = RunSpec> {
                     .get_or_insert_with(|| Container { kind: ContainerKind::Mesos, ..Container::default() })
                     .port_mappings = mappings;
             }
+            let is_docker = container.as_ref().is_some_and(|inner| inner.kind == ContainerKind::Docker);
             RunSpec {
                 placement,
                 cmd: has_cmd.then(|| "sleep 1".to_owned()),
                 args: if has_cmd { vec![] } else { args },
-                user,
+                user: user.filter(|_| !is_docker),
                 env,
                 instances,
                 cpus: Scalar::from_thousandths(cpus),
@@ -178,9 +203,11 @@ fn spec() -> impl Strategy<Value = RunSpec> {
                 require_ports: require_ports && is_host,
                 backoff: Backoff { initial, factor: Millionths(factor), max },
                 health_checks,
+                readiness_checks,
                 upgrade: UpgradeStrategy {
                     minimum_health_capacity: Millionths(minimum),
                     maximum_over_capacity: Millionths(over),
+                    options: Default::default(),
                 },
                 labels,
                 kill_grace,
@@ -310,7 +337,7 @@ proptest! {
         if let Ok(update) = decode_update(&body) {
             let _ = update.merge(&current);
         }
-        let _ = crate::api::wire::group::decode_group(&body);
+        let _ = crate::api::wire::group::decode_group(&body, "/");
     }
 
     #[test]

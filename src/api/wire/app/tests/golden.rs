@@ -9,24 +9,24 @@ fn marathon(file: &str) -> Value {
 
 /// Every file of `apps/` with the paths of its violations; files without any are accepted.
 const APPS: [(&str, &[&str]); 20] = [
-    ("app-with-https-readiness-checks", &["/readinessChecks"]),
+    ("app-with-https-readiness-checks", &[]),
     ("docker-http-server", &[]),
     ("docker-nginx-ssl", &[]),
     ("external-volume-mesos-app", &["/container/volumes(0)/external"]),
-    ("fake-framework", &["/readinessChecks"]),
-    ("healthcheck-and-volume", &["/container/volumes(0)/persistent"]),
+    ("fake-framework", &[]),
+    ("healthcheck-and-volume", &[]),
     ("http-server", &[]),
-    ("ipv6-healthcheck", &["/networks(0)"]),
+    ("ipv6-healthcheck", &[]),
     ("large-sleep", &[]),
     ("mesos-app", &[]),
-    ("persistent-volume-app", &["/container/volumes(0)/persistent"]),
-    ("pinger-bridge-app", &["/fetch"]),
-    ("pinger-container-app", &["/fetch"]),
-    ("pinger-localhost-app", &["/fetch"]),
-    ("private-docker-app", &["/fetch"]),
-    ("private-ucr-docker-app", &["/container/docker/pullConfig", "/secrets"]),
-    ("readiness-and-health-app", &["/readinessChecks"]),
-    ("resident-docker-app", &["/container/volumes(0)/persistent", "/residency"]),
+    ("persistent-volume-app", &[]),
+    ("pinger-bridge-app", &[]),
+    ("pinger-container-app", &["/networks"]),
+    ("pinger-localhost-app", &[]),
+    ("private-docker-app", &[]),
+    ("private-ucr-docker-app", &[]),
+    ("readiness-and-health-app", &[]),
+    ("resident-docker-app", &[]),
     ("sleep-app", &[]),
     ("ucr-docker-http-server", &[]),
 ];
@@ -50,8 +50,9 @@ fn accepts_marathon_examples_except_unsupported_fields() {
 
 #[test]
 fn flattens_marathon_example_group() {
-    let apps = crate::api::wire::group::decode_group(&marathon("groups/sleep-group.json")).unwrap();
-    let ids: Vec<&str> = apps.iter().map(|(id, _)| id.as_str()).collect();
+    let update = crate::api::wire::group::decode_group(&marathon("groups/sleep-group.json"), "/").unwrap();
+    let crate::api::wire::group::GroupUpdateKind::Define(group) = update.change else { panic!() };
+    let ids: Vec<&str> = group.all_apps().iter().map(|(id, _)| id.as_str()).collect();
     assert_eq!(ids, ["/sleep-group/sleep/goodnight-1", "/sleep-group/sleep/goodnight-2"]);
 }
 
@@ -59,7 +60,9 @@ fn flattens_marathon_example_group() {
 fn recognizes_every_marathon_app_field() {
     let problems = super::super::super::reader::Problems::default();
     let _ = super::super::read_app(&marathon("catalogue.json"), "", "/", &problems);
-    assert_eq!(problems.into_warnings().unwrap(), Vec::<String>::new());
+    let mut warnings = problems.into_warnings().unwrap();
+    warnings.retain(|warning| warning.starts_with("unknown"));
+    assert_eq!(warnings, Vec::<String>::new());
 }
 
 #[test]

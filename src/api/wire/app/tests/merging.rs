@@ -131,7 +131,7 @@ fn allows_version_only_with_app_id() {
 fn checks_types_before_merge_and_semantics_after() {
     assert!(matches!(decode_update(&json!({"cpus": "x"})), Err(AppError::InvalidJson(_))));
     assert!(matches!(decode_update(&json!([])), Err(AppError::InvalidJson(_))));
-    let update = decode_update(&json!({"fetch": [{"uri": "x"}]})).unwrap();
+    let update = decode_update(&json!({"executorResources": {"cpus": 1}})).unwrap();
     assert!(matches!(update.merge(&app(json!({"cmd": "a"}))), Err(AppError::NotValid(_))));
 }
 
@@ -140,4 +140,33 @@ fn resolves_dependencies_relative_to_app_group() {
     let update = decode_update(&json!({"dependencies": ["db", "../x"]})).unwrap().within("/shop");
     let merged = update.merge(&app(json!({"cmd": "a"}))).unwrap();
     assert_eq!(merged.dependencies.into_iter().collect::<Vec<_>>(), ["/shop/db", "/x"]);
+}
+
+#[test]
+fn keeps_artifacts_secrets_and_limits_unless_replaced() {
+    let current = app(json!({
+        "cmd": "a", "uris": ["http://a/b.tgz"], "env": {"A": "b", "P": {"secret": "db"}},
+        "secrets": {"db": {"source": "shop/db"}}, "resourceLimits": {"cpus": 2.5, "mem": "unlimited"},
+    }));
+    let merge = |body: Value| decode_update(&body).unwrap().merge(&current).unwrap();
+    assert_eq!(merge(json!({"cmd": "a"})), current);
+    // Older clients return `uris` and do not know `fetch`.
+    assert_eq!(merge(json!({"uris": ["http://a/b.tgz"]})), current);
+    assert_eq!(merge(json!({"uris": []})).fetch, []);
+    assert_eq!(merge(json!({"fetch": [{"uri": "http://a/c"}]})).fetch[0].uri, "http://a/c");
+    assert_eq!(merge(json!({"env": {}})).env_secrets.len(), 0);
+    let shown = get_json(&current);
+    assert_eq!(shown["uris"], json!(["http://a/b.tgz"]));
+    assert_eq!(shown["env"], json!({"A": "b", "P": {"secret": "db"}}));
+    assert_eq!(shown["resourceLimits"], json!({"cpus": 2.5, "mem": "unlimited"}));
+    assert_eq!(decode_app(&Value::Object(shown), "/").unwrap().spec, current);
+}
+
+#[test]
+fn replaces_fetch_beside_unchanged_uris() {
+    check(
+        json!({"cmd": "a", "fetch": [{"uri": "http://a/1"}]}),
+        json!({"fetch": [{"uri": "http://a/2"}], "uris": ["http://a/1"]}),
+        json!({"cmd": "a", "fetch": [{"uri": "http://a/2"}]}),
+    );
 }

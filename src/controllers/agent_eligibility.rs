@@ -27,17 +27,16 @@ impl AgentEligibility {
         Self { connections, limits }
     }
 
-    /// Draining agents, and agents that are silent or disconnected but not yet marked unreachable. For agents that are
-    /// both, the reason is the connection.
+    /// Draining agents, and agents that are silent or disconnected but not yet marked unreachable. If a draining
+    /// agent is also silent or disconnected, that reason takes precedence over the drain.
     pub fn ineligible_agents(&self, state: &ClusterState) -> IneligibleAgents {
         let now = Instant::now();
         let mut ineligible_agents = draining_agents(state);
         visit_agents(&*self.connections, state, &mut |row, status| {
-            let ineligible_reason = self.limits.ineligible_reason(status, now);
-            if let Some(ineligible_reason) =
-                ineligible_reason.filter(|_| row.availability == AgentAvailability::Registered)
+            if row.availability == AgentAvailability::Registered
+                && let Some(reason) = self.limits.ineligible_reason(status, now)
             {
-                ineligible_agents.insert(row.info.id.clone(), ineligible_reason);
+                ineligible_agents.insert(row.info.id.clone(), reason);
             }
         });
         ineligible_agents
@@ -62,17 +61,17 @@ struct Refresh {
 impl IneligibleAgentsCache {
     pub(super) fn agents(
         &mut self,
-        availability: &AgentEligibility,
+        eligibility: &AgentEligibility,
         state: &ClusterState,
     ) -> &BTreeSet<AgentId> {
-        let (now, connection_changes) = (Instant::now(), *availability.connections.changes().borrow());
+        let (now, connection_changes) = (Instant::now(), *eligibility.connections.changes().borrow());
         let is_fresh = self.refreshed.as_ref().is_some_and(|last| {
             last.connection_changes == connection_changes
                 && now.duration_since(last.at) < CACHE_AGE_MAX
                 && state.drains.changes_since(&last.drains).is_empty()
         });
         if !is_fresh {
-            self.agents = availability.ineligible_agents(state).into_keys().collect();
+            self.agents = eligibility.ineligible_agents(state).into_keys().collect();
             self.refreshed = Some(Refresh { at: now, connection_changes, drains: state.drains.clone() });
         }
         &self.agents
@@ -95,7 +94,7 @@ impl LivenessLimits {
         }
     }
 
-    /// Whether an agent is too silent for new tasks, or not connected.
+    /// Whether an agent is not connected, or has been silent for too long to get new tasks.
     pub(super) fn is_ineligible(&self, status: ConnectionStatus, now: Instant) -> bool {
         self.ineligible_reason(status, now).is_some()
     }
@@ -130,30 +129,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refreshes_availability_periodically_and_on_connection_changes() {
+    async fn refreshes_cache_periodically_and_on_connection_changes() {
         let mut test_cluster = TestCluster::with_agents(2);
         let limits = LivenessLimits::default();
         let connections = Arc::new(TestConnections {
             last_heard: Mutex::new(Instant::now()),
             connection_changes: watch::channel(0).0,
         });
-        let availability =
+        let eligibility =
             AgentEligibility::new(Arc::clone(&connections) as Arc<dyn AgentConnections>, limits);
         let mut ineligible = IneligibleAgentsCache::default();
         tokio::time::advance(limits.ineligible_after).await;
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 2, "silent");
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "silent");
         *connections.last_heard.lock().unwrap() = Instant::now();
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 2, "cached");
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "cached");
         tokio::time::advance(CACHE_AGE_MAX).await;
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 0, "refreshed");
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 0, "refreshed");
         *connections.last_heard.lock().unwrap() =
             Instant::now().checked_sub(limits.ineligible_after).unwrap();
         connections.connection_changes.send_modify(|connection_changes| *connection_changes += 1);
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 2, "a connection changed");
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 2, "a connection changed");
         *connections.last_heard.lock().unwrap() = Instant::now();
         tokio::time::advance(CACHE_AGE_MAX).await;
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 0);
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 0);
         test_cluster.record(vec![Command::DrainAgent { agent: AgentId::new("a1"), deadline: None }]);
-        assert_eq!(ineligible.agents(&availability, &test_cluster.state).len(), 1, "a drain started");
+        assert_eq!(ineligible.agents(&eligibility, &test_cluster.state).len(), 1, "a drain started");
     }
 }

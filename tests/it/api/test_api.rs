@@ -22,9 +22,12 @@ use platformd::state::{Applied, ClusterState, Command, Placement};
 use platformd::store::in_memory::InMemoryStore;
 use platformd::store::{Leadership, Master, ProposeError, ReadError, StateStore, View};
 use platformd::telemetry::Registry;
+use platformd::transport::Security;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tower::ServiceExt;
+
+use super::openapi;
 
 /// 2020-09-13T12:26:40.000Z
 pub const START_MILLIS: i64 = 1_600_000_000_000;
@@ -35,7 +38,7 @@ pub const UNREACHABLE: u64 = 404;
 /// Replacing this master panics.
 pub const PANICS: u64 = 666;
 
-pub struct Bench {
+pub struct TestApi {
     pub router: Router,
     pub store: Arc<TestStore>,
     pub clock: Arc<ManualClock>,
@@ -107,7 +110,12 @@ impl Readiness for Fakes {
 
 impl Members for Fakes {
     fn list(&self) -> BoxFuture<'_, Vec<Member>> {
-        let member = Member { master: master(1, "127.0.0.1:8080"), votes: true, is_reachable: true };
+        let member = Member {
+            master: master(1, "127.0.0.1:8080"),
+            votes: true,
+            is_reachable: true,
+            entries_behind: Some(0),
+        };
         std::future::ready(vec![member]).boxed()
     }
 
@@ -192,7 +200,7 @@ impl Response {
     }
 }
 
-impl Default for Bench {
+impl Default for TestApi {
     fn default() -> Self {
         let local_master = master(1, "127.0.0.1:8080");
         let is_leader = Leadership { term: 1, is_leader: true, leader: Some(local_master.clone()) };
@@ -200,7 +208,7 @@ impl Default for Bench {
     }
 }
 
-impl Bench {
+impl TestApi {
     /// The API of `local_master` with this leadership.
     pub fn with(local_master: Master, leadership: Leadership) -> Self {
         let clock = Arc::new(ManualClock::at(START_MILLIS));
@@ -221,7 +229,12 @@ impl Bench {
             members: fakes.clone(),
             step_down: fakes.clone(),
             availability: fakes.clone(),
+            catalog: Arc::default(),
             app_lists: Arc::default(),
+            encoded_apps: Arc::default(),
+            events: Arc::default(),
+            held_requests: Arc::default(),
+            security: Security::off(),
         };
         Self { router: router(context), store, clock, fakes }
     }
@@ -230,12 +243,16 @@ impl Bench {
         self.store.snapshot()
     }
 
+    /// Also compares the response with the API's documentation.
     pub async fn send(&self, request: Request<Body>) -> Response {
+        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let response = self.router.clone().oneshot(request).await.unwrap();
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
         let text = String::from_utf8(bytes.to_vec()).unwrap();
-        Response { status: parts.status, headers: parts.headers, text }
+        let response = Response { status: parts.status, headers: parts.headers, text };
+        openapi::check(&method, &path, &response);
+        response
     }
 
     /// Sends a request without a body.
@@ -335,7 +352,8 @@ impl Bench {
         let state = self.state();
         let version = state.apps.get(&app).unwrap().version;
         let count = state.current(&app).unwrap().spec.instances;
-        let new_id = |at| InstanceId::new_id(&app, uuid::Uuid::from_u128(u128::from(at) + 1));
+        let known = state.app_instances(&app).count() as u128;
+        let new_id = |at| InstanceId::new_id(&app, uuid::Uuid::from_u128(known + u128::from(at) + 1));
         let ids: Vec<InstanceId> = (0..count).map(new_id).collect();
         self.record(Command::CreateInstances { app, version, ids: ids.clone() });
         ids
@@ -352,6 +370,7 @@ impl Bench {
             id: AgentId::new(host),
             hostname: host.to_owned(),
             http: format!("{host}:5051"),
+            ip_address: host.parse::<std::net::IpAddr>().is_ok().then(|| host.to_owned()),
             totals,
             reserved: Default::default(),
             attributes: [("rack".to_owned(), platformd::domain::AttributeValue::parse("r1"))].into(),

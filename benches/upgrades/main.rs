@@ -1,0 +1,95 @@
+//! Sends constant load through the traffic proxies of a real cluster while its apps are upgraded, scaled, moved and
+//! restarted, and while masters and agents fail. No request may fail.
+//!
+//! `cargo bench --bench upgrades -- [--quick] [--runtime process|docker] [--only NAME]`. Exits with an error if any
+//! request failed.
+
+#![allow(
+    missing_docs,
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::cast_precision_loss,
+    reason = "a benchmark may end at once"
+)]
+
+mod beside_docker;
+#[path = "../../tests/it/cluster/harness.rs"]
+#[allow(dead_code, reason = "shared with tests")]
+mod harness;
+mod load;
+mod scenarios;
+mod server;
+#[path = "../../tests/it/spawned.rs"]
+#[allow(dead_code, reason = "shared with tests")]
+mod spawned;
+
+use std::time::Duration;
+
+use load::Rate;
+use platformd::testkit::image::{TestImage, docker};
+use scenarios::{Bench, SCENARIOS};
+
+/// The containers of an image. Removed when dropped.
+struct Containers(String);
+
+impl Drop for Containers {
+    fn drop(&mut self) {
+        let ids = docker(&["ps", "--all", "--quiet", "--filter", &format!("ancestor={}", self.0)]);
+        for id in ids.unwrap_or_default().split_whitespace() {
+            let _ = docker(&["rm", "--force", "--volumes", id]);
+        }
+    }
+}
+
+fn main() {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if let [command, port] = arguments.as_slice()
+        && command == "serve"
+    {
+        return server::serve(port.parse().unwrap());
+    }
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let value = |flag: &str| arguments.iter().skip_while(|argument| *argument != flag).nth(1);
+    platformd::env::open_files::raise_limit();
+    let scenario_time = Duration::from_secs(if has("--quick") { 2 } else { 30 });
+    let rates = [("2,000 requests/s", Rate::PerSecond(2_000)), ("as many as possible", Rate::Unlimited)];
+
+    let is_chosen = |name: &str| value("--only").is_none_or(|only| name.contains(only.as_str()));
+    let program = std::env::current_exe().unwrap();
+    let (mut requests, mut failed) = (0, 0);
+    for runtime in ["process", "docker"] {
+        if value("--runtime").is_some_and(|only| only != runtime) {
+            continue;
+        }
+        let (image, command) = if runtime == "docker" {
+            // A missing engine is reported.
+            let Some(image) = TestImage::with_program("upgrades", &program) else { continue };
+            (Some(image), format!("exec /bin/{} serve 8080", program.file_name().unwrap().display()))
+        } else {
+            (None, format!("exec {} serve $PORT0", program.display()))
+        };
+        let _containers = image.as_ref().map(|image| Containers(image.name().to_owned()));
+        let scenarios: Vec<_> = SCENARIOS.into_iter().filter(|(name, _)| is_chosen(name)).collect();
+        if !scenarios.is_empty() {
+            let mut bench = Bench::start(runtime, image.as_ref(), &command, scenario_time);
+            for (rate_name, rate) in rates {
+                println!("\n{runtime}, {rate_name}\n");
+                println!("| Scenario | Time | Requests | Failed | p99 |\n|---|---|---|---|---|");
+                bench.start_load(rate);
+                for (name, run) in &scenarios {
+                    let (sent, lost) = bench.measure(name, *run);
+                    requests += sent;
+                    failed += lost;
+                }
+            }
+        }
+        if let Some(image) = image.as_ref().filter(|_| is_chosen("beside Docker")) {
+            beside_docker::run(image, &command, if has("--quick") { 1 } else { 5 });
+        }
+    }
+    println!("\n{requests} requests, {failed} failed");
+    std::process::exit(i32::from(failed > 0));
+}

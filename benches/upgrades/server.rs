@@ -1,0 +1,55 @@
+//! The upgraded app: an HTTP server that keeps connections open unless the client asks it to close them. It responds with
+//! its app and `VERSION`. After `HEALTHY_MS`, or after `GET /fail`, it responds to `/health` with 503.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+const HEAD_BYTES_MAX: usize = 4096;
+const UNHEALTHY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
+
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// Serves until the process is killed. `START_DELAY_MS` delays the start.
+pub fn serve(port: u16) {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    std::thread::sleep(Duration::from_millis(variable("START_DELAY_MS").parse().unwrap_or(0)));
+    let healthy_time = variable("HEALTHY_MS").parse().map_or(Duration::MAX, Duration::from_millis);
+    let unhealthy_at = Instant::now().checked_add(healthy_time);
+    let body = format!("{} {}\n", variable("MARATHON_APP_ID"), variable("VERSION"));
+    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let response: &'static [u8] = response.leak().as_bytes();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let listener = TcpListener::bind(("0.0.0.0", port)).await.unwrap();
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            tokio::spawn(respond(stream, response, unhealthy_at));
+        }
+    });
+}
+
+async fn respond(mut stream: TcpStream, response: &[u8], unhealthy_at: Option<Instant>) {
+    let _ = stream.set_nodelay(true);
+    let (mut head, mut filled) = ([0; HEAD_BYTES_MAX], 0);
+    while let Ok(read @ 1..) = stream.read(&mut head[filled..]).await {
+        filled += read;
+        if head[..filled].ends_with(b"\r\n\r\n") {
+            let must_close =
+                head[..filled].windows(17).any(|text| text.eq_ignore_ascii_case(b"connection: close"));
+            if head.starts_with(b"GET /fail ") {
+                HAS_FAILED.store(true, Ordering::Relaxed);
+            }
+            let is_unhealthy =
+                HAS_FAILED.load(Ordering::Relaxed) || unhealthy_at.is_some_and(|at| Instant::now() >= at);
+            let response =
+                if is_unhealthy && head.starts_with(b"GET /health ") { UNHEALTHY } else { response };
+            if stream.write_all(response).await.is_err() || must_close {
+                return;
+            }
+            filled = 0;
+        }
+    }
+}

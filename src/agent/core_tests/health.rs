@@ -1,0 +1,37 @@
+//! Results of health checks.
+
+use super::*;
+
+#[test]
+fn reports_health_only_when_it_changes() {
+    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 0));
+    agent.check(probed(None), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
+    agent.check(probed(None), &[]);
+    agent.check(probed(Some("no")), &["save a Running", "send a.3 Running"]);
+    assert!(!agent.saved.last().unwrap().status.health[0].alive);
+}
+
+#[test]
+fn leaves_replacement_of_unhealthy_task_to_leader() {
+    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Command, 1));
+    agent.input(probed(None));
+    agent.check(probed(Some("exit 1")), &["save a Running", "send a.3 Running"]);
+    assert!(agent.saved.last().unwrap().status.health[0].must_replace);
+    agent.check(probed(None), &["save a Running", "send a.4 Running"]);
+    assert!(!agent.saved.last().unwrap().status.health[0].must_replace);
+}
+
+#[test]
+fn keeps_health_results_after_restart() {
+    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 3));
+    agent.input(probed(None));
+    agent.input(probed(Some("500")));
+    let saved = agent.saved.last().unwrap().clone();
+    let mut restarted = TestAgent::restarted(vec![saved.clone()], "boot");
+    restarted.check(Input::AgentStarted, &["resume 1 health checks a", "wait a", "list"]);
+    restarted.register();
+    restarted.input(probed(Some("500")));
+    let health = &restarted.saved.last().unwrap().status.health[0];
+    assert_eq!(health.first_success, saved.status.health[0].first_success);
+    assert_eq!((health.consecutive_failures, health.alive), (2, false));
+}

@@ -1,0 +1,32 @@
+//! A command that runs beside a task, in the same container or sandbox.
+
+use std::io;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use tokio::io::AsyncWrite;
+
+use super::DriverError;
+use crate::protocol::{ExecOutput, TerminalSize};
+
+/// Parts of the output: [`ExecOutput::Stdout`] and [`ExecOutput::Stderr`].
+pub type CommandOutput = BoxStream<'static, io::Result<ExecOutput>>;
+
+pub struct RunningCommand {
+    /// Dropping it ends the input. `None` if the command has no input.
+    pub input: Option<Box<dyn AsyncWrite + Send + Unpin>>,
+    /// Ends with the command.
+    pub output: CommandOutput,
+    pub control: Box<dyn CommandControl>,
+}
+
+pub trait CommandControl: Send + Sync {
+    /// Changes the size of the command's terminal, if it has one.
+    fn resize(&self, size: TerminalSize) -> BoxFuture<'_, ()>;
+
+    /// Waits for the exit code. To be called when the output has ended.
+    fn wait(&self) -> BoxFuture<'_, Result<i32, DriverError>>;
+
+    /// Kills the command with its child processes, unless it has ended.
+    fn kill(&self) -> BoxFuture<'_, ()>;
+}

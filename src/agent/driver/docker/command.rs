@@ -1,0 +1,104 @@
+//! Runs a command of a client in a container, and signals containers.
+
+use std::io;
+use std::time::Duration;
+
+use bollard::container::LogOutput;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::time::{Instant, sleep};
+
+use super::DockerDriver;
+use super::engine::{CallError, Engine};
+use crate::agent::driver::command::{CommandControl, RunningCommand};
+use crate::agent::driver::{DriverError, TaskHandle};
+use crate::agent::process_identity::ProcessIdentity;
+use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
+
+/// The engine knows the exit code shortly after the end of the output.
+const EXIT_CODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for the engine to start the process of a command that is to be killed.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl DockerDriver {
+    /// Sends HUP to the main process of a task.
+    pub(super) async fn reload_task(&self, handle: &TaskHandle) -> Result<(), DriverError> {
+        match self.engine.reload(&self.find(handle).await?.id).await {
+            Err(CallError::Conflict(_)) => Err(DriverError::Missing), // It has ended.
+            reloaded => reloaded.map_err(|error| error.into_driver_error("cannot signal the container")),
+        }
+    }
+}
+
+pub(super) async fn start(
+    engine: Engine,
+    container: &str,
+    request: &ExecRequest,
+) -> Result<RunningCommand, DriverError> {
+    let (exec, input, output) = match engine.start_command(container, request).await {
+        Err(CallError::Conflict(_)) => return Err(DriverError::Missing),
+        result => result.map_err(|error| error.into_driver_error("cannot run a command in the container"))?,
+    };
+    let output = output.map(|part| match part {
+        Ok(LogOutput::StdErr { message }) => Ok(ExecOutput::Stderr(message.to_vec())),
+        Ok(part) => Ok(ExecOutput::Stdout(part.into_bytes().to_vec())),
+        Err(error) => Err(io::Error::other(error)),
+    });
+    Ok(RunningCommand {
+        input: request.has_input.then(|| Box::new(input) as Box<_>),
+        output: output.boxed(),
+        control: Box::new(Control { engine, exec }),
+    })
+}
+
+struct Control {
+    engine: Engine,
+    exec: String,
+}
+
+impl CommandControl for Control {
+    fn resize(&self, size: TerminalSize) -> BoxFuture<'_, ()> {
+        async move {
+            if let Err(error) = self.engine.resize_command(&self.exec, size).await {
+                tracing::debug!(?error, "failed to resize the terminal of a command");
+            }
+        }
+        .boxed()
+    }
+
+    fn wait(&self) -> BoxFuture<'_, Result<i32, DriverError>> {
+        async {
+            let until = Instant::now() + EXIT_CODE_TIMEOUT;
+            loop {
+                match self.engine.inspect_command(&self.exec).await {
+                    Ok((Some(code), _)) => return Ok(code),
+                    Ok(_) if Instant::now() < until => sleep(POLL_INTERVAL).await,
+                    Ok(_) => return Err(DriverError::Failed("the engine reports no exit code".to_owned())),
+                    Err(error) => return Err(error.into_driver_error("cannot read the exit code")),
+                }
+            }
+        }
+        .boxed()
+    }
+
+    /// The engine has no API for this, and may still be starting the command.
+    fn kill(&self) -> BoxFuture<'_, ()> {
+        async {
+            let until = Instant::now() + START_TIMEOUT;
+            while let Ok((None, pid)) = self.engine.inspect_command(&self.exec).await {
+                if let Some(process) = pid.and_then(ProcessIdentity::find) {
+                    return process.kill_session();
+                }
+                if Instant::now() >= until {
+                    return tracing::warn!(
+                        exec = self.exec,
+                        "failed to find the process of a command to kill"
+                    );
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,87 @@
+//! Waits until containers end, and finds out why.
+
+use std::time::Duration;
+
+use bollard::models::{ContainerInspectResponse, ContainerState};
+use tokio::time::sleep;
+
+use super::{
+    CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, has_ended, has_run,
+};
+use crate::agent::driver::{DriverError, Ended, TaskHandle};
+use crate::domain::{Exit, Timestamp};
+
+/// The engine may report an out-of-memory kill shortly after the end of the container.
+const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);
+
+impl DockerDriver {
+    /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
+    pub(super) async fn wait_for_end(&self, handle: &TaskHandle) -> Result<Ended, DriverError> {
+        let mut delay = RETRY_DELAY;
+        // During its shutdown, the engine refuses connections before it ends its containers.
+        let (mut was_running, mut was_down) = (false, false);
+        loop {
+            let result = match self.find(handle).await {
+                Ok(found) if has_ended(&found.inspect) => {
+                    let ended = self.describe_end(handle, found).await;
+                    if was_down && !ended.exit.out_of_memory && self.engine.ends_containers().await {
+                        return Err(DriverError::Interrupted("the Docker engine was restarted"));
+                    }
+                    return Ok(ended);
+                }
+                Ok(found) if has_run(&found.inspect) => {
+                    let result = self.engine.wait(&found.id).await;
+                    was_running = true;
+                    was_down = matches!(result, Err(CallError::NoResponse(_) | CallError::NotConnected(_)));
+                    result
+                }
+                Ok(_) | Err(DriverError::Missing) => return Err(DriverError::Missing),
+                Err(DriverError::Unavailable { reason, had_no_effect, .. }) => {
+                    was_down |= was_running && had_no_effect;
+                    Err(CallError::NoResponse(reason))
+                }
+                Err(other) => return Err(other),
+            };
+            match result {
+                Ok(()) => delay = RETRY_DELAY,
+                Err(error) => {
+                    tracing::debug!(task = %handle.task, ?error, ?delay, "failed to wait for container; retrying");
+                    sleep(delay).await;
+                    delay = (delay * 2).min(RETRY_DELAY_MAX);
+                }
+            }
+        }
+    }
+
+    async fn describe_end(&self, handle: &TaskHandle, found: ContainerInfo) -> Ended {
+        let mut state = found.inspect.state.unwrap_or_default();
+        if state.exit_code == Some(137) && state.oom_killed != Some(true) {
+            sleep(OOM_EVENT_DELAY).await;
+            if let Ok(ContainerInfo {
+                inspect: ContainerInspectResponse { state: Some(later), .. }, ..
+            }) = self.find(handle).await
+            {
+                state = later;
+            }
+        }
+        let last_stderr_line = match state.exit_code {
+            Some(0) => String::new(),
+            _ => self.engine.last_stderr_line(&found.id).await,
+        };
+        ended(&state, &last_stderr_line)
+    }
+}
+
+fn ended(state: &ContainerState, last_stderr_line: &str) -> Ended {
+    let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
+    let out_of_memory = state.oom_killed == Some(true);
+    let detail = state.error.as_deref().filter(|text| !text.is_empty()).unwrap_or(last_stderr_line);
+    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+    let message = match code {
+        _ if out_of_memory => "Killed by the kernel: used more memory than the app's 'mem' allows".to_owned(),
+        Some(code) => format!("Container exited with status {code}{detail}"),
+        None => format!("Container ended{detail}"),
+    };
+    let at = state.finished_at.as_deref().filter(|at| *at != UNSET_TIME).and_then(Timestamp::parse);
+    Ended { exit: Exit { code, signal: None, out_of_memory }, at, message }
+}

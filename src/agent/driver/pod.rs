@@ -1,0 +1,332 @@
+//! Runs pods: several containers as one task, with one network and one lifecycle.
+//!
+//! To the driver below, each container is a task, whose id consists of the pod's task id and the container's name.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all, select_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::command::RunningCommand;
+use super::task_dir::{self, task_dir};
+use super::{
+    DriverError, Ended, OutputRange, OutputStream, PodHandle, Started, TaskDriver, TaskHandle, Usage,
+    pod_output,
+};
+use crate::agent::exit_text::describe_exit;
+use crate::agent::record::DEFAULT_KILL_GRACE;
+use crate::domain::{InstanceId, PodContainer, TaskLaunch};
+use crate::env;
+use crate::protocol::ExecRequest;
+
+/// Maximum time to find out, after a failed start, that an earlier container has ended.
+const ENDED_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct PodDriver {
+    /// Runs the single containers, and all tasks that are not pods.
+    driver: Arc<dyn TaskDriver>,
+    /// Parent directory of the tasks' directories.
+    tasks: PathBuf,
+}
+
+impl PodDriver {
+    pub fn new(driver: Arc<dyn TaskDriver>, tasks: PathBuf) -> Self {
+        Self { driver, tasks }
+    }
+
+    async fn start_pod(
+        &self,
+        pod: &TaskLaunch,
+        cancellation: &CancellationToken,
+    ) -> Result<Started, DriverError> {
+        let (mut containers, mut ip_addresses) = (Vec::new(), Vec::new());
+        for container in &pod.containers {
+            let launch = container_launch(pod, container, &containers);
+            let error = match self.driver.start(&launch, cancellation.clone()).await {
+                Ok(started) => {
+                    containers.push(started.handle);
+                    ip_addresses.extend(started.ip_addresses);
+                    continue;
+                }
+                Err(error) => in_container(error, &container.name, !containers.is_empty()),
+            };
+            if matches!(error, DriverError::Unavailable { .. }) {
+                return Err(error); // The next attempt finds the containers that run.
+            }
+            if matches!(error, DriverError::Failed(_)) && self.has_ended_container(&containers).await {
+                // Nothing can join the network of an ended container. Its exit says more than this error.
+                tracing::info!(task = %pod.task, %error, "pod ended while it was started");
+                let removed = self.driver.remove(&TaskHandle::of_container(container)).await;
+                removed.map_err(|error| in_container(error, &container.name, true))?;
+                break;
+            }
+            return Err(match self.clean_up(pod).await {
+                Err(unavailable @ DriverError::Unavailable { .. }) => {
+                    in_container(unavailable, &container.name, true)
+                }
+                _ => error, // The agent removes what is left.
+            });
+        }
+        let started = Some(PodHandle { containers, kill_grace: pod.kill_grace });
+        Ok(Started { handle: TaskHandle { pod: started, ..TaskHandle::new(pod.task.clone()) }, ip_addresses })
+    }
+
+    async fn has_ended_container(&self, containers: &[TaskHandle]) -> bool {
+        let waits = containers.iter().map(|container| self.driver.wait(container));
+        !containers.is_empty()
+            && timeout(ENDED_TIMEOUT, select_all(waits)).await.is_ok_and(|(ended, ..)| ended.is_ok())
+    }
+
+    async fn clean_up(&self, pod: &TaskLaunch) -> Result<(), DriverError> {
+        let handle = TaskHandle::of_launch(pod);
+        self.stop(&handle, pod.kill_grace).await?;
+        let containers = handle.pod.iter().flat_map(|pod| &pod.containers);
+        join_all(containers.map(|container| self.driver.wait(container))).await;
+        self.remove(&handle).await
+    }
+
+    async fn stop_all(&self, pod: &PodHandle, grace: Duration) -> Result<(), DriverError> {
+        let stops = pod.containers.iter().map(|container| self.driver.stop(container, grace));
+        join_all(stops).await.into_iter().collect()
+    }
+
+    /// Stops the other containers when one has failed, and returns how that one ended. Otherwise waits until all have
+    /// ended.
+    async fn wait_for_end(&self, pod: &PodHandle) -> Result<Ended, DriverError> {
+        let wait = |container| async move { (container, self.driver.wait(container).await) };
+        let mut waits: FuturesUnordered<_> = pod.containers.iter().map(wait).collect();
+        let (mut succeeded, mut failed, mut is_missing) = (Vec::new(), Vec::new(), false);
+        while let Some((container, result)) = waits.next().await {
+            match result {
+                Ok(ended) if ended.exit.code == Some(0) => {
+                    succeeded.push((container, ended));
+                    continue;
+                }
+                Ok(ended) => failed.push((container, ended)),
+                Err(DriverError::Missing) => is_missing = true,
+                Err(error) => return Err(error),
+            }
+            if failed.len() + usize::from(is_missing) == 1 {
+                self.stop_all(pod, pod.kill_grace).await?;
+            }
+        }
+        if is_missing {
+            return Err(DriverError::Missing);
+        }
+        // The earliest failure is the cause; the other containers were stopped. End times survive agent restarts.
+        let first_failed = failed.into_iter().min_by_key(|(_, ended)| ended.at);
+        let last = || succeeded.into_iter().max_by_key(|(_, ended)| ended.at);
+        let (container, ended) = first_failed.or_else(last).ok_or(DriverError::Missing)?;
+        let message = if ended.message.is_empty() { describe_exit(&ended.exit) } else { ended.message };
+        let name = container.task.as_str().rsplit('.').next().unwrap_or_default();
+        Ok(Ended { message: format!("container '{name}': {message}"), ..ended })
+    }
+}
+
+/// The launch of one container. The first one that does not use the host's network has the network of the pod.
+fn container_launch(pod: &TaskLaunch, container: &PodContainer, started: &[TaskHandle]) -> TaskLaunch {
+    let mut launch = TaskLaunch { task: container.task(), ..container.launch.clone() };
+    if let Some(docker) = launch.container.as_mut().filter(|docker| !docker.host_network) {
+        if let Some(owner) = started.iter().find_map(|container| container.container.as_ref()) {
+            docker.network = Some(format!("container:{owner}"));
+        } else {
+            launch.ports.clone_from(&pod.ports);
+        }
+    }
+    launch
+}
+
+/// Adds the container's name to the error. `may_exist` says whether containers of the pod may run.
+fn in_container(error: DriverError, name: &str, may_exist: bool) -> DriverError {
+    let describe = |text: String| format!("container '{name}': {text}");
+    match error {
+        DriverError::Refused(text) => DriverError::Refused(describe(text)),
+        DriverError::Failed(text) => DriverError::Failed(describe(text)),
+        DriverError::Missing | DriverError::Interrupted(_) => error,
+        DriverError::Unavailable { driver_name, reason, had_no_effect } => {
+            DriverError::Unavailable { driver_name, reason, had_no_effect: had_no_effect && !may_exist }
+        }
+    }
+}
+
+/// The first container of a pod, or the task itself if it is not a pod.
+fn main_container(handle: &TaskHandle) -> &TaskHandle {
+    handle.pod.as_ref().and_then(|pod| pod.containers.first()).unwrap_or(handle)
+}
+
+impl TaskDriver for PodDriver {
+    fn name(&self) -> &'static str {
+        self.driver.name()
+    }
+
+    fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
+        self.driver.check_available()
+    }
+
+    fn start<'a>(
+        &'a self,
+        launch: &'a TaskLaunch,
+        cancellation: CancellationToken,
+    ) -> BoxFuture<'a, Result<Started, DriverError>> {
+        if launch.containers.is_empty() {
+            return self.driver.start(launch, cancellation);
+        }
+        async move { self.start_pod(launch, &cancellation).await }.boxed()
+    }
+
+    fn wait<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Ended, DriverError>> {
+        match &handle.pod {
+            Some(pod) => self.wait_for_end(pod).boxed(),
+            None => self.driver.wait(handle),
+        }
+    }
+
+    fn stop<'a>(&'a self, handle: &'a TaskHandle, grace: Duration) -> BoxFuture<'a, Result<(), DriverError>> {
+        match &handle.pod {
+            Some(pod) => self.stop_all(pod, grace).boxed(),
+            None => self.driver.stop(handle, grace),
+        }
+    }
+
+    fn reload<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        launch: &'a TaskLaunch,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        let Some(pod) = &handle.pod else { return self.driver.reload(handle, launch) };
+        async move {
+            for (handle, container) in pod.containers.iter().zip(&launch.containers) {
+                let launch = TaskLaunch { task: container.task(), ..container.launch.clone() };
+                match self.driver.reload(handle, &launch).await {
+                    Err(DriverError::Missing) => {} // It has ended, and the others may still run.
+                    reloaded => reloaded?,
+                }
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn run_check<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        command: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+        self.driver.run_check(main_container(handle), command, timeout)
+    }
+
+    fn output<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        range: OutputRange,
+    ) -> BoxFuture<'a, Result<OutputStream, DriverError>> {
+        let Some(pod) = &handle.pod else { return self.driver.output(handle, range) };
+        async move {
+            let outputs = pod.containers.iter().map(|container| self.driver.output(container, range));
+            let outputs: Result<Vec<_>, _> = join_all(outputs).await.into_iter().collect();
+            Ok(pod_output::merge(outputs?, range))
+        }
+        .boxed()
+    }
+
+    fn usage<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
+        let Some(pod) = &handle.pod else { return self.driver.usage(handle) };
+        async move {
+            let usages = join_all(pod.containers.iter().map(|container| self.driver.usage(container))).await;
+            // Containers that have ended use nothing.
+            usages.into_iter().flatten().reduce(|sum, usage| Usage {
+                cpu_time: sum.cpu_time.saturating_add(usage.cpu_time),
+                memory_bytes: sum.memory_bytes.saturating_add(usage.memory_bytes),
+            })
+        }
+        .boxed()
+    }
+
+    fn run_command<'a>(
+        &'a self,
+        handle: &'a TaskHandle,
+        request: &'a ExecRequest,
+    ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
+        self.driver.run_command(main_container(handle), request)
+    }
+
+    fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>> {
+        let Some(pod) = &handle.pod else { return self.driver.remove(handle) };
+        async move {
+            let removals = pod.containers.iter().map(|container| self.driver.remove(container));
+            join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
+            let dir = task_dir(&self.tasks, &handle.task)?;
+            env::blocking(move || task_dir::remove(&dir)).await
+        }
+        .boxed()
+    }
+
+    fn list(&self) -> BoxFuture<'_, Result<Vec<TaskHandle>, DriverError>> {
+        async move {
+            let (containers, mut tasks): (Vec<_>, Vec<_>) =
+                self.driver.list().await?.into_iter().partition(|handle| handle.task.pod().is_some());
+            let mut pods = BTreeMap::new();
+            for container in containers {
+                let task = container.task.without_container();
+                pods.entry(task).or_insert_with(Vec::new).push(container);
+            }
+            tasks.extend(pods.into_iter().map(|(task, containers)| TaskHandle {
+                previous_agent: containers.iter().find_map(|it: &TaskHandle| it.previous_agent.clone()),
+                pod: Some(PodHandle { containers, kill_grace: DEFAULT_KILL_GRACE }),
+                ..TaskHandle::new(task)
+            }));
+            Ok(tasks)
+        }
+        .boxed()
+    }
+
+    fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
+        self.driver.list_volumes()
+    }
+
+    fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
+        self.driver.remove_volumes(instance)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::agent::driver::fake::FakeMachine;
+    use crate::agent::record::TaskRecord;
+    use crate::domain::{TaskId, Timestamp};
+
+    #[tokio::test(start_paused = true)]
+    async fn completes_start_that_runtime_failure_has_interrupted() {
+        let (machine, dir) = (FakeMachine::new(), tempfile::tempdir().unwrap());
+        let driver = PodDriver::new(Arc::new(machine.driver()), dir.path().to_owned());
+        let task = TaskId::new("web.instance-1._app.1");
+        let mut pod = TaskRecord::with_id_only(&task, "", Timestamp::default()).launch;
+        let container = |name: &str| PodContainer { name: name.to_owned(), launch: pod.clone() };
+        pod.containers = ["web", "proxy"].map(container).to_vec();
+
+        machine.set_start_duration(Duration::from_secs(2));
+        let fail = async {
+            sleep(Duration::from_secs(1)).await; // While the first container starts.
+            machine.set_unavailable(true);
+        };
+        let (interrupted, ()) = tokio::join!(driver.start(&pod, CancellationToken::new()), fail);
+        assert!(
+            matches!(interrupted, Err(DriverError::Unavailable { had_no_effect: false, .. })),
+            "{interrupted:?}"
+        );
+        machine.set_unavailable(false);
+        driver.start(&pod, CancellationToken::new()).await.unwrap();
+        assert_eq!(machine.running().len(), 2);
+        assert!(pod.containers.iter().all(|container| machine.starts(&container.task()) == 1));
+    }
+}

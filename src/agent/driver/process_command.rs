@@ -1,0 +1,131 @@
+//! Runs a command in the sandbox of a process task.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::process::Stdio;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use rustix::fs::{Mode, OFlags};
+use rustix::pty::OpenptFlags;
+use rustix::termios::{Winsize, tcsetwinsize};
+use tokio::io::AsyncRead;
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::sync::Mutex;
+use tokio_util::codec::{BytesCodec, FramedRead};
+
+use super::command::{CommandOutput, RunningCommand};
+use super::process::exit_code;
+use super::{DriverError, command};
+use crate::agent::process_identity::{self, ProcessIdentity};
+use crate::env;
+use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
+
+/// Starts the command through the program `shim`, which enters the environment of the task in `dir`.
+pub(super) fn start(shim: &Path, dir: &Path, request: &ExecRequest) -> Result<RunningCommand, DriverError> {
+    let failed = |error: io::Error| DriverError::Failed(format!("cannot run a command in the task: {error}"));
+    let mut command = Command::new(shim);
+    command.arg("shim").arg(dir).args(&request.command).env_clear();
+    match request.terminal {
+        Some(size) => start_in_terminal(command, request.has_input, size).map_err(failed),
+        None => start_with_pipes(command, request.has_input).map_err(failed),
+    }
+}
+
+fn start_with_pipes(mut command: Command, has_input: bool) -> io::Result<RunningCommand> {
+    command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let stdout = child.stdout.take().map(|pipe| read(pipe, ExecOutput::Stdout));
+    let stderr = child.stderr.take().map(|pipe| read(pipe, ExecOutput::Stderr));
+    let input = child.stdin.take().map(|pipe| Box::new(pipe) as Box<_>);
+    let output = stream::select_all(stdout.into_iter().chain(stderr)).boxed();
+    Ok(RunningCommand { input, output, control: Box::new(Control::new(child, None)?) })
+}
+
+fn start_in_terminal(
+    mut command: Command,
+    has_input: bool,
+    size: TerminalSize,
+) -> io::Result<RunningCommand> {
+    let terminal = rustix::pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+    rustix::pty::grantpt(&terminal)?;
+    rustix::pty::unlockpt(&terminal)?;
+    let path = rustix::pty::ptsname(&terminal, Vec::new())?;
+    tcsetwinsize(&terminal, winsize(size))?;
+    let other_end = rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
+    command.stdin(other_end.try_clone()?).stdout(other_end.try_clone()?).stderr(other_end);
+    let child = command.spawn()?;
+    // Closes this process' copies of the other end. Otherwise, the output would never end.
+    drop(command);
+    rustix::fs::fcntl_setfl(&terminal, OFlags::RDWR | OFlags::NONBLOCK)?;
+    let input =
+        has_input.then(|| pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)).transpose()?;
+    let output = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    // The kernel reports EIO when the command has closed its end.
+    let is_open = |part: &io::Result<_>| !matches!(part, Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()));
+    let output = read(output, ExecOutput::Stdout).take_while(move |part| std::future::ready(is_open(part)));
+    Ok(RunningCommand {
+        input: input.map(|input| Box::new(input) as Box<_>),
+        output: output.boxed(),
+        control: Box::new(Control::new(child, Some(terminal))?),
+    })
+}
+
+fn read(pipe: impl AsyncRead + Send + 'static, kind: fn(Vec<u8>) -> ExecOutput) -> CommandOutput {
+    FramedRead::new(pipe, BytesCodec::new()).map(move |part| part.map(|part| kind(part.to_vec()))).boxed()
+}
+
+fn winsize(size: TerminalSize) -> Winsize {
+    Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 }
+}
+
+struct Control {
+    child: Mutex<Child>,
+    process: ProcessIdentity,
+    terminal: Option<OwnedFd>,
+}
+
+impl Control {
+    fn new(child: Child, terminal: Option<OwnedFd>) -> io::Result<Self> {
+        let process = child.id().and_then(|pid| ProcessIdentity::find(pid.cast_signed()));
+        let process = process.ok_or_else(|| io::Error::other("cannot find its process in /proc"))?;
+        // Processes that the command leaves behind would keep its output open.
+        let ended = process.clone();
+        env::spawn(async move {
+            if ended.wait().await.is_ok() {
+                ended.kill_session();
+            }
+        });
+        Ok(Self { child: Mutex::new(child), process, terminal })
+    }
+}
+
+impl command::CommandControl for Control {
+    fn resize(&self, size: TerminalSize) -> BoxFuture<'_, ()> {
+        if let Some(terminal) = &self.terminal {
+            let _has_ended = tcsetwinsize(terminal, winsize(size));
+        }
+        std::future::ready(()).boxed()
+    }
+
+    fn wait(&self) -> BoxFuture<'_, Result<i32, DriverError>> {
+        async {
+            let status = self.child.lock().await.wait().await;
+            let status = status
+                .map_err(|error| DriverError::Failed(format!("cannot wait for the command: {error}")))?;
+            Ok(exit_code(status))
+        }
+        .boxed()
+    }
+
+    fn kill(&self) -> BoxFuture<'_, ()> {
+        // The shim may not have created the session yet.
+        if self.process.exists() {
+            process_identity::kill(self.process.pid);
+        }
+        self.process.kill_session();
+        std::future::ready(()).boxed()
+    }
+}

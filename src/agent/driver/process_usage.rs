@@ -1,0 +1,74 @@
+//! CPU time and memory of tasks without an image: from the task's cgroup or, without one, the sum over the processes of its Unix
+//! session.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use super::Usage;
+use super::cgroup::v2_mount;
+use crate::agent::process_identity;
+use crate::domain::TaskId;
+
+/// `pid` is the first process of the task, and so the id of its Unix session.
+pub(super) fn of_task(task: &TaskId, pid: i32) -> Option<Usage> {
+    let own = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let group =
+        own.lines().find_map(|line| line.strip_prefix("0::/")).filter(|path| path.ends_with(task.as_str()));
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let dir = group.zip(v2_mount(&mounts)).map(|(path, mount)| mount.join(path));
+    dir.and_then(|dir| of_cgroup(&dir)).or_else(|| process_identity::session_usage(pid))
+}
+
+/// Reads the accounting of cgroup version 2. Like `kubectl top`, does not count file caches that the kernel can drop.
+fn of_cgroup(dir: &Path) -> Option<Usage> {
+    let read = |file: &str| fs::read_to_string(dir.join(file)).ok();
+    let memory: u64 = read("memory.current")?.trim().parse().ok()?;
+    let cache = value_in(&read("memory.stat")?, "inactive_file")?;
+    let cpu_time = Duration::from_micros(value_in(&read("cpu.stat")?, "usage_usec")?);
+    Some(Usage { cpu_time, memory_bytes: memory.saturating_sub(cache) })
+}
+
+/// The value in a line such as `usage_usec 42`.
+fn value_in(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn reads_accounting_of_cgroup() {
+        let dir = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("memory.current", "1000\n"),
+            ("memory.stat", "anon 700\ninactive_file_x 1\ninactive_file 300\n"),
+            ("cpu.stat", "usage_usec 2500\nuser_usec 1000\n"),
+        ] {
+            assert_eq!(of_cgroup(dir.path()), None);
+            fs::write(dir.path().join(file), text).unwrap();
+        }
+        let usage = Usage { cpu_time: Duration::from_micros(2500), memory_bytes: 700 };
+        assert_eq!(of_cgroup(dir.path()), Some(usage));
+    }
+
+    #[test]
+    fn measures_session_without_cgroup() {
+        // `setsid` becomes the command, with the same process id.
+        let mut leader = Command::new("setsid").args(["sleep", "60"]).spawn().unwrap();
+        let session = i32::try_from(leader.id()).unwrap();
+        // Just after its start, a process has no memory.
+        let usage = (0..2_000).find_map(|_| {
+            thread::sleep(Duration::from_millis(5));
+            process_identity::session_usage(session).filter(|usage| usage.memory_bytes > 0)
+        });
+        leader.kill().unwrap();
+        leader.wait().unwrap();
+        assert!(usage.is_some());
+        assert_eq!(process_identity::session_usage(session), None);
+    }
+}

@@ -1,0 +1,325 @@
+//! Gives tasks their volumes: links in the sandbox of a process, mounts for a container.
+//!
+//! Persistent volumes are directories `INSTANCE/NAME` that outlive the tasks of the instance.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown, symlink};
+use std::path::{Path, PathBuf};
+
+use super::task_dir::{create_parents, create_task_dir};
+use crate::agent::shim::user::User;
+use crate::domain::{HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VolumeSource};
+
+/// Other users can access files by path but not list the directory.
+const TRAVERSABLE: u32 = 0o711;
+
+/// Subdirectory of a task's directory, for the files of secrets. The sandbox would show them in the API.
+const SECRETS: &str = "secrets";
+
+/// Subdirectory of a pod's directory, for the volumes that its containers share.
+const SHARED: &str = "volumes";
+/// Subdirectory of a task's directory, for the values of keys. Tasks only have links to these files, so they can neither
+/// change them nor divert the agent when it replaces them.
+const KEY_FILES: &str = "files";
+
+/// Where containers find this directory.
+pub(super) const KEY_FILES_INSIDE: &str = "/mnt/mesos/files";
+
+/// Where the agent's own volumes come from.
+#[derive(Clone, Debug)]
+pub struct VolumeDirs {
+    /// Parent of the persistent volumes.
+    pub persistent: PathBuf,
+    /// Directory with one file per secret.
+    pub secrets: Option<PathBuf>,
+}
+
+impl VolumeDirs {
+    /// Creates what is missing. Errors never contain the value of a secret.
+    pub(super) fn provide(&self, launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String> {
+        let owner = owner(launch)?;
+        link_key_files(launch, task_dir)?;
+        for (at, volume) in launch.agent_volumes.clone().iter().enumerate() {
+            let (path, is_secret) =
+                (&volume.container_path, matches!(volume.source, VolumeSource::Secret(_)));
+            let source = match &volume.source {
+                VolumeSource::Persistent => self.create(launch, volume),
+                VolumeSource::Pod(name) => create_shared(task_dir, &launch.task, name),
+                VolumeSource::Secret(name) => {
+                    copy_secret(&secret_path(self.secrets.as_ref(), name)?, &task_dir.join(SECRETS), at)
+                }
+                VolumeSource::File(_) => continue,
+            };
+            let source = source.and_then(|source| {
+                if let Some((user, group)) = owner {
+                    chown(&source, Some(user), Some(group))?;
+                    if is_secret {
+                        chown(task_dir.join(SECRETS), Some(user), Some(group))?;
+                    }
+                }
+                Ok(source)
+            });
+            let source = source.map_err(|error| format!("cannot provide volume {path}: {error}"))?;
+            if launch.container.is_some() {
+                launch.mounts.push(HostMount { source, container_path: path.clone(), read_only: is_secret });
+            } else {
+                link(task_dir, &source, path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&self, launch: &TaskLaunch, volume: &LaunchVolume) -> io::Result<PathBuf> {
+        let (instance, _) = launch.task.without_container().parts().ok_or_else(invalid)?;
+        if [instance.as_str(), &volume.container_path].iter().any(|name| !is_plain_name(name)) {
+            return Err(invalid());
+        }
+        let parent = self.persistent.join(instance.as_str());
+        fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&parent)?;
+        let dir = parent.join(&volume.container_path);
+        match fs::create_dir(&dir) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(dir),
+        }
+    }
+
+    /// Instances with persistent volumes.
+    pub(super) fn list(&self) -> Vec<InstanceId> {
+        let entries = fs::read_dir(&self.persistent).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Some(InstanceId::new(entry.file_name().to_str()?))).collect()
+    }
+
+    pub(super) fn remove(&self, instance: &InstanceId) -> Result<(), String> {
+        if !self.list().contains(instance) {
+            return Ok(());
+        }
+        let dir = self.persistent.join(instance.as_str());
+        fs::remove_dir_all(&dir).map_err(|error| format!("cannot delete {}: {error}", dir.display()))
+    }
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "invalid task id or name")
+}
+
+/// Creates a shared volume in the pod's directory. It is world-writable, since the containers may have different users.
+fn create_shared(container_dir: &Path, container: &TaskId, name: &str) -> io::Result<PathBuf> {
+    let pod = container.pod().filter(|_| is_plain_name(name)).ok_or_else(invalid)?;
+    let parent = container_dir.with_file_name(pod.as_str()).join(SHARED);
+    fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&parent)?;
+    let dir = parent.join(name);
+    fs::create_dir_all(&dir)?;
+    fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
+    Ok(dir)
+}
+
+fn is_plain_name(name: &str) -> bool {
+    !name.contains('/') && !["", ".", ".."].contains(&name)
+}
+
+/// User and group id for the files. Containers have their own users, so only numeric ids work there.
+fn owner(launch: &TaskLaunch) -> Result<Option<(u32, u32)>, String> {
+    let Some(name) = &launch.user else { return Ok(None) };
+    if launch.container.is_none() {
+        return User::find(name).map(|user| Some((user.uid.as_raw(), user.gid.as_raw())));
+    }
+    let (user, group) = name.split_once(':').unwrap_or((name, name));
+    Ok(user.parse().ok().zip(group.parse().ok()))
+}
+
+/// Path of the file of a secret. In Marathon, `source` may begin with a slash.
+pub(super) fn secret_path(dir: Option<&PathBuf>, source: &str) -> Result<PathBuf, String> {
+    let dir = dir.ok_or("this agent has no secrets; start it with --secrets-dir DIR")?;
+    Ok(dir.join(source.trim_start_matches('/')))
+}
+
+/// The copy is readable for every user of a container, but on the host only the owner of `dir` can open it.
+fn copy_secret(secret: &Path, dir: &Path, at: usize) -> io::Result<PathBuf> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+    let file = dir.join(at.to_string());
+    let _copy_of_earlier_attempt = fs::remove_file(&file);
+    fs::copy(secret, &file)?;
+    fs::set_permissions(&file, Permissions::from_mode(0o444))?;
+    Ok(file)
+}
+
+/// Writes the files of keys, and links them into the sandbox. The Docker driver links those at absolute paths.
+fn link_key_files(launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String> {
+    let dir = task_dir.join(KEY_FILES);
+    write_key_files(task_dir, &launch.agent_volumes)
+        .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
+    let seen_from_task = if launch.container.is_some() { Path::new(KEY_FILES_INSIDE) } else { &dir };
+    for (at, path) in key_files(&launch.agent_volumes).filter(|(_, path)| !path.starts_with('/')) {
+        link(task_dir, &seen_from_task.join(at.to_string()), path)?;
+    }
+    if launch.container.is_some() && key_files(&launch.agent_volumes).next().is_some() {
+        let container_path = KEY_FILES_INSIDE.to_owned();
+        launch.mounts.push(HostMount { source: dir, container_path, read_only: true });
+    }
+    Ok(())
+}
+
+/// Paths of the files of keys, with their names in [`KEY_FILES`].
+pub(super) fn key_files(volumes: &[LaunchVolume]) -> impl Iterator<Item = (usize, &str)> {
+    let volumes = volumes.iter().enumerate();
+    let files = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::File(_)));
+    files.map(|(at, volume)| (at, volume.container_path.as_str()))
+}
+
+/// Replaces changed files atomically.
+pub(super) fn write_key_files(task_dir: &Path, volumes: &[LaunchVolume]) -> io::Result<()> {
+    let dir = task_dir.join(KEY_FILES);
+    for (at, volume) in volumes.iter().enumerate() {
+        let VolumeSource::File(content) = &volume.source else { continue };
+        let path = dir.join(at.to_string());
+        if fs::read(&path).is_ok_and(|current| current == content.as_bytes()) {
+            continue;
+        }
+        fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&dir)?;
+        let new = path.with_extension("new");
+        fs::write(&new, content.as_bytes())?;
+        fs::set_permissions(&new, Permissions::from_mode(0o444))?;
+        fs::rename(new, path)?;
+    }
+    Ok(())
+}
+
+/// Links a directory or file of the host into the sandbox. The link replaces a file or an empty directory of an artifact.
+pub(super) fn link(task_dir: &Path, source: &Path, container_path: &str) -> Result<(), String> {
+    let link = || {
+        if container_path.starts_with('/') {
+            let text = format!("a process cannot have it at {container_path}; use a relative path");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+        let link = create_parents(&create_task_dir(task_dir)?, Path::new(container_path))?;
+        match link.symlink_metadata() {
+            Ok(_) if link.read_link().is_ok_and(|current| current == source) => return Ok(()),
+            Ok(metadata) if metadata.is_dir() => fs::remove_dir(&link)?,
+            Ok(_) => fs::remove_file(&link)?,
+            Err(_) => {}
+        }
+        symlink(source, link)
+    };
+    link().map_err(|error| {
+        format!("cannot link volume {} to '{container_path}' in the sandbox: {error}", source.display())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::TaskRecord;
+    use crate::domain::{FileContent, TaskId, Timestamp};
+    use crate::testkit::a_container;
+
+    fn launch(task: &str, volumes: &[(&str, VolumeSource)]) -> TaskLaunch {
+        let mut launch = TaskRecord::with_id_only(&TaskId::new(task), "", Timestamp::default()).launch;
+        let volume = |(path, source): &(&str, VolumeSource)| LaunchVolume {
+            container_path: (*path).to_owned(),
+            source: source.clone(),
+        };
+        launch.agent_volumes = volumes.iter().map(volume).collect();
+        launch
+    }
+
+    #[test]
+    fn keeps_data_between_tasks_of_an_instance() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = VolumeDirs { persistent: dir.path().join("volumes"), secrets: None };
+        let data = [("data", VolumeSource::Persistent)];
+        let provide = |task: &str| {
+            let task_dir = dir.path().join(task);
+            dirs.provide(&mut launch(task, &data), &task_dir).unwrap();
+            task_dir.join("sandbox/data/file")
+        };
+        std::fs::write(provide("db.instance-1._app.1"), "kept").unwrap();
+        assert_eq!(std::fs::read_to_string(provide("db.instance-1._app.2")).unwrap(), "kept");
+        assert!(!provide("db.instance-2._app.1").exists());
+        let mut listed = dirs.list();
+        listed.sort();
+        assert_eq!(listed, [InstanceId::new("db.instance-1"), InstanceId::new("db.instance-2")]);
+        dirs.remove(&InstanceId::new("../volumes")).unwrap();
+        dirs.remove(&InstanceId::new("db.instance-1")).unwrap();
+        assert_eq!(dirs.list(), [InstanceId::new("db.instance-2")]);
+    }
+
+    #[test]
+    fn replaces_file_of_key_atomically_even_if_the_task_changed_its_sandbox() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = VolumeDirs { persistent: dir.path().join("volumes"), secrets: None };
+        let volumes = |text: &str| [("conf/app.conf", VolumeSource::File(FileContent::new(text.as_bytes())))];
+        let task_dir = dir.path().join("task");
+        dirs.provide(&mut launch("web.instance-1._app.1", &volumes("one")), &task_dir).unwrap();
+        let link = task_dir.join("sandbox/conf/app.conf");
+        let before = std::fs::File::open(&link).unwrap();
+        write_key_files(&task_dir, &launch("web.instance-1._app.1", &volumes("two")).agent_volumes).unwrap();
+        assert_eq!(std::fs::read_to_string(&link).unwrap(), "two");
+        assert_eq!(io::read_to_string(before).unwrap(), "one", "an open file keeps its content");
+
+        let outside = dir.path().join("outside");
+        std::fs::write(&outside, "kept").unwrap();
+        std::fs::remove_file(&link).unwrap();
+        symlink(&outside, &link).unwrap();
+        write_key_files(&task_dir, &launch("web.instance-1._app.1", &volumes("three")).agent_volumes)
+            .unwrap();
+        assert_eq!(std::fs::read_to_string(&outside).unwrap(), "kept");
+    }
+
+    #[test]
+    fn refuses_links_outside_sandbox() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = VolumeDirs { persistent: dir.path().join("volumes"), secrets: None };
+        let outside = dir.path().join("outside");
+        let volume = [(outside.to_str().unwrap(), VolumeSource::Pod("logs".to_owned()))];
+        let mut launch = launch("web.instance-1._app.1.proxy", &volume);
+        assert!(dirs.provide(&mut launch, &dir.path().join("task")).unwrap_err().contains("relative path"));
+        assert!(outside.symlink_metadata().is_err());
+    }
+
+    #[test]
+    fn mounts_secrets_without_showing_them_in_sandbox() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("key"), [0, 255]).unwrap();
+        let secrets = Some(dir.path().to_owned());
+        let dirs = VolumeDirs { persistent: dir.path().join("volumes"), secrets };
+        let secret = |name: &str| [("/etc/key", VolumeSource::Secret(name.to_owned()))];
+        let mut launch = launch("web.instance-1._app.1", &secret("key"));
+        launch.container = Some(a_container("web:1"));
+        let task_dir = dir.path().join("task");
+        dirs.provide(&mut launch, &task_dir).unwrap();
+        let [mount] = launch.mounts.as_slice() else { panic!("{:?}", launch.mounts) };
+        assert_eq!((mount.container_path.as_str(), mount.read_only), ("/etc/key", true));
+        assert_eq!(std::fs::read(&mount.source).unwrap(), [0, 255]);
+        let mode = std::fs::metadata(mount.source.parent().unwrap()).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o700, "other users of the host cannot read secrets");
+        assert!(!task_dir.join("sandbox").exists());
+        let mut missing = self::launch("web.instance-1._app.1", &secret("other"));
+        assert!(dirs.provide(&mut missing, &task_dir).unwrap_err().contains("/etc/key"));
+    }
+
+    #[test]
+    fn creates_nothing_behind_links_of_artifacts() {
+        let dir = tempfile::tempdir().unwrap();
+        symlink(dir.path(), create_task_dir(dir.path()).unwrap().join("out")).unwrap();
+        for path in ["out/new/file", "../new/file"] {
+            let error = link(dir.path(), Path::new("/volume"), path).unwrap_err();
+            assert!(error.contains("leads out of the sandbox"), "{error}");
+        }
+        assert!(!dir.path().join("new").exists());
+    }
+
+    #[test]
+    fn never_lets_artifact_hide_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let (sandbox, volume) = (create_task_dir(dir.path()).unwrap(), Path::new("/volume"));
+        fs::create_dir_all(sandbox.join("full/empty")).unwrap();
+        fs::write(sandbox.join("file"), "").unwrap();
+        for path in ["full/empty", "file"] {
+            link(dir.path(), volume, path).unwrap();
+            assert_eq!(sandbox.join(path).read_link().unwrap(), volume);
+        }
+        assert!(link(dir.path(), volume, "full").unwrap_err().contains("not empty"));
+    }
+}

@@ -1,0 +1,119 @@
+//! Sends the HTTP requests of health and readiness checks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+
+use crate::env::net::TcpStream;
+use crate::transport::connect_unverified;
+
+const BODY_TIMEOUT: Duration = Duration::from_millis(100);
+
+pub(super) struct HttpTarget<'a> {
+    pub(super) host: &'a str,
+    pub(super) port: u16,
+    /// A missing leading slash is added.
+    pub(super) path: &'a str,
+    /// Certificates are not checked.
+    pub(super) is_https: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct HttpResponse {
+    pub(super) status: StatusCode,
+    pub(super) content_type: String,
+    /// The first bytes, or empty if `needs_body` rejects the status.
+    pub(super) body: String,
+}
+
+/// Requests `target`. Reads at most `body_max` bytes of the body of responses whose status `needs_body` accepts.
+///
+/// # Errors
+/// If there is no HTTP response.
+pub(super) async fn get(
+    target: &HttpTarget<'_>,
+    needs_body: impl Fn(StatusCode) -> bool,
+    body_max: usize,
+) -> Result<HttpResponse, String> {
+    let stream = connect(target.host, target.port).await?;
+    if !target.is_https {
+        return request(target, stream, needs_body, body_max).await;
+    }
+    let encrypted = connect_unverified(stream, target.host).await;
+    request(target, encrypted.map_err(|error| format!("no TLS connection: {error}"))?, needs_body, body_max)
+        .await
+}
+
+pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
+    let connected = TcpStream::connect((host, port)).await;
+    connected.map_err(|error| format!("cannot connect to {host}:{port}: {error}"))
+}
+
+async fn request(
+    target: &HttpTarget<'_>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    needs_body: impl Fn(StatusCode) -> bool,
+    body_max: usize,
+) -> Result<HttpResponse, String> {
+    let HttpTarget { host, port, path, .. } = target;
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let request = Request::get(format!("{slash}{path}"))
+        .header(HOST, format!("{host}:{port}"))
+        .header(USER_AGENT, "platformd-health-check")
+        .body(Empty::<Bytes>::new())
+        .map_err(|error| format!("invalid path {path:?}: {error}"))?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut exchange = std::pin::pin!(async {
+        let response = sender.send_request(request).await?;
+        Ok(read(response, needs_body, body_max).await)
+    });
+    let result = tokio::select! {
+        result = &mut exchange => result,
+        closed = connection => match closed {
+            // The server closed the connection, but the response may not have been read yet.
+            Ok(()) => exchange.await,
+            Err(error) => Err(error),
+        },
+    };
+    result.map_err(|error: hyper::Error| describe(&error))
+}
+
+/// Keeps what was received if the body is incomplete. The status counts even if the server does not finish the body.
+async fn read(
+    response: Response<Incoming>,
+    needs_body: impl Fn(StatusCode) -> bool,
+    body_max: usize,
+) -> HttpResponse {
+    let status = response.status();
+    let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let content_type = content_type.unwrap_or_default().to_owned();
+    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    let read_body = async {
+        while bytes.len() < body_max
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        }
+    };
+    if needs_body(status) {
+        let _is_complete = timeout(BODY_TIMEOUT, read_body).await;
+    }
+    bytes.truncate(body_max);
+    HttpResponse { status, content_type, body: String::from_utf8_lossy(&bytes).into_owned() }
+}
+
+fn describe(error: &hyper::Error) -> String {
+    match std::error::Error::source(error) {
+        Some(source) => format!("no HTTP response: {error}: {source}"),
+        None => format!("no HTTP response: {error}"),
+    }
+}

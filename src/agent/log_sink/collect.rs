@@ -1,0 +1,84 @@
+//! Follows the output of all tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::sleep;
+
+use super::buffer::{Buffer, LogLine, Source};
+use crate::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
+use crate::agent::view::AgentView;
+use crate::domain::{TaskId, Timestamp};
+
+/// Pause after an output has ended early, for example because the container engine was restarted.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Resolution of the timestamps of lines.
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+pub(super) async fn run(
+    view: Arc<AgentView>,
+    driver: Arc<dyn TaskDriver>,
+    buffer: &Buffer,
+    started_at: Timestamp,
+) {
+    let mut changes = view.changes();
+    let (mut followed, mut following) = (BTreeSet::<TaskId>::new(), FuturesUnordered::new());
+    let mut since = Some(started_at);
+    loop {
+        let tasks = view.started_tasks();
+        followed.retain(|task| tasks.iter().any(|(handle, _)| handle.task == *task));
+        for (handle, app) in tasks {
+            if followed.insert(handle.task.clone()) {
+                following.push(follow(&view, &*driver, buffer, handle, app, since));
+            }
+        }
+        // Tasks that start later are followed from their beginning.
+        since = None;
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            Some(()) = following.next() => {}
+        }
+    }
+}
+
+/// Returns when the task has ended and all of its output is in the buffer.
+async fn follow(
+    view: &AgentView,
+    driver: &dyn TaskDriver,
+    buffer: &Buffer,
+    handle: TaskHandle,
+    app: String,
+    mut since: Option<Timestamp>,
+) {
+    let instance = handle.task.parts().map_or_else(String::new, |(instance, _)| instance.to_string());
+    let source = Arc::new(Source { app, instance });
+    loop {
+        // Checked first: what the task writes before its end must not be missed.
+        let has_ended = view.task(&handle.task).is_none_or(|record| record.is_ended());
+        let range = OutputRange { follow: true, tail: None, since };
+        match driver.output(&handle, range).await {
+            Ok(mut output) => {
+                let mut last = Timestamp::default();
+                while let Some(Ok(lines)) = output.next().await {
+                    for line in lines {
+                        last = line.at.unwrap_or(last);
+                        let (source, is_stderr) = (Arc::clone(&source), line.is_stderr);
+                        buffer.push(LogLine { source, at: last, is_stderr, text: line.text });
+                        since = Some(last.plus(MILLISECOND));
+                    }
+                }
+            }
+            Err(DriverError::Missing) => return,
+            Err(error) => {
+                tracing::debug!(task = %handle.task, %error, "failed to read the output of a task; retrying");
+            }
+        }
+        if has_ended {
+            return;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}

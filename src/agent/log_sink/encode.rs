@@ -1,0 +1,103 @@
+//! Formats of Elasticsearch's bulk API, Loki's push API and syslog.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::buffer::LogLine;
+
+/// User-level message, informational. Source: RFC 5424, 6.2.1.
+const PRIORITY: u8 = 14;
+/// Longest name of an app in a syslog message. Source: RFC 5424, 6.
+const APP_NAME_MAX: usize = 48;
+
+fn message(line: &LogLine) -> String {
+    String::from_utf8_lossy(line.text.strip_suffix(b"\n").unwrap_or(&line.text)).into_owned()
+}
+
+fn stream(line: &LogLine) -> &'static str {
+    if line.is_stderr { "stderr" } else { "stdout" }
+}
+
+fn document(line: &LogLine, agent: &str) -> Value {
+    json!({
+        "@timestamp": line.at.to_string(),
+        "message": message(line),
+        "app": line.source.app,
+        "instance": line.source.instance,
+        "agent": agent,
+        "stream": stream(line),
+    })
+}
+
+/// An action and a document per line.
+pub(super) fn elasticsearch(lines: &[LogLine], agent: &str) -> String {
+    lines.iter().map(|line| format!("{{\"create\":{{}}}}\n{}\n", document(line, agent))).collect()
+}
+
+pub(super) fn loki(lines: &[LogLine], agent: &str) -> String {
+    let mut streams: BTreeMap<_, Vec<Value>> = BTreeMap::new();
+    for line in lines {
+        let nanoseconds = format!("{}000000", line.at.as_millis());
+        streams.entry((&line.source, stream(line))).or_default().push(json!([nanoseconds, message(line)]));
+    }
+    let streams = streams.into_iter().map(|((source, stream), values)| {
+        let labels =
+            json!({ "app": source.app, "instance": source.instance, "agent": agent, "stream": stream });
+        json!({ "stream": labels, "values": values })
+    });
+    json!({ "streams": streams.collect::<Vec<_>>() }).to_string()
+}
+
+/// Each message is prefixed with its length. Source: RFC 6587, 3.4.1.
+pub(super) fn syslog(lines: &[LogLine], agent: &str) -> String {
+    let frame = |line: &LogLine| {
+        let app = line.source.app.trim_start_matches('/');
+        let app = app.get(..APP_NAME_MAX).unwrap_or(app);
+        let message = format!("<{PRIORITY}>1 {} {agent} {app} - - - {}", line.at, document(line, agent));
+        format!("{} {message}", message.len())
+    };
+    lines.iter().map(frame).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::buffer::Source;
+    use super::*;
+    use crate::domain::Timestamp;
+
+    fn lines() -> Vec<LogLine> {
+        let source = Arc::new(Source { app: "/team/web".to_owned(), instance: "i-1".to_owned() });
+        let line = |at, text: &'static str| LogLine {
+            source: Arc::clone(&source),
+            at: Timestamp::from_millis(at),
+            is_stderr: at > 1,
+            text: text.into(),
+        };
+        vec![line(1, "one \"quoted\"\n"), line(2, "two")]
+    }
+
+    #[test]
+    fn encodes_lines_for_each_server() {
+        let bulk = elasticsearch(&lines(), "h1");
+        let documents: Vec<Value> = bulk.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(documents.len(), 4);
+        assert_eq!(documents[0], json!({"create": {}}));
+        assert_eq!(
+            documents[1],
+            json!({"@timestamp": "1970-01-01T00:00:00.001Z", "message": "one \"quoted\"", "app": "/team/web",
+                "instance": "i-1", "agent": "h1", "stream": "stdout"})
+        );
+        let pushed: Value = serde_json::from_str(&loki(&lines(), "h1")).unwrap();
+        let errors = &pushed["streams"][0];
+        assert_eq!(errors["stream"]["stream"], "stderr");
+        assert_eq!(errors["values"], json!([["2000000", "two"]]));
+        let text = syslog(&lines(), "h1");
+        let (length, rest) = text.split_once(' ').unwrap();
+        let (first, second) = rest.split_at(length.parse().unwrap());
+        assert!(first.starts_with("<14>1 1970-01-01T00:00:00.001Z h1 team/web - - - {"), "{first}");
+        assert!(first.ends_with('}') && second.contains("\"message\":\"two\""), "{second}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Delivers lines to the server, and retries until it accepts them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{Request, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
+
+use super::buffer::{Buffer, LogLine};
+use super::encode;
+use super::target::{Kind, LogTarget};
+use crate::env::{self, net::TcpStream};
+
+/// Pause between batches, unless lines for a full batch are waiting.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
+const BATCH_BYTES: usize = 1 << 20;
+/// Longest time to send a batch.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for a syslog server to close the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// First delay after a failure. Doubles up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Largest response that is read.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Longest part of a response in an error message.
+const REASON_CHARS_MAX: usize = 300;
+
+enum SendError {
+    /// A retry may succeed.
+    Unavailable(String),
+    /// The server rejected `lines` lines; `usize::MAX` means the whole batch. They are not sent again.
+    Rejected { lines: usize, reason: String },
+}
+
+/// Never returns.
+pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
+    let mut is_available = true;
+    loop {
+        let lines = buffer.take(BATCH_BYTES).await;
+        let mut delay = RETRY_DELAY;
+        loop {
+            let sent = timeout(SEND_TIMEOUT, send(target, agent, &lines)).await;
+            let timed_out = |_| Err(SendError::Unavailable(format!("no response within {SEND_TIMEOUT:?}")));
+            match sent.unwrap_or_else(timed_out) {
+                Ok(()) => buffer.count_sent(lines.len(), 0),
+                Err(SendError::Rejected { lines: rejected, reason }) => {
+                    let lost = rejected.min(lines.len());
+                    tracing::warn!(?target, lines = lost, reason, "log sink rejected lines");
+                    buffer.count_sent(lines.len() - lost, lost);
+                }
+                Err(SendError::Unavailable(reason)) => {
+                    if std::mem::take(&mut is_available) {
+                        tracing::warn!(?target, reason, "log sink unavailable; retrying");
+                    }
+                    sleep(delay).await;
+                    delay = (delay * 2).min(RETRY_DELAY_MAX);
+                    continue;
+                }
+            }
+            break;
+        }
+        if !std::mem::replace(&mut is_available, true) {
+            tracing::info!(?target, "log sink available again");
+        }
+        if buffer.waiting_bytes() < BATCH_BYTES {
+            sleep(BATCH_DELAY).await;
+        }
+    }
+}
+
+async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), SendError> {
+    match &target.kind {
+        Kind::Elasticsearch { index } => {
+            // The response then contains only errors.
+            let path = format!("/{index}/_bulk?filter_path=errors,items.*.error.reason");
+            let response =
+                post(target, &path, "application/x-ndjson", encode::elasticsearch(lines, agent)).await?;
+            check_bulk_response(&response)
+        }
+        Kind::Loki => {
+            let text = encode::loki(lines, agent);
+            post(target, "/loki/api/v1/push", "application/json", text).await.map(drop)
+        }
+        Kind::Syslog => {
+            let sending = send_syslog(&target.address, encode::syslog(lines, agent));
+            sending.await.map_err(|error| SendError::Unavailable(error.to_string()))
+        }
+    }
+}
+
+/// Elasticsearch accepts or rejects each line on its own.
+fn check_bulk_response(response: &[u8]) -> Result<(), SendError> {
+    let response: Value = serde_json::from_slice(response).unwrap_or_default();
+    let items = response.get("items").and_then(Value::as_array).into_iter().flatten();
+    let mut reasons = items.filter_map(|item| item.pointer("/create/error/reason")?.as_str());
+    match reasons.next() {
+        None => Ok(()),
+        Some(first) => Err(SendError::Rejected { reason: shorten(first), lines: 1 + reasons.count() }),
+    }
+}
+
+fn shorten(text: &str) -> String {
+    text.trim().chars().take(REASON_CHARS_MAX).collect()
+}
+
+async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Result<Bytes, SendError> {
+    let exchange = async {
+        let stream = TcpStream::connect(target.address.as_str()).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let connection = env::spawn(connection);
+        let mut request = Request::post(path).header(header::HOST, &target.address);
+        if let Some(authorization) = &target.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let request = request.header(header::CONTENT_TYPE, kind).body(Full::new(Bytes::from(body)))?;
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        connection.abort();
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body))
+    };
+    let (status, body) = exchange.await.map_err(|error| SendError::Unavailable(error.to_string()))?;
+    let reason = || format!("{status}: {}", shorten(&String::from_utf8_lossy(&body)));
+    match status {
+        status if status.is_success() => Ok(body),
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
+            Err(SendError::Rejected { lines: usize::MAX, reason: reason() })
+        }
+        _ => Err(SendError::Unavailable(reason())),
+    }
+}
+
+/// Waits for the server to close the connection, which shows that it has read everything.
+async fn send_syslog(address: &str, text: String) -> std::io::Result<()> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(text.as_bytes()).await?;
+    stream.shutdown().await?;
+    let mut response = [0; 64];
+    let close = async { while stream.read(&mut response).await.is_ok_and(|size| size > 0) {} };
+    let _may_time_out = timeout(CLOSE_TIMEOUT, close).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_lines_that_elasticsearch_rejects() {
+        assert!(check_bulk_response(br#"{"errors":false}"#).is_ok());
+        let response = br#"{"errors":true,"items":[{"create":{"error":{"reason":"bad field"}}},{}]}"#;
+        let Err(SendError::Rejected { lines, reason }) = check_bulk_response(response) else {
+            panic!("the error was ignored")
+        };
+        assert_eq!((lines, reason.as_str()), (1, "bad field"));
+    }
+}

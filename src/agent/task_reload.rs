@@ -1,0 +1,69 @@
+//! Reloads a running task after a change of a key whose value it uses: replaces the files that contain such values, and sends
+//! SIGHUP.
+
+use std::time::Duration;
+
+use super::driver::DriverError;
+use super::effect::{Effect, Timer};
+use super::effect_batch::EffectBatch;
+use super::task::Task;
+use crate::domain::TaskLaunch;
+
+/// Time for a new process to install its signal handler. Without one, SIGHUP ends it.
+const SIGNAL_DELAY: Duration = Duration::from_secs(5);
+
+impl Task {
+    /// Does nothing unless the leader announces a later configuration than before.
+    pub(super) fn reload(&mut self, launch: TaskLaunch, batch: &mut EffectBatch) {
+        let latest = self.newer_launch.as_deref().unwrap_or(&self.record.launch);
+        if launch.reload_index > latest.reload_index {
+            self.newer_launch = Some(Box::new(launch));
+            self.send_reload(batch);
+        }
+    }
+
+    pub(super) fn retry_reload(&mut self, batch: &mut EffectBatch) {
+        self.is_reloading = false;
+        self.send_reload(batch);
+    }
+
+    /// A task that has not started yet is reloaded after its start.
+    pub(super) fn send_reload(&mut self, batch: &mut EffectBatch) {
+        let is_running = self.record.stop.is_none() && !self.record.is_ended();
+        let handle = self.record.handle.as_ref().filter(|_| is_running && !self.is_reloading);
+        let (Some(launch), Some(handle)) = (&self.newer_launch, handle) else { return };
+        self.is_reloading = true;
+        let age = batch.now.since(self.record.running_since.unwrap_or_default());
+        if age < SIGNAL_DELAY {
+            return batch.start_timer(SIGNAL_DELAY - age, Timer::RetryReload(self.record.task().clone()));
+        }
+        batch.act(Effect::ReloadTask { handle: handle.clone(), launch: launch.clone() });
+    }
+
+    /// Saves the new configuration only after the reload. An agent that restarts earlier reloads the task again.
+    pub(super) fn on_reloaded(
+        &mut self,
+        index: u64,
+        result: Result<(), DriverError>,
+        batch: &mut EffectBatch,
+    ) {
+        match result {
+            Ok(()) => {
+                self.is_reloading = false;
+                self.failed_attempts = 0;
+                if let Some(launch) = self.newer_launch.take_if(|launch| launch.reload_index == index) {
+                    self.record.launch = *launch;
+                    batch.save(self.record.task());
+                }
+                self.send_reload(batch);
+            }
+            // The task has ended, which is reported separately.
+            Err(DriverError::Missing) => {}
+            Err(error) => {
+                let task = self.record.task().clone();
+                batch.warn(format!("cannot give task {task} its changed configuration: {error}; retrying"));
+                batch.start_timer(self.next_retry_delay(), Timer::RetryReload(task));
+            }
+        }
+    }
+}

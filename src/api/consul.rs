@@ -1,0 +1,159 @@
+//! The part of Consul's HTTP API that clients use for discovery, configuration and locks.
+//!
+//! Every master answers reads from its own copy of the state (`query`); writes go to the leader. Errors are plain text,
+//! as Consul's clients expect.
+
+mod agent;
+mod body;
+mod catalog;
+mod duration;
+mod error;
+mod held_requests;
+mod kv;
+mod query;
+mod records;
+mod session;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, put};
+
+pub use held_requests::HeldRequests;
+
+use error::ConsulError;
+
+use super::context::Context;
+use super::extract::Query;
+
+/// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, also `/v1/status` without a final slash.
+const PREFIXES: [&str; 7] =
+    ["/v1/agent/", "/v1/catalog/", "/v1/health/", "/v1/kv/", "/v1/session/", "/v1/status/", "/v1/txn"];
+
+pub(super) fn routes() -> Router<Context> {
+    let keys = || allowing("GET,PUT,DELETE", get(kv::get).put(kv::put).delete(kv::delete));
+    Router::new()
+        .route("/v1/kv/", keys())
+        .route("/v1/kv/{*key}", keys())
+        .route("/v1/txn", allowing("PUT", put(kv::transaction)))
+        .route("/v1/session/create", allowing("PUT", put(session::create)))
+        .route("/v1/session/destroy/{id}", allowing("PUT", put(session::destroy)))
+        .route("/v1/session/renew/{id}", allowing("PUT", put(session::renew)))
+        .route("/v1/session/info/{id}", allowing("GET", get(session::info)))
+        .route("/v1/session/node/{node}", allowing("GET", get(session::of_node)))
+        .route("/v1/session/list", allowing("GET", get(session::list)))
+        .merge(agent::routes())
+        .merge(catalog::routes())
+        .layer(middleware::from_fn(check_path))
+}
+
+/// Whether the path belongs to Consul's API.
+pub(super) fn is_consul_path(path: &str) -> bool {
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Whether this is a read through Consul's API. Every master answers these itself, and without the usual time limit, because
+/// clients choose how long they wait for a change.
+pub(super) fn is_read(request: &Request) -> bool {
+    request.method().is_safe() && is_consul_path(request.uri().path())
+}
+
+/// The token of a request to Consul's API. Clients of Consul have no field for a user name, so it is `NAME:PASSWORD`.
+pub(super) fn token_of(request: &Request) -> Option<String> {
+    if !is_consul_path(request.uri().path()) {
+        return None;
+    }
+    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let bearer = || {
+        let (scheme, token) = header("authorization")?.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+    };
+    let parameter = Query::of(request.uri()).get("token").map(str::to_owned);
+    let given = parameter.or_else(|| header("x-consul-token").map(str::to_owned)).or_else(bearer);
+    given.filter(|token| !token.is_empty())
+}
+
+pub(super) fn permission_denied() -> Response {
+    let message = "Permission denied: use NAME:PASSWORD of an API user as token, or basic authentication";
+    ConsulError::new(StatusCode::FORBIDDEN, message).into_response()
+}
+
+/// Adds Consul's responses to `OPTIONS` and to methods other than `allowed`, which is a list such as `GET,PUT`.
+fn allowing(allowed: &'static str, routes: MethodRouter<Context>) -> MethodRouter<Context> {
+    routes.fallback(move |method: Method| async move {
+        let allow = format!("OPTIONS,{allowed}");
+        if method == Method::OPTIONS {
+            return (StatusCode::OK, [(header::ALLOW, allow)]).into_response();
+        }
+        let message = format!("method {method} not allowed");
+        (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, allow)], message).into_response()
+    })
+}
+
+/// Rejects control characters in the path, and redirects paths with empty or relative parts.
+async fn check_path(request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    let decoded: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
+    if decoded.iter().any(u8::is_ascii_control) {
+        return StatusCode::BAD_REQUEST.into_response();
+    }
+    let Some(clean) = clean_path(&String::from_utf8_lossy(&decoded)) else { return next.run(request).await };
+    let clean = percent_encoding::utf8_percent_encode(&clean, PATH).to_string();
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let location = [(header::LOCATION, format!("{clean}{query}"))];
+    (StatusCode::MOVED_PERMANENTLY, location).into_response()
+}
+
+/// Everything but unreserved characters and `/` is encoded.
+const PATH: &percent_encoding::AsciiSet =
+    &percent_encoding::NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// The path without empty and relative parts, or `None` if it has none.
+fn clean_path(path: &str) -> Option<String> {
+    let is_clean = !path.contains("//") && !path.split('/').any(|part| matches!(part, "." | ".."));
+    if is_clean {
+        return None;
+    }
+    let mut parts: Vec<&str> = Vec::new();
+    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        if part == ".." {
+            parts.pop();
+        } else {
+            parts.push(part);
+        }
+    }
+    let end = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
+    Some(format!("/{}{end}", parts.join("/")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distinguishes_consul_paths_from_own_paths() {
+        for path in ["/v1/kv/a", "/v1/kv/", "/v1/agent/self", "/v1/txn", "/v1/catalog/services"] {
+            assert!(is_consul_path(path), "{path}");
+        }
+        for path in ["/v1/agents", "/v1/apps/kv", "/v2/kv", "/v1", "/", "/v1/status"] {
+            assert!(!is_consul_path(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn cleans_paths_like_consul() {
+        for (path, clean) in [
+            ("/v1/kv/a/b", None),
+            ("/v1/kv/", None),
+            ("/v1/kv//a", Some("/v1/kv/a")),
+            ("/v1/kv/a/./b/", Some("/v1/kv/a/b/")),
+            ("/v1/kv/a/../b", Some("/v1/kv/b")),
+            ("/../..", Some("/")),
+            ("/v1/kv/..a", None),
+        ] {
+            assert_eq!(clean_path(path).as_deref(), clean, "{path}");
+        }
+    }
+}

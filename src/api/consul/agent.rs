@@ -1,0 +1,247 @@
+//! `/v1/agent` and `/v1/status`: this master as Consul's local agent.
+
+use std::collections::BTreeSet;
+
+use axum::Router;
+use axum::extract::{Path, Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, put};
+use serde_json::{Map, Value, json};
+
+use super::allowing;
+use super::body::{Object, parse_body};
+use super::error::{ConsulError, ConsulResult};
+use super::query::{check_datacenter, json_response};
+use super::records::{self, NodeRecord, ServiceRecord};
+use crate::api::context::Context;
+use crate::api::extract::{Query, read_body};
+use crate::endpoints::Catalog;
+use crate::protocol::{DATACENTER, EndpointStatus};
+use crate::state::ClusterState;
+use crate::store::View;
+
+/// Clients choose features by this version of Consul. The API here is a subset of it.
+const CONSUL_VERSION: &str = "1.7.0";
+
+/// Consul's port for gossip and for servers, which clients only display.
+const MEMBER_PORT: u16 = 8301;
+
+/// Consul's answer where the operator does not allow registrations.
+const REGISTRATION_BLOCKED: &str = "Endpoint is blocked by agent configuration: platformd registers services itself; \
+                                    set the labels of the app";
+
+pub(super) fn routes() -> Router<Context> {
+    let read = |routes| allowing("GET", routes);
+    let write = |routes| allowing("PUT", routes);
+    Router::new()
+        .route("/v1/agent/self", read(get(own)))
+        .route("/v1/agent/members", read(get(members)))
+        .route("/v1/agent/services", read(get(services)))
+        .route("/v1/agent/checks", read(get(checks)))
+        .route("/v1/agent/health/service/name/{name}", read(get(service_health)))
+        .route("/v1/agent/health/service/id/{id}", read(get(instance_health)))
+        .route("/v1/agent/service/register", write(put(register)))
+        .route("/v1/agent/service/deregister/{id}", write(put(deregister)))
+        .route("/v1/agent/check/register", write(put(refuse)))
+        .route("/v1/agent/check/{action}/{id}", write(put(update_check)))
+        .route("/v1/catalog/register", write(put(refuse)))
+        .route("/v1/catalog/deregister", write(put(refuse)))
+        .route("/v1/status/leader", read(get(leader)))
+        .route("/v1/status/peers", read(get(peers)))
+}
+
+/// This master's copy of the state.
+async fn read(context: &Context, query: &Query) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {
+    check_datacenter(query)?;
+    let view = context.read(/* stale */ true).await?;
+    Ok((context.catalog.at(&view), view))
+}
+
+/// `GET /v1/agent/self`
+pub(super) async fn own(State(context): State<Context>, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    let masters = records::service(records::CONSUL, &catalog, &view);
+    let id = context.local_master.node;
+    let own = masters.into_iter().find(|master| master.id == records::master_service_id(id));
+    let node = own.map(|own| own.node);
+    let config = json!({
+        "Datacenter": DATACENTER,
+        "NodeName": node.as_ref().map_or(context.local_master.http.as_str(), |node| node.name.as_str()),
+        "NodeID": node.as_ref().map_or("", |node| node.id.as_str()),
+        "Revision": "",
+        "Server": true,
+        "Version": CONSUL_VERSION,
+    });
+    let member = node.map(|node| member_json(&node, true));
+    let value = json!({ "Config": config, "DebugConfig": {}, "Coord": {}, "Member": member, "Stats": {}, "Meta": {} });
+    Ok(json_response(&query, &value))
+}
+
+fn member_json(node: &NodeRecord, is_master: bool) -> Value {
+    json!({
+        "Name": node.name,
+        "Addr": node.address,
+        "Port": MEMBER_PORT,
+        "Tags": { "dc": DATACENTER, "id": node.id, "role": if is_master { "consul" } else { "node" } },
+        // 1 is alive, 4 is failed.
+        "Status": if node.status().is_passing() { 1 } else { 4 },
+        "ProtocolMin": 1,
+        "ProtocolMax": 5,
+        "ProtocolCur": 2,
+        "DelegateMin": 2,
+        "DelegateMax": 5,
+        "DelegateCur": 4,
+    })
+}
+
+/// `GET /v1/agent/members`
+pub(super) async fn members(State(context): State<Context>, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    let masters = records::service(records::CONSUL, &catalog, &view);
+    let masters: BTreeSet<&str> = masters.iter().map(|master| master.node.id.as_str()).collect();
+    let nodes = records::nodes(&catalog, &view);
+    let members = nodes.iter().map(|node| member_json(node, masters.contains(node.id.as_str())));
+    Ok(json_response(&query, &members.collect::<Vec<_>>()))
+}
+
+/// All instances, or those on the node in the parameter `node`.
+fn local_services(query: &Query, catalog: &Catalog, state: &ClusterState) -> Vec<ServiceRecord> {
+    match query.get("node") {
+        Some(node) => records::services_on(node, catalog, state),
+        None => records::all_services(catalog, state),
+    }
+}
+
+/// `GET /v1/agent/services`
+pub(super) async fn services(State(context): State<Context>, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    let services = local_services(&query, &catalog, &view).into_iter();
+    let services: Map<String, Value> =
+        services.map(|record| (record.id.clone(), record.service_json())).collect();
+    Ok(json_response(&query, &services))
+}
+
+/// `GET /v1/agent/checks`
+pub(super) async fn checks(State(context): State<Context>, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    let services = local_services(&query, &catalog, &view).into_iter();
+    let checks: Map<String, Value> =
+        services.map(|record| (record.check_id(), record.check_json())).collect();
+    Ok(json_response(&query, &checks))
+}
+
+/// `GET /v1/agent/health/service/name/NAME`: the worst state of the instances, also as status code for load balancers.
+pub(super) async fn service_health(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    Ok(health_response(&query, records::service(&name.to_ascii_lowercase(), &catalog, &view)))
+}
+
+/// `GET /v1/agent/health/service/id/ID`: as [`service_health`] for one instance.
+pub(super) async fn instance_health(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    Ok(health_response(&query, find_instance(&id, &catalog, &view).into_iter().collect()))
+}
+
+fn health_response(query: &Query, records: Vec<ServiceRecord>) -> Response {
+    let state = |record: &ServiceRecord| {
+        if record.node.status().is_passing() { record.status } else { EndpointStatus::Critical }
+    };
+    let has_status = |status: EndpointStatus| records.iter().any(|record| state(record) == status);
+    let (code, status) = match () {
+        () if records.is_empty() => (StatusCode::NOT_FOUND, EndpointStatus::Critical),
+        () if has_status(EndpointStatus::Critical) => {
+            (StatusCode::SERVICE_UNAVAILABLE, EndpointStatus::Critical)
+        }
+        () if has_status(EndpointStatus::Warning) => (StatusCode::TOO_MANY_REQUESTS, EndpointStatus::Warning),
+        () => (StatusCode::OK, EndpointStatus::Passing),
+    };
+    if query.get("format") == Some("text") {
+        return (code, status.as_str()).into_response();
+    }
+    let instance = |record: &ServiceRecord| {
+        json!({
+            "AggregatedStatus": state(record).as_str(),
+            "Service": record.service_json(),
+            "Checks": [record.check_json()],
+        })
+    };
+    (code, json_response(query, &records.iter().map(instance).collect::<Vec<_>>())).into_response()
+}
+
+fn find_instance(id: &str, catalog: &Catalog, state: &ClusterState) -> Option<ServiceRecord> {
+    records::all_services(catalog, state).into_iter().find(|record| record.id == id)
+}
+
+/// `GET /v1/status/leader`: the leader's cluster address, or an empty string if there is no leader.
+pub(super) async fn leader(State(context): State<Context>, query: Query) -> ConsulResult {
+    check_datacenter(&query)?;
+    let leader = context.leadership().leader.map(|leader| leader.cluster).unwrap_or_default();
+    Ok(json_response(&query, &leader))
+}
+
+/// `GET /v1/status/peers`: the masters, spelled as in [`leader`].
+pub(super) async fn peers(State(context): State<Context>, query: Query) -> ConsulResult {
+    let (catalog, _) = read(&context, &query).await?;
+    let address = |master: &crate::protocol::MasterAddress| match master.host.contains(':') {
+        true => format!("[{}]:{}", master.host, master.port),
+        false => format!("{}:{}", master.host, master.port),
+    };
+    let mut peers: Vec<String> = catalog.masters().iter().map(address).collect();
+    peers.sort();
+    Ok(json_response(&query, &peers))
+}
+
+/// `PUT /v1/agent/service/register`: accepted without effect for a task that platformd runs, so that apps that register
+/// themselves keep working. Other registrations are refused, since they would never appear in the catalog.
+pub(super) async fn register(State(context): State<Context>, request: Request) -> ConsulResult {
+    let query = Query::of(request.uri());
+    let (catalog, view) = read(&context, &query).await?;
+    let body = read_body(request.into_body()).await?;
+    let body = Object::of(parse_body(&body)?.unwrap_or_default())?;
+    if body.text("Name")?.is_empty() {
+        return Err(ConsulError::bad_request("Missing service name"));
+    }
+    let (address, port) = (body.text("Address")?, body.number("Port")?);
+    let is_known = |record: &ServiceRecord| {
+        let addresses = [record.address.as_str(), record.node.name.as_str(), ""];
+        u64::from(record.port) == port && addresses.contains(&address)
+    };
+    if records::all_services(&catalog, &view).iter().any(is_known) { Ok(accepted()) } else { Err(blocked()) }
+}
+
+/// `PUT /v1/agent/service/deregister/ID`
+pub(super) async fn deregister(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    if find_instance(&id, &catalog, &view).is_some() { Err(blocked()) } else { Ok(accepted()) }
+}
+
+/// `PUT /v1/agent/check/...`: health comes from the app definition. Clients that report it keep working.
+pub(super) async fn update_check() -> Response {
+    accepted()
+}
+
+/// `PUT /v1/catalog/register` and `deregister`, and checks that clients define.
+pub(super) async fn refuse() -> ConsulError {
+    blocked()
+}
+
+fn accepted() -> Response {
+    StatusCode::OK.into_response()
+}
+
+fn blocked() -> ConsulError {
+    ConsulError::new(StatusCode::FORBIDDEN, REGISTRATION_BLOCKED)
+}

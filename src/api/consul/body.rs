@@ -1,0 +1,103 @@
+//! JSON bodies whose field names match in any letter case, as in Consul.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use super::duration::parse_duration;
+use super::error::ConsulError;
+
+/// An object in a request body.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Object(Map<String, Value>);
+
+/// # Errors
+/// 400 for invalid JSON. An empty body is `None`.
+pub(super) fn parse_body(bytes: &[u8]) -> Result<Option<Value>, ConsulError> {
+    if bytes.iter().all(u8::is_ascii_whitespace) {
+        return Ok(None);
+    }
+    let parsed = serde_json::from_slice(bytes);
+    parsed.map(Some).map_err(|error| ConsulError::bad_request(format!("Request decode failed: {error}")))
+}
+
+impl Object {
+    /// # Errors
+    /// 400 if the value is not an object. `null` counts as an empty one.
+    pub(super) fn of(value: Value) -> Result<Self, ConsulError> {
+        match value {
+            Value::Object(fields) => Ok(Self(fields)),
+            Value::Null => Ok(Self::default()),
+            other => Err(ConsulError::bad_request(format!(
+                "Request decode failed: expected an object, not {other}"
+            ))),
+        }
+    }
+
+    /// The value of a field; `None` if it is missing or null.
+    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+        let exact = self.0.get(name);
+        let found = exact.or_else(|| Some(self.0.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1));
+        found.filter(|value| !value.is_null())
+    }
+
+    /// A text, or an empty one if the field is missing.
+    pub(super) fn text(&self, name: &str) -> Result<&str, ConsulError> {
+        match self.get(name) {
+            None => Ok(""),
+            Some(Value::String(text)) => Ok(text),
+            Some(_) => Err(invalid(name, "a string")),
+        }
+    }
+
+    /// A number, or 0 if the field is missing.
+    pub(super) fn number(&self, name: &str) -> Result<u64, ConsulError> {
+        self.get(name)
+            .map_or(Ok(0), |value| value.as_u64().ok_or_else(|| invalid(name, "a number from 0 on")))
+    }
+
+    pub(super) fn texts(&self, name: &str) -> Result<Option<Vec<String>>, ConsulError> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        let text = |item: &Value| item.as_str().map(str::to_owned);
+        let texts = value.as_array().and_then(|items| items.iter().map(text).collect());
+        texts.map(Some).ok_or_else(|| invalid(name, "a list of strings"))
+    }
+
+    /// A text such as `15s`, a number of seconds below 1000, or a number of nanoseconds.
+    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, ConsulError> {
+        let parsed = match self.get(name) {
+            None => return Ok(None),
+            Some(Value::String(text)) if text.is_empty() => return Ok(None),
+            Some(Value::String(text)) => parse_duration(text),
+            Some(value) => value.as_u64().map(|number| match number {
+                0..1000 => Duration::from_secs(number),
+                _ => Duration::from_nanos(number),
+            }),
+        };
+        parsed.map(Some).ok_or_else(|| invalid(name, "a duration such as 15s"))
+    }
+}
+
+fn invalid(name: &str, expected: &str) -> ConsulError {
+    ConsulError::bad_request(format!("Request decode failed: {name} must be {expected}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_field_names_in_any_case() {
+        let body = parse_body(
+            br#"{"ttl":"10s","LockDelay":5,"lockDelayNs":5000000000,"Flags":18446744073709551615,"X":null}"#,
+        );
+        let object = Object::of(body.unwrap().unwrap()).unwrap();
+        assert_eq!(object.text("TTL").unwrap(), "10s");
+        assert_eq!(object.duration("LockDelay").unwrap(), Some(Duration::from_secs(5)));
+        assert_eq!(object.duration("LOCKDELAYNS").unwrap(), Some(Duration::from_secs(5)));
+        assert_eq!(object.number("flags").unwrap(), u64::MAX);
+        assert!(object.get("x").is_none() && object.texts("Checks").unwrap().is_none());
+        assert!(object.text("LockDelay").is_err() && object.texts("ttl").is_err());
+        assert!(parse_body(b" ").unwrap().is_none() && parse_body(b"{").is_err());
+    }
+}

@@ -1,0 +1,71 @@
+//! Errors of Consul's endpoints: a status code and one line of plain text, which clients print.
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::api::error::ApiError;
+use crate::service::ServiceError;
+use crate::store::ReadError;
+
+pub(super) type ConsulResult = Result<Response, ConsulError>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ConsulError {
+    status: StatusCode,
+    message: String,
+}
+
+impl ConsulError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    /// 400: the request is wrong.
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// 500: the request may succeed later.
+    pub(super) fn failed(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    }
+
+    #[cfg(test)]
+    pub(super) fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub(super) fn no_leader() -> Self {
+        Self::failed("No cluster leader")
+    }
+}
+
+/// Codes that Consul does not use become 400 or 500, since some clients know only Consul's.
+impl From<ApiError> for ConsulError {
+    fn from(error: ApiError) -> Self {
+        let status = match error.status() {
+            StatusCode::UNPROCESSABLE_ENTITY | StatusCode::CONFLICT => StatusCode::BAD_REQUEST,
+            status if status.is_server_error() => StatusCode::INTERNAL_SERVER_ERROR,
+            status => status,
+        };
+        Self::new(status, error.message())
+    }
+}
+
+impl From<ServiceError> for ConsulError {
+    fn from(error: ServiceError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<ReadError> for ConsulError {
+    fn from(error: ReadError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl IntoResponse for ConsulError {
+    fn into_response(self) -> Response {
+        (self.status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], self.message).into_response()
+    }
+}

@@ -1,0 +1,252 @@
+//! `/v1/session/...`: sessions, which hold locks.
+
+use std::time::Duration;
+
+use axum::extract::{Path, Request, State};
+use axum::http::StatusCode;
+use serde::Serialize;
+use serde_json::json;
+
+use super::body::{Object, parse_body};
+use super::duration::parse_duration;
+use super::error::{ConsulError, ConsulResult};
+use super::held_requests::Topic;
+use super::query::{ReadQuery, check_datacenter, json_response};
+use super::records::NODE_CHECK;
+use crate::api::context::Context;
+use crate::api::extract::{Query, read_body};
+use crate::domain::AgentId;
+use crate::env;
+use crate::service::find_agent;
+use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
+
+/// Longer lock-delays are cut to this.
+const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
+
+const TTL_MIN: Duration = Duration::from_secs(10);
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+const NAME_BYTES_MAX: usize = 1024;
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SessionJson<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    name: &'a str,
+    node: &'a str,
+    /// In nanoseconds.
+    lock_delay: u64,
+    behavior: &'static str,
+    #[serde(rename = "TTL")]
+    ttl: &'a str,
+    node_checks: Vec<&'static str>,
+    service_checks: Option<Vec<&'static str>>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+fn session_json(session: &Session) -> SessionJson<'_> {
+    SessionJson {
+        id: &session.id,
+        name: &session.name,
+        node: &session.node,
+        lock_delay: u64::try_from(session.lock_delay.as_nanos()).unwrap_or(u64::MAX),
+        behavior: match session.behavior {
+            SessionBehavior::Release => "release",
+            SessionBehavior::Delete => "delete",
+        },
+        ttl: &session.ttl_text,
+        node_checks: session.agent.iter().map(|_| NODE_CHECK).collect(),
+        service_checks: None,
+        create_index: session.created,
+        modify_index: session.created,
+    }
+}
+
+/// `PUT /v1/session/create`.
+pub(super) async fn create(State(context): State<Context>, request: Request) -> ConsulResult {
+    let query = Query::of(request.uri());
+    check_datacenter(&query)?;
+    let body = read_body(request.into_body()).await?;
+    let fields = Object::of(parse_body(&body)?.unwrap_or_default())?;
+    let view = context.read(/* stale */ false).await?;
+    let session = new_session(&view, &fields, &context.local_master.http)?;
+    let id = json!({ "ID": session.id });
+    context.service.create_session(session).await?;
+    Ok(json_response(&query, &id))
+}
+
+/// `master` is the address of the master that answers.
+fn new_session(state: &ClusterState, fields: &Object, master: &str) -> Result<Session, ConsulError> {
+    let name = fields.text("Name")?;
+    if name.len() > NAME_BYTES_MAX {
+        return Err(ConsulError::bad_request(format!("Session name exceeds {NAME_BYTES_MAX} byte limit")));
+    }
+    let behavior = match fields.text("Behavior")? {
+        "" | "release" => SessionBehavior::Release,
+        "delete" => SessionBehavior::Delete,
+        other => return Err(ConsulError::bad_request(format!("Invalid Behavior setting '{other}'"))),
+    };
+    let ttl_text = fields.text("TTL")?;
+    let host = master.rsplit_once(':').map_or(master, |(host, _)| host);
+    let node = Some(fields.text("Node")?).filter(|node| !node.is_empty());
+    let session = Session::new(env::random_uuid().hyphenated().to_string());
+    Ok(Session {
+        name: name.to_owned(),
+        agent: watched_agent(state, fields, node.filter(|node| *node != host))?,
+        node: node.unwrap_or(host).to_owned(),
+        lock_delay: fields.duration("LockDelay")?.unwrap_or(session.lock_delay).min(LOCK_DELAY_MAX),
+        behavior,
+        ttl: parse_ttl(ttl_text)?,
+        ttl_text: ttl_text.to_owned(),
+        ..session
+    })
+}
+
+/// Zero means no TTL.
+fn parse_ttl(text: &str) -> Result<Option<Duration>, ConsulError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let Some(ttl) = parse_duration(text) else {
+        return Err(ConsulError::bad_request(format!(
+            "Request decode failed: TTL '{text}' must be a duration such as 15s"
+        )));
+    };
+    if ttl.is_zero() || (TTL_MIN..=TTL_MAX).contains(&ttl) {
+        return Ok(Some(ttl).filter(|ttl| !ttl.is_zero()));
+    }
+    let message = format!("Invalid Session TTL '{}', must be between [10s=24h0m0s]", ttl.as_nanos());
+    Err(ConsulError::bad_request(message))
+}
+
+/// The agent whose loss ends the session. Without a node in the request, only its TTL and its client end a session: the
+/// master that happens to answer is not the client's host.
+fn watched_agent(
+    state: &ClusterState,
+    fields: &Object,
+    node: Option<&str>,
+) -> Result<Option<AgentId>, ConsulError> {
+    let (checks, node_checks) = (fields.texts("Checks")?, fields.texts("NodeChecks")?);
+    let is_checked = match (&checks, &node_checks) {
+        (None, None) => true,
+        _ => checks.iter().chain(&node_checks).flatten().any(|check| check == NODE_CHECK),
+    };
+    let unknown = checks.iter().chain(&node_checks).flatten().find(|check| *check != NODE_CHECK);
+    let service_checks =
+        fields.get("ServiceChecks").filter(|checks| !checks.as_array().is_some_and(Vec::is_empty));
+    if let Some(check) = unknown.map(String::as_str).or(service_checks.map(|_| "ServiceChecks")) {
+        let message = format!("Check '{check}' cannot end a session; use a TTL, or the check '{NODE_CHECK}'");
+        return Err(ConsulError::bad_request(message));
+    }
+    let Some(node) = node else { return Ok(None) };
+    let Ok(agent) = find_agent(state, node) else {
+        return Err(ConsulError::failed("Missing node registration"));
+    };
+    if !is_checked {
+        return Ok(None);
+    }
+    if state.agents.get(&agent).is_some_and(|row| row.availability != AgentAvailability::Registered) {
+        return Err(ConsulError::failed(format!("Check '{NODE_CHECK}' is in critical state")));
+    }
+    Ok(Some(agent))
+}
+
+/// `PUT /v1/session/renew/ID`.
+pub(super) async fn renew(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    check_datacenter(&query)?;
+    match context.service.renew_session(&id).await? {
+        Some(session) => Ok(json_response(&query, &[session_json(&session)])),
+        None => Err(ConsulError::new(StatusCode::NOT_FOUND, format!("Session id '{id}' not found"))),
+    }
+}
+
+/// `PUT /v1/session/destroy/ID`.
+pub(super) async fn destroy(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    check_datacenter(&query)?;
+    context.service.end_session(&id).await?;
+    Ok(json_response(&query, &true))
+}
+
+/// `GET /v1/session/info/ID`.
+pub(super) async fn info(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: ReadQuery,
+) -> ConsulResult {
+    answer(&context, &query, |session| session.id == id).await
+}
+
+/// `GET /v1/session/node/NODE`.
+pub(super) async fn of_node(
+    State(context): State<Context>,
+    Path(node): Path<String>,
+    query: ReadQuery,
+) -> ConsulResult {
+    answer(&context, &query, |session| session.node == node).await
+}
+
+/// `GET /v1/session/list`.
+pub(super) async fn list(State(context): State<Context>, query: ReadQuery) -> ConsulResult {
+    answer(&context, &query, |_| true).await
+}
+
+async fn answer(
+    context: &Context,
+    query: &ReadQuery,
+    is_wanted: impl Fn(&Session) -> bool + Send + Sync,
+) -> ConsulResult {
+    let content = |state: &ClusterState| {
+        let sessions = state.kv.sessions.values().filter(|session| is_wanted(session));
+        query.json(&sessions.map(|session| session_json(session)).collect::<Vec<_>>())
+    };
+    query.answer(context, Topic::Sessions, |state| state.kv.sessions_changed_at, content).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testkit::TestCluster;
+
+    fn create(body: &serde_json::Value) -> Result<Session, ConsulError> {
+        let cluster = TestCluster::with_agents(1);
+        new_session(&cluster.state, &Object::of(body.clone()).unwrap(), "m1:8080")
+    }
+
+    #[test]
+    fn session_is_not_tied_to_the_master_that_answers() {
+        let session = create(&json!({})).unwrap();
+        assert_eq!((session.node.as_str(), &session.agent, session.ttl), ("m1", &None, None));
+        assert_eq!(session.lock_delay, Duration::from_secs(15));
+        assert!(create(&json!({ "Node": "m1" })).unwrap().agent.is_none());
+        assert!(create(&json!({ "Node": "a1" })).unwrap().agent.is_some());
+        assert!(create(&json!({ "Node": "a1", "Checks": [] })).unwrap().agent.is_none());
+    }
+
+    #[test]
+    fn checks_fields_of_new_sessions() {
+        let session = create(&json!({ "ttl": "1m30s", "lockdelay": 70, "behavior": "delete" })).unwrap();
+        assert_eq!((session.ttl, session.ttl_text.as_str()), (Some(Duration::from_secs(90)), "1m30s"));
+        assert_eq!((session.lock_delay, session.behavior), (LOCK_DELAY_MAX, SessionBehavior::Delete));
+        for (body, message) in [
+            (json!({ "TTL": "5s" }), "Invalid Session TTL '5000000000', must be between [10s=24h0m0s]"),
+            (json!({ "Node": "n9" }), "Missing node registration"),
+            (json!({ "Behavior": "x" }), "Invalid Behavior setting 'x'"),
+            (
+                json!({ "Checks": ["db"] }),
+                "Check 'db' cannot end a session; use a TTL, or the check 'serfHealth'",
+            ),
+        ] {
+            assert_eq!(create(&body).unwrap_err().message(), message);
+        }
+    }
+}

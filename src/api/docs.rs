@@ -1,0 +1,254 @@
+//! The documentation of this version, at `/ui/docs/`. It needs no JavaScript, and no leader.
+
+mod markdown;
+mod search;
+
+use axum::extract::Path;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use self::markdown::{Document, escape};
+use super::error::ApiError;
+use super::extract::Query;
+use super::ui;
+
+const HOME: &str = "/ui/docs/";
+const TEMPLATE: &str = include_str!("docs/page.html");
+
+/// A Markdown file.
+#[derive(Debug)]
+struct Page {
+    /// In the repository.
+    path: &'static str,
+    /// Address below `/ui/docs/`.
+    name: &'static str,
+    text: &'static str,
+}
+
+macro_rules! pages {
+    ($($name:literal $path:literal)*) => {
+        &[$(Page { path: $path, name: $name, text: include_str!(concat!("../../", $path)) }),*]
+    };
+}
+
+/// The order of the navigation.
+const GROUPS: &[(&str, &[Page])] = &[
+    (
+        "Start",
+        pages! {
+            "" "README.md"
+            "getting-started" "docs/getting-started.md"
+            "cli" "docs/cli.md"
+            "web-ui" "docs/web-ui.md"
+        },
+    ),
+    (
+        "Run apps",
+        pages! {
+            "upgrades" "docs/upgrades.md"
+            "traffic" "docs/traffic.md"
+            "discovery" "docs/discovery.md"
+            "jobs" "docs/jobs.md"
+            "kv" "docs/kv.md"
+            "scheduler" "docs/scheduler.md"
+            "marathon" "docs/marathon.md"
+            "http-status" "docs/http-status.md"
+        },
+    ),
+    (
+        "Run the cluster",
+        pages! {
+            "configuration" "docs/configuration.md"
+            "operations" "docs/operations.md"
+            "metrics" "docs/metrics.md"
+            "gaps" "docs/decisions/gaps.md"
+            "changes" "CHANGELOG.md"
+        },
+    ),
+    (
+        "How it works",
+        pages! {
+            "architecture" "docs/architecture.md"
+            "agent" "docs/agent.md"
+            "state-machine" "docs/state-machine.md"
+            "reliability" "docs/reliability.md"
+            "performance" "docs/performance.md"
+            "glossary" "docs/glossary.md"
+            "contributing" "docs/contributing.md"
+        },
+    ),
+];
+
+macro_rules! files {
+    ($($path:literal)*) => { &[$(($path, include_bytes!(concat!("../../", $path)))),*] };
+}
+
+/// What the pages show or link to, by path in the repository.
+const FILES: &[(&str, &[u8])] = files! {
+    "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
+    "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
+    "examples/every-agent.json"
+    "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"
+    "examples/platformd.toml" "examples/postgres.json" "examples/rolling.json" "examples/spread.json"
+};
+
+fn pages() -> impl Iterator<Item = &'static Page> {
+    GROUPS.iter().flat_map(|(_, pages)| pages.iter())
+}
+
+impl Page {
+    /// The text to render. Omits the README's product comparison, and its list of pages, which repeats the navigation.
+    fn markdown(&self) -> String {
+        if !self.name.is_empty() {
+            return self.text.to_owned();
+        }
+        let end = self.text.find("\n## Documentation").unwrap_or(self.text.len());
+        let blocks = self.text.get(..end).unwrap_or_default().split("\n\n");
+        blocks.filter(|block| !block.starts_with('|')).collect::<Vec<_>>().join("\n\n")
+    }
+
+    fn title(&self) -> &'static str {
+        let heading = self.text.lines().next().unwrap_or_default().trim_start_matches("# ");
+        if self.name.is_empty() { "Introduction" } else { heading }
+    }
+
+    fn address(&self) -> &'static str {
+        if self.name.is_empty() { "./" } else { self.name }
+    }
+}
+
+/// The address of a file of the repository, relative to [`HOME`]. `None` if it is not part of the binary.
+fn address_of(path: &str) -> Option<&'static str> {
+    let page = pages().find(|page| page.path == path).map(Page::address);
+    page.or_else(|| FILES.iter().find(|(known, _)| *known == path).map(|(known, _)| file_address(known)))
+}
+
+fn file_address(path: &str) -> &str {
+    path.trim_start_matches("docs/")
+}
+
+/// `GET /ui/docs`
+pub(super) async fn redirect() -> Response {
+    (StatusCode::FOUND, [(header::LOCATION, HOME)]).into_response()
+}
+
+/// `GET /ui/docs/`, with `q` for search results
+pub(super) async fn home(query: Query, headers: HeaderMap) -> Response {
+    match query.get("q").map(str::trim).filter(|words| !words.is_empty()) {
+        Some(words) => respond_html(&layout("Search", words, None, &search::results(words)), &headers),
+        None => show("", &headers),
+    }
+}
+
+/// `GET /ui/docs/{path}`
+pub(super) async fn file(Path(path): Path<String>, headers: HeaderMap) -> Response {
+    if path == "style.css" {
+        return ui::respond(&path, include_bytes!("docs/style.css"), &headers);
+    }
+    match FILES.iter().find(|(known, _)| file_address(known) == path) {
+        Some((_, content)) => ui::respond(&path, content, &headers),
+        // Names in the repository end with `.md`.
+        None => show(path.trim_end_matches(".md"), &headers),
+    }
+}
+
+fn show(name: &str, headers: &HeaderMap) -> Response {
+    let Some(page) = pages().find(|page| page.name == name) else {
+        return ApiError::unknown_uri().into_response();
+    };
+    let document = Document::parse(page);
+    respond_html(&layout(page.title(), "", Some((page, &document)), &document.html), headers)
+}
+
+fn respond_html(content: &str, headers: &HeaderMap) -> Response {
+    ui::respond("page.html", content.as_bytes(), headers)
+}
+
+fn layout(title: &str, words: &str, current: Option<(&Page, &Document)>, content: &str) -> String {
+    let mut navigation = String::new();
+    for (group, pages) in GROUPS {
+        navigation.push_str(&format!("<h2>{group}</h2><ul>"));
+        for page in *pages {
+            let shown = current.filter(|(current, _)| current.name == page.name);
+            let mark = if shown.is_some() { " aria-current=\"page\"" } else { "" };
+            navigation.push_str(&format!("<li><a href=\"{}\"{mark}>{}</a>", page.address(), page.title()));
+            if let Some((_, document)) = shown {
+                navigation.push_str(&document.contents());
+            }
+            navigation.push_str("</li>");
+        }
+        navigation.push_str("</ul>");
+    }
+    // The content comes last, since it may contain placeholders such as `{title}`.
+    TEMPLATE
+        .replace("{version}", env!("CARGO_PKG_VERSION"))
+        .replace("{title}", title)
+        .replace("{navigation}", &navigation)
+        .replace("{words}", &escape(words).replace('{', "&#123;"))
+        .replace("{content}", content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::io::Write as _;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    /// All pages and files together, compressed.
+    const TOTAL_BYTES_MAX: usize = 400_000;
+
+    #[test]
+    fn embeds_every_page_within_size_limit() {
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+        let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
+        let existing = names.map(|name| format!("docs/{}", name.to_str().unwrap()));
+        let missing: Vec<String> =
+            existing.filter(|path| path.ends_with(".md") && address_of(path).is_none()).collect();
+        assert!(missing.is_empty(), "add {missing:?} to GROUPS in src/api/docs.rs");
+
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        let contents =
+            pages().map(|page| page.text.as_bytes()).chain(FILES.iter().map(|(_, content)| *content));
+        contents.for_each(|content| encoder.write_all(content).unwrap());
+        let total = encoder.finish().unwrap().len();
+        assert!(total <= TOTAL_BYTES_MAX, "{total} bytes");
+    }
+
+    /// Links to decision records are exempt, because those are not embedded in the binary.
+    #[test]
+    fn every_link_leads_to_existing_heading_or_file() {
+        let anchors: BTreeSet<String> = pages()
+            .flat_map(|page| {
+                Document::parse(page).sections.into_iter().map(move |section| (page, section.id))
+            })
+            .map(|(page, id)| format!("{}#{id}", page.address()))
+            .collect();
+        let mut broken = Vec::new();
+        for page in pages() {
+            let document = Document::parse(page);
+            broken.extend(document.unknown.into_iter().filter(|path| !path.starts_with("docs/decisions")));
+            for part in document.html.split("href=\"").skip(1) {
+                let link = part.split('"').next().unwrap();
+                let link =
+                    if link.starts_with('#') { format!("{}{link}", page.address()) } else { link.to_owned() };
+                if !link.contains("://") && link.contains('#') && !anchors.contains(&link) {
+                    broken.push(format!("{}: {link}", page.path));
+                }
+            }
+        }
+        assert!(broken.is_empty(), "{broken:#?}");
+    }
+
+    #[test]
+    fn marks_current_page_and_escapes_searched_words() {
+        let page = pages().find(|page| page.name == "jobs").unwrap();
+        let html = layout(page.title(), "", Some((page, &Document::parse(page))), "");
+        assert!(html.contains("<a href=\"jobs\" aria-current=\"page\">Jobs</a><ul>"), "{html}");
+        let html = layout("Search", "\"><script>{content}", None, "found");
+        assert!(html.contains("value=\"&quot;&gt;&lt;script&gt;&#123;content}\""), "{html}");
+    }
+}

@@ -1,0 +1,192 @@
+//! Streams events of the history to clients as server-sent events.
+//!
+//! Each master streams from its own copy of the state. A reader has no queue, only a position in the history. If it is
+//! so slow that the history no longer has its next event, it is disconnected.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::ConnectInfo;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::connections::{Connection, OpenStream};
+use super::context::Context;
+use super::error::ApiError;
+use super::event_feed::{EncodedEvents, EventFeed};
+use super::headers::{FORWARDED_FOR, VIA};
+use crate::state::{ClusterState, EventId, PastEvent};
+use crate::store::StateStore;
+
+/// Media type of server-sent events.
+const EVENT_STREAM: &str = "text/event-stream";
+
+/// Idle time after which a keep-alive comment is sent. Marathon's clients expect one every 10 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// Largest part that is encoded at once, except for a single event.
+const PART_BYTES_MAX: usize = 64 * 1024;
+
+/// Events that are looked at for one part.
+const PART_EVENTS_MAX: usize = 1_024;
+
+/// A stream ends after this many keep-alive intervals without a leader, since this master may be partitioned.
+const LEADERLESS_PAUSES_MAX: u32 = 2;
+
+/// Encodes an event, if the client wants it.
+pub(super) type Encode = Box<dyn Fn(&PastEvent, &ClusterState, &mut String) + Send>;
+
+/// What a client wants to read.
+pub(super) struct Subscription {
+    /// Continues after this event; `None` starts with the next one.
+    pub(super) after: Option<EventId>,
+    /// Sent first.
+    pub(super) greeting: String,
+    /// Readers with equal filters get equal responses.
+    pub(super) filter: String,
+    pub(super) encode: Encode,
+}
+
+/// Whether the client explicitly asks for server-sent events.
+pub(super) fn is_requested(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut kinds = values.flat_map(|value| value.split(',')).filter_map(|kind| kind.split(';').next());
+    kinds.any(|kind| kind.trim().eq_ignore_ascii_case(EVENT_STREAM))
+}
+
+struct Reader {
+    store: Arc<dyn StateStore>,
+    feed: Arc<EventFeed>,
+    new_events: watch::Receiver<u64>,
+    shutdown: CancellationToken,
+    /// The latest event that the client has received or does not want.
+    cursor: EventId,
+    filter: Arc<str>,
+    encode: Encode,
+    leaderless_pauses: u32,
+    has_ended: bool,
+    _open: Option<OpenStream>,
+}
+
+pub(super) async fn respond(
+    context: &Context,
+    request: &Parts,
+    subscription: Subscription,
+) -> Result<Response, ApiError> {
+    let connection = request.extensions.get::<Arc<Connection>>();
+    let open = match connection.map(Connection::open_stream) {
+        None => None,
+        Some(Some(open)) => Some(open),
+        Some(None) => {
+            let message = "This master has too many open event streams. Close some, or use another master.";
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        }
+    };
+    let Subscription { after, greeting, filter, encode } = subscription;
+    let view = context.read(/* stale */ true).await?;
+    let reader = Reader {
+        store: Arc::clone(context.store()),
+        feed: Arc::clone(&context.events),
+        new_events: context.events.subscribe(context.store()),
+        shutdown: request.extensions.get::<CancellationToken>().cloned().unwrap_or_default(),
+        cursor: after.unwrap_or_else(|| EventId::end_of(view.history.latest_index())),
+        filter: filter.into(),
+        encode,
+        leaderless_pauses: 0,
+        has_ended: false,
+        _open: open,
+    };
+    let greeting = stream::iter((!greeting.is_empty()).then(|| Bytes::from(greeting)));
+    let parts = stream::unfold(reader, async |mut reader| Some((reader.next().await?, reader)));
+    let headers = [(header::CONTENT_TYPE, "text/event-stream;charset=utf-8")];
+    Ok((headers, Body::from_stream(greeting.chain(parts).map(Ok::<_, Infallible>))).into_response())
+}
+
+impl Reader {
+    /// The next part of the response. `None` ends it.
+    async fn next(&mut self) -> Option<Bytes> {
+        if self.has_ended {
+            return None;
+        }
+        loop {
+            self.new_events.borrow_and_update();
+            while let Some(part) = self.next_part() {
+                self.cursor = part.to;
+                if !part.text.is_empty() {
+                    return Some(part.text);
+                }
+                tokio::task::yield_now().await;
+            }
+            if self.has_ended {
+                return self.end_because("this client reads too slowly and has missed events");
+            }
+            tokio::select! {
+                biased;
+                () = self.shutdown.cancelled() => return self.end_because("this master is stopping"),
+                changed = self.new_events.changed() => {
+                    if changed.is_err() {
+                        return self.end_because("this master is stopping");
+                    }
+                }
+                () = tokio::time::sleep(KEEP_ALIVE) => {
+                    let has_leader = self.store.leadership().borrow().leader.is_some();
+                    self.leaderless_pauses = if has_leader { 0 } else { self.leaderless_pauses + 1 };
+                    if self.leaderless_pauses >= LEADERLESS_PAUSES_MAX {
+                        return self.end_because("this master has no contact with a leader");
+                    }
+                    return Some(Bytes::from_static(b":\r\n"));
+                }
+            }
+        }
+    }
+
+    /// Events after the cursor. Most readers are at the same position, so one of them encodes for all. `None` if there
+    /// are no more, or if some are missing.
+    fn next_part(&mut self) -> Option<EncodedEvents> {
+        if let Some(part) = self.feed.part(&self.filter, self.cursor) {
+            return Some(part);
+        }
+        let view = self.store.snapshot();
+        if self.cursor.index < view.history.complete_after() {
+            self.has_ended = true;
+            return None;
+        }
+        let (mut text, mut to) = (String::new(), self.cursor);
+        for past in view.history.after(self.cursor).take(PART_EVENTS_MAX) {
+            (self.encode)(&past, &view, &mut text);
+            to = past.id;
+            if text.len() >= PART_BYTES_MAX {
+                break;
+            }
+        }
+        if to == self.cursor {
+            return None;
+        }
+        let part =
+            EncodedEvents { filter: Arc::clone(&self.filter), from: self.cursor, to, text: text.into() };
+        self.feed.add_part(part.clone());
+        Some(part)
+    }
+
+    fn end_because(&mut self, reason: &str) -> Option<Bytes> {
+        self.has_ended = true;
+        Some(format!(": the stream ends: {reason}; connect again\r\n").into())
+    }
+}
+
+/// Address of the client, also if another master has forwarded the request.
+pub(super) fn client_ip(request: &Parts) -> String {
+    let forwarded = request.headers.get(FORWARDED_FOR).filter(|_| request.headers.contains_key(VIA));
+    if let Some(first) = forwarded.and_then(|value| value.to_str().ok()?.split(',').next()) {
+        return first.trim().to_owned();
+    }
+    let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
+    peer.map(|ConnectInfo(peer)| peer.ip().to_string()).unwrap_or_default()
+}

@@ -1,0 +1,211 @@
+//! Requests of this master to the HTTP servers of agents.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, Request, StatusCode, header};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::timeout;
+
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::domain::{AgentInfo, TaskId};
+use crate::env::{self, net::TcpStream};
+use crate::state::{AgentAvailability, ClusterState};
+
+/// Longest wait for the agent to respond.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum duration of an HTTP exchange with an agent, such as following the output of a task.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// Longest wait for this master's copy of the state to include a new task.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of agents that are asked for the output of a task that the state no longer contains.
+const AGENTS_ASKED_MAX: usize = 200;
+/// Longest error message of an agent.
+const MESSAGE_BYTES_MAX: usize = 4096;
+
+/// Path of a resource of a task on its agent.
+pub(super) fn task_path(task: &TaskId, resource: &str) -> String {
+    format!("/v1/tasks/{}/{resource}", utf8_percent_encode(task.as_str(), NON_ALPHANUMERIC))
+}
+
+/// Sends a request to an agent and returns its successful response. The body may continue for [`EXCHANGE_TIMEOUT`]. With
+/// `upgrade`, requests another protocol for the connection.
+pub(super) async fn request(
+    agent: &AgentInfo,
+    method: Method,
+    path: &str,
+    client_headers: &HeaderMap,
+    upgrade: Option<&str>,
+) -> Result<hyper::Response<Incoming>, ApiError> {
+    let address = http_address(agent);
+    let mut request = Request::builder().method(method).uri(path).header(header::HOST, &address);
+    // Agents and masters have the same users.
+    if let Some(authorization) = client_headers.get(header::AUTHORIZATION) {
+        request = request.header(header::AUTHORIZATION, authorization);
+    }
+    if let Some(protocol) = upgrade {
+        request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+    }
+    let response = send(&address, request).await.map_err(|error| {
+        let message = format!(
+            "Cannot reach agent {} at {address}: {error}. Check that it is running, and that its --http is an \
+             address that masters can connect to.",
+            agent.hostname
+        );
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
+    })?;
+    let expected = if upgrade.is_some() { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::OK };
+    if response.status() == expected { Ok(response) } else { Err(error_of(agent, response).await) }
+}
+
+async fn send(
+    address: &str,
+    request: axum::http::request::Builder,
+) -> Result<hyper::Response<Incoming>, String> {
+    let exchange = async {
+        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+        // Keystrokes are sent one by one.
+        let _ = stream.set_nodelay(true);
+        let connected = handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
+        // Ends with the exchange. Errors also end the response body, where they are handled.
+        env::spawn(async move {
+            let _ = timeout(EXCHANGE_TIMEOUT, connection.with_upgrades()).await;
+        });
+        let request = request.body(Body::empty()).map_err(|error| error.to_string())?;
+        sender.send_request(request).await.map_err(|error| error.to_string())
+    };
+    timeout(AGENT_TIMEOUT, exchange)
+        .await
+        .unwrap_or_else(|_| Err(format!("no response within {} s", AGENT_TIMEOUT.as_secs())))
+}
+
+async fn error_of(agent: &AgentInfo, response: hyper::Response<Incoming>) -> ApiError {
+    let status = response.status();
+    let text = match Limited::new(response.into_body(), MESSAGE_BYTES_MAX).collect().await {
+        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
+        Err(_) => status.to_string(),
+    };
+    match status {
+        StatusCode::UNAUTHORIZED => {
+            let message = format!(
+                "Agent {} refused the user of this request. Give agents the same --http-credentials as masters.",
+                agent.hostname
+            );
+            ApiError::new(StatusCode::BAD_GATEWAY, message)
+        }
+        _ => ApiError::new(status, format!("Agent {}: {text}", agent.hostname)),
+    }
+}
+
+/// The agent of a task, live or ended.
+pub(super) async fn find_agent(context: &Context, task: &TaskId) -> Result<Arc<AgentInfo>, ApiError> {
+    let found = wait_for(context, |state| agent_of(state, task)).await?;
+    found.ok_or_else(|| ApiError::missing(format!("Task '{task}' does not exist")))
+}
+
+/// `task` may also be the id of a container of a pod.
+fn agent_of(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
+    let task = &task.without_container();
+    let agent = match state.task(task) {
+        Some((_, row)) => &row.agent,
+        // The latest failed task of each app, which may have been replaced since, or a task of a job.
+        None => {
+            let mut failures = state.apps.values().filter_map(|row| row.last_failure.as_ref());
+            let failure = failures.find(|failure| failure.task == *task).map(|failure| &failure.agent);
+            failure.or_else(|| state.ended_run_task(task).map(|task| &task.agent))?
+        }
+    };
+    state.agents.get(agent).map(|agent| Arc::clone(&agent.info))
+}
+
+/// Whether a later task of the same instance exists. The state then never contains this one again.
+fn is_replaced(state: &ClusterState, task: &TaskId) -> bool {
+    let Some((instance, attempt)) = task.parts() else { return false };
+    let latest = state.instances.get(&instance).and_then(|row| row.task.as_ref());
+    latest.is_some_and(|latest| latest.attempt > attempt)
+}
+
+/// Sends a GET request about a task to its agent. If the state no longer contains the task, asks all agents: one of them
+/// may still have its output.
+pub(super) async fn request_about(
+    context: &Context,
+    task: &TaskId,
+    path: &str,
+    client_headers: &HeaderMap,
+) -> Result<hyper::Response<Incoming>, ApiError> {
+    let find = |state: &ClusterState| match agent_of(state, task) {
+        None if !is_replaced(state, task) => None,
+        agent => Some(agent),
+    };
+    if let Some(agent) = wait_for(context, find).await?.flatten() {
+        return request(&agent, Method::GET, path, client_headers, None).await;
+    }
+    let view = context.read(/* stale */ true).await?;
+    let reachable = view.agents.values().filter(|row| row.availability == AgentAvailability::Registered);
+    let agents: Vec<_> = reachable.take(AGENTS_ASKED_MAX).map(|row| Arc::clone(&row.info)).collect();
+    drop(view);
+    let requests = agents.iter().map(|agent| request(agent, Method::GET, path, client_headers, None));
+    let mut responses = requests.collect::<FuturesUnordered<_>>();
+    while let Some(response) = responses.next().await {
+        if response.is_ok() {
+            return response;
+        }
+    }
+    Err(ApiError::missing(format!("Task '{task}' does not exist, and no agent has its output")))
+}
+
+/// Waits up to [`REPLICATION_TIMEOUT`] until `find` finds something in this master's copy of the state.
+pub(super) async fn wait_for<T>(
+    context: &Context,
+    find: impl Fn(&ClusterState) -> Option<T>,
+) -> Result<Option<T>, ApiError> {
+    let mut applied = context.store().applied_index();
+    let search = async {
+        loop {
+            if let Some(found) = find(&*context.read(/* stale */ true).await?) {
+                return Ok(Some(found));
+            }
+            if applied.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    timeout(REPLICATION_TIMEOUT, search).await.unwrap_or(Ok(None))
+}
+
+/// Address of the agent's HTTP server. An agent that listens on all interfaces is reached by its host name.
+fn http_address(agent: &AgentInfo) -> String {
+    match agent.http.rsplit_once(':') {
+        Some(("0.0.0.0" | "[::]", port)) => format!("{}:{port}", agent.hostname),
+        _ => agent.http.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testkit::an_agent;
+
+    #[test]
+    fn reaches_agent_on_all_interfaces_by_host_name() {
+        let address = |http: &str| {
+            http_address(&AgentInfo {
+                http: http.to_owned(),
+                hostname: "h1".to_owned(),
+                ..an_agent("a").info()
+            })
+        };
+        assert_eq!(address("0.0.0.0:5051"), "h1:5051");
+        assert_eq!(address("[::]:5051"), "h1:5051");
+        assert_eq!(address("10.0.0.1:5051"), "10.0.0.1:5051");
+    }
+}

@@ -1,0 +1,262 @@
+//! `GET /v1/apps/{id}/logs`: output of all instances of an app, from their agents.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use super::logs::{self, LOG_PARAMETERS};
+use super::{agent_client, allow_only};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::{Query, path_after};
+use crate::api::write_request;
+use crate::domain::{AppId, TaskId, TaskState, Timestamp};
+use crate::state::ClusterState;
+
+/// Instances whose output is sent at the same time.
+const INSTANCES_MAX: usize = 50;
+/// Interval at which new instances of a followed app are looked for.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer lines are divided.
+const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// A line with the time at which it was written, if known, and its line break.
+type Line = (Option<Timestamp>, Bytes);
+type Lines = BoxStream<'static, Result<Line, axum::Error>>;
+
+pub(in crate::api) async fn stream(
+    State(context): State<Context>,
+    query: Query,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let path = path_after(&uri, "/v1/apps/");
+    let app = path.strip_suffix("/logs").and_then(|id| AppId::parse(id).ok());
+    let app = app.ok_or_else(ApiError::unknown_uri)?;
+    allow_only(&query, &LOG_PARAMETERS)?;
+    let permit = logs::permit()?;
+    let find = |state: &ClusterState| state.apps.contains(&app).then_some(());
+    let missing = || ApiError::missing_app(&app);
+    agent_client::wait_for(&context, find).await?.ok_or_else(missing)?;
+
+    let (tasks, note) = select_tasks(&*context.read(/* stale */ true).await?, &app, &query)?;
+    let has_prefix = tasks.len() > 1;
+    let follower = Follower {
+        shown: tasks.iter().cloned().collect(),
+        query: logs::agent_query(&query),
+        with_times: query.flag("timestamps", false),
+        context,
+        headers,
+        app,
+    };
+    let mut outputs = Vec::new();
+    for (task, output) in
+        tasks.iter().zip(join_all(tasks.iter().map(|task| follower.open(task, has_prefix))).await)
+    {
+        match output {
+            // One agent that cannot be reached does not hide the output of the others.
+            Err(error) if has_prefix => outputs.push(follower.note(task, &error)),
+            output => outputs.push(output?),
+        }
+    }
+    let parts = if query.flag("follow", false) { follower.follow(outputs) } else { merge(outputs) };
+    let mut response = logs::continuing(parts, permit);
+    write_request::warn(&mut response, note.as_slice());
+    Ok(response)
+}
+
+/// The tasks whose output was requested, and a note if there are others.
+fn select_tasks(
+    state: &ClusterState,
+    app: &AppId,
+    query: &Query,
+) -> Result<(Vec<TaskId>, Option<String>), ApiError> {
+    let (is_previous, is_followed) = (query.flag("previous", false), query.flag("follow", false));
+    let mut running = started_tasks(state, app, false);
+    if !is_previous && (is_followed || !running.is_empty()) {
+        let count = running.len();
+        running.truncate(INSTANCES_MAX);
+        let note = format!("this is the output of {INSTANCES_MAX} of {count} instances");
+        return Ok((running, (count > INSTANCES_MAX).then_some(note)));
+    }
+    let problem = if is_previous { "no task has ended" } else { "no instance is running" };
+    let missing = || ApiError::missing(format!("App '{app}' has no output: {problem}"));
+    let task = last_ended_task(state, app).ok_or_else(missing)?;
+    let note = format!("no instance of {app} is running; this is the output of the last task that ended");
+    Ok((vec![task.clone()], (!is_previous).then_some(note)))
+}
+
+/// The latest task that was not stopped by platformd, but failed or ended without an error.
+fn last_ended_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a TaskId> {
+    let failed = state.apps.get(app)?.last_failure.as_ref();
+    // `latest_failure` also covers tasks that ended without an error, but not tasks of earlier app definitions.
+    let ended = state.latest_failure(app).filter(|ended| failed.is_none_or(|failed| failed.at <= ended.at));
+    ended.map(|ended| &ended.task).or_else(|| failed.map(|failed| &failed.task))
+}
+
+/// Tasks that have started, oldest first.
+fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<TaskId> {
+    let tasks = state.app_instances(app).filter_map(|row| row.task.as_ref());
+    let has_started = |state| {
+        !matches!(state, TaskState::Staging | TaskState::Starting) && (with_ended || !state.is_terminal())
+    };
+    let mut tasks: Vec<_> = tasks.filter(|task| has_started(task.status.state)).collect();
+    tasks.sort_by_key(|task| (task.staged_at, task.id.clone()));
+    tasks.into_iter().map(|task| task.id.clone()).collect()
+}
+
+const INTERRUPTED: &[u8] =
+    b"[the output of an instance was interrupted; request the logs again to follow it]\n";
+
+/// Opens the outputs of single tasks.
+struct Follower {
+    context: Context,
+    headers: HeaderMap,
+    app: AppId,
+    /// Query for agents.
+    query: String,
+    with_times: bool,
+    shown: BTreeSet<TaskId>,
+}
+
+impl Follower {
+    async fn open(&self, task: &TaskId, has_prefix: bool) -> Result<Lines, ApiError> {
+        let path = agent_client::task_path(task, &format!("logs?{}&timestamps=true", self.query));
+        let response = agent_client::request_about(&self.context, task, &path, &self.headers).await?;
+        let prefix = if has_prefix { self.prefix(task) } else { Arc::from("") };
+        let with_times = self.with_times;
+        let lines = lines(Body::new(response.into_body()).into_data_stream());
+        Ok(lines
+            .map_ok(move |(at, text)| (at, with_prefix(&prefix, at.filter(|_| with_times), &text)))
+            .boxed())
+    }
+
+    fn prefix(&self, task: &TaskId) -> Arc<str> {
+        // The last part of the instance's UUID, as in the output of the command line.
+        let instance = task.parts().map(|(instance, _)| instance.as_str().to_owned()).unwrap_or_default();
+        let start = instance.len().saturating_sub(8);
+        format!("{} | ", instance.get(start..).unwrap_or_default()).into()
+    }
+
+    fn note(&self, task: &TaskId, error: &ApiError) -> Lines {
+        let text = format!("{}[no output: {}]\n", self.prefix(task), error.message());
+        stream::iter([Ok((None, Bytes::from(text)))]).boxed()
+    }
+
+    /// Returns all lines as they arrive, including those of new instances.
+    fn follow(self, outputs: Vec<Lines>) -> BoxStream<'static, Result<Bytes, axum::Error>> {
+        let mut refresh = interval_at(Instant::now() + REFRESH_INTERVAL, REFRESH_INTERVAL);
+        refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let all: SelectAll<Lines> = stream::select_all(outputs);
+        let next = |(mut follower, mut all, mut refresh): (Self, SelectAll<Lines>, Interval)| async move {
+            loop {
+                tokio::select! {
+                    Some(line) = all.next() => {
+                        // A lost agent ends only its own output.
+                        let text = line.map_or(Bytes::from_static(INTERRUPTED), |(_, text)| text);
+                        return Some((Ok(text), (follower, all, refresh)));
+                    }
+                    _ = refresh.tick() => follower.add_new(&mut all).await,
+                }
+            }
+        };
+        stream::unfold((self, all, refresh), next).boxed()
+    }
+
+    /// Also includes tasks that have ended since the last call.
+    async fn add_new(&mut self, all: &mut SelectAll<Lines>) {
+        let Ok(view) = self.context.read(/* stale */ true).await else { return };
+        let new: Vec<TaskId> = started_tasks(&view, &self.app, true);
+        for task in new.into_iter().filter(|task| !self.shown.contains(task)).collect::<Vec<_>>() {
+            if all.len() >= INSTANCES_MAX {
+                return;
+            }
+            // Shown from its beginning.
+            "follow=true".clone_into(&mut self.query);
+            let has_prefix = !self.shown.is_empty();
+            self.shown.insert(task.clone());
+            match self.open(&task, has_prefix).await {
+                Ok(output) => all.push(output),
+                Err(error) => all.push(self.note(&task, &error)),
+            }
+        }
+    }
+}
+
+fn with_prefix(prefix: &str, at: Option<Timestamp>, text: &[u8]) -> Bytes {
+    let at = at.map(|at| format!("{at} ")).unwrap_or_default();
+    [prefix.as_bytes(), at.as_bytes(), text].concat().into()
+}
+
+/// Splits the response of an agent into lines, each with a time.
+fn lines(parts: impl futures_util::Stream<Item = Result<Bytes, axum::Error>> + Send + 'static) -> Lines {
+    let state = (parts.boxed(), BytesMut::new());
+    stream::try_unfold(state, |(mut parts, mut rest)| async move {
+        loop {
+            let end = rest.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
+            if let Some(end) = end.or_else(|| (rest.len() >= LINE_BYTES_MAX).then_some(rest.len())) {
+                let line = parse_line(rest.split_to(end).freeze());
+                return Ok(Some((line, (parts, rest))));
+            }
+            match parts.next().await.transpose()? {
+                Some(part) => rest.extend_from_slice(&part),
+                None if rest.is_empty() => return Ok(None),
+                None => rest.extend_from_slice(b"\n"),
+            }
+        }
+    })
+    .boxed()
+}
+
+/// Splits `2026-01-31T12:00:00.123Z text`, or `- text` if the time is unknown.
+fn parse_line(line: Bytes) -> Line {
+    let end = line.iter().position(|byte| *byte == b' ').unwrap_or(0);
+    let first = line.get(..end).and_then(|first| std::str::from_utf8(first).ok()).unwrap_or_default();
+    let at = Timestamp::parse(first);
+    if at.is_some() || first == "-" { (at, line.slice(end + 1..)) } else { (None, line) }
+}
+
+/// Merges complete outputs by time.
+fn merge(outputs: Vec<Lines>) -> BoxStream<'static, Result<Bytes, axum::Error>> {
+    let heads: Vec<Option<Line>> = outputs.iter().map(|_| None).collect();
+    stream::try_unfold((outputs, heads), |(mut outputs, mut heads)| async move {
+        for (head, output) in heads.iter_mut().zip(&mut outputs) {
+            if head.is_none() {
+                *head = output.next().await.transpose()?;
+            }
+        }
+        let times = heads.iter_mut().filter(|head| head.is_some());
+        let earliest = times.min_by_key(|head| head.as_ref().and_then(|(at, _)| *at));
+        Ok(earliest.and_then(Option::take).map(|(_, text)| (text, (outputs, heads))))
+    })
+    .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn output(text: &'static str) -> Lines {
+        // Parts of three bytes, as a connection may deliver them.
+        let parts: Vec<_> = text.as_bytes().chunks(3).map(|part| Ok(Bytes::from_static(part))).collect();
+        lines(stream::iter(parts))
+    }
+
+    #[tokio::test]
+    async fn merges_outputs_by_time() {
+        let one = output("2026-01-31T12:00:01.000Z a 1\n2026-01-31T12:00:04.000Z a 4\n- unknown time\n");
+        let other = output("2026-01-31T12:00:02.000Z b 2\n2026-01-31T12:00:05.000Z b 5");
+        let merged: Vec<Bytes> = merge(vec![one, other]).try_collect().await.unwrap();
+        assert_eq!(merged.concat(), b"a 1\nb 2\na 4\nunknown time\nb 5\n");
+    }
+}

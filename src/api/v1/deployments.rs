@@ -1,0 +1,109 @@
+//! `/v1/deployments`: running deployments with the progress of each upgrade, and the latest ones that have ended.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Map, Value, json};
+
+use super::allow_only;
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::Query;
+use crate::api::wire::decode::into_map;
+use crate::api::wire::failure::failures_json;
+use crate::api::wire::rollout::{ended_json, running_json};
+use crate::domain::{DeploymentId, Timestamp};
+use crate::env::blocking;
+use crate::state::ClusterState;
+
+/// `GET /v1/deployments`: running deployments, or with `ended=true` the latest that have ended.
+pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    allow_only(&query, &["ended", "stale"])?;
+    let view = context.read(query.is_stale()).await?;
+    let (now, are_ended) = (context.now().max(view.now), query.flag("ended", false));
+    let work = move || {
+        let deployments: Vec<Value> = if are_ended {
+            view.ended_deployments.values().map(|row| ended_json(row)).collect()
+        } else {
+            view.deployments.values().map(|row| running_json(&view, row, now)).collect()
+        };
+        json!({ "index": view.index, "deployments": deployments })
+    };
+    Ok(Json(blocking(work).await).into_response())
+}
+
+/// `GET /v1/deployments/{id}`: a running deployment, or one of the latest that have ended.
+pub(in crate::api) async fn show(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &["stale"])?;
+    let view = context.read(query.is_stale()).await?;
+    let now = context.now().max(view.now);
+    let body = deployment_json(&view, &DeploymentId::new(&*id), now).ok_or_else(|| missing(&id))?;
+    Ok(Json(body).into_response())
+}
+
+/// `POST /v1/deployments/{id}/promote`: ends the wait of a canary, or of old instances that are kept for a while.
+pub(in crate::api) async fn promote(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &[])?;
+    context.service.promote(&DeploymentId::new(&*id)).await?;
+    changed(&context, &id)
+}
+
+/// `POST /v1/deployments/{id}/pause`: stops the upgrade until it is resumed.
+pub(in crate::api) async fn pause(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &[])?;
+    context.service.set_paused(&DeploymentId::new(&*id), true).await?;
+    changed(&context, &id)
+}
+
+/// `POST /v1/deployments/{id}/resume`
+pub(in crate::api) async fn resume(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &[])?;
+    context.service.set_paused(&DeploymentId::new(&*id), false).await?;
+    changed(&context, &id)
+}
+
+fn changed(context: &Context, id: &str) -> Result<Response, ApiError> {
+    let view = context.store().snapshot();
+    let now = context.now().max(view.now);
+    let body = deployment_json(&view, &DeploymentId::new(id), now).ok_or_else(|| missing(id))?;
+    Ok(Json(body).into_response())
+}
+
+/// Includes the failures of its tasks, which are kept for longer than other details of ended deployments.
+fn deployment_json(state: &ClusterState, id: &DeploymentId, now: Timestamp) -> Option<Map<String, Value>> {
+    let failures = state.failures.get(id);
+    let ended = || state.ended_deployments.values().find(|ended| ended.deployment.id == *id);
+    let known = match state.deployments.get(id) {
+        Some(row) => Some(running_json(state, row, now)),
+        None => ended().map(|ended| ended_json(ended)),
+    };
+    let forgotten = || {
+        let version = failures?.version.to_string();
+        Some(json!({ "id": id.as_str(), "version": version, "status": "ended" }))
+    };
+    let mut fields = into_map(known.or_else(forgotten)?);
+    fields.extend(failures_json(state, failures.map(|failures| &**failures)));
+    Some(fields)
+}
+
+fn missing(id: &str) -> ApiError {
+    let message = format!("deployment '{id}' neither runs nor is one of the latest that have ended");
+    ApiError::new(StatusCode::NOT_FOUND, message)
+}

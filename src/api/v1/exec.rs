@@ -1,0 +1,98 @@
+//! `POST /v1/tasks/{id}/exec`: runs a command in a task. The connection changes to the protocol of `protocol::exec`.
+//!
+//! Every master responds itself. The agent refuses the command unless this master proves its role.
+
+use std::future::Future;
+use std::io;
+use std::time::Duration;
+
+use axum::extract::{Path, Request, State};
+use axum::http::{HeaderName, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::future::{Either, select};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::{agent_client, allow_only};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::Query;
+use crate::domain::TaskId;
+use crate::env;
+use crate::protocol::{EXEC_PROTOCOL, ExecRequest};
+use crate::transport::Connection;
+
+/// Concurrent commands. Each one uses two connections.
+const COMMANDS_MAX: usize = 256;
+/// Longest wait for the request of a client after its connection was upgraded.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for one side to close its connection after the other one has.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+static COMMANDS: Semaphore = Semaphore::const_new(COMMANDS_MAX);
+
+pub(in crate::api) async fn run(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &[])?;
+    if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != EXEC_PROTOCOL) {
+        let message = format!("Expected an upgrade to {EXEC_PROTOCOL}. Use 'platformd exec'.");
+        return Err(ApiError::new(StatusCode::UPGRADE_REQUIRED, message));
+    }
+    let permit = COMMANDS.try_acquire().map_err(|_| {
+        let message =
+            format!("This master already runs {COMMANDS_MAX} commands in tasks. Use another master.");
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    })?;
+    let task = TaskId::new(id.as_str());
+    let agent = agent_client::find_agent(&context, &task).await?;
+    let response = agent_client::request(
+        &agent,
+        axum::http::Method::POST,
+        "/v1/exec",
+        request.headers(),
+        Some(EXEC_PROTOCOL),
+    );
+    let unreachable = |error: &dyn std::error::Error| {
+        let message = format!("Agent {} refused the connection: {error}.", agent.hostname);
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
+    };
+    let stream = hyper::upgrade::on(response.await?).await.map_err(|error| unreachable(&error))?;
+    let agent_connection = context.security.authenticate_agent(TokioIo::new(stream)).await;
+    let agent_connection = agent_connection.map_err(|error| unreachable(&error))?;
+    env::spawn(forward(hyper::upgrade::on(&mut request), agent_connection, task, permit));
+    let headers: [(HeaderName, &str); 2] =
+        [(header::CONNECTION, "upgrade"), (header::UPGRADE, EXEC_PROTOCOL)];
+    Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
+}
+
+async fn forward(client: OnUpgrade, agent: Connection, task: TaskId, _permit: SemaphorePermit<'static>) {
+    if let Err(error) = try_forward(client, agent, task).await {
+        tracing::debug!(%error, "connection for a command in a task ended early");
+    }
+}
+
+/// Copies messages in both directions until both sides have closed their connections.
+async fn try_forward(client: OnUpgrade, mut agent: Connection, task: TaskId) -> io::Result<()> {
+    let client = client.await.map_err(io::Error::other)?;
+    let mut client = Connection::upgraded(TokioIo::new(client));
+    let request = timeout(REQUEST_TIMEOUT, client.receive::<ExecRequest>()).await??;
+    let Some(request) = request else { return Ok(()) };
+    agent.send(&ExecRequest { task, ..request }).await?;
+    let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), agent.split());
+    let input = Box::pin(from_client.forward_to(to_agent));
+    let output = Box::pin(from_agent.forward_to(to_client));
+    match select(input, output).await {
+        Either::Left((result, output)) => result.and(within_close_timeout(output).await),
+        Either::Right((result, input)) => result.and(within_close_timeout(input).await),
+    }
+}
+
+async fn within_close_timeout(rest: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    timeout(CLOSE_TIMEOUT, rest).await?
+}

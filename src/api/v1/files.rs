@@ -1,0 +1,35 @@
+//! `GET /v1/tasks/{id}/files?path=`: directories and files in the sandbox of a task, from its agent.
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Method, header};
+use axum::response::Response;
+
+use super::{agent_client, allow_only, logs};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::Query;
+use crate::domain::TaskId;
+
+pub(in crate::api) async fn read(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &["path"])?;
+    let permit = logs::permit()?;
+    let task = TaskId::new(id);
+    let agent = agent_client::find_agent(&context, &task).await?;
+    let query = [("path", query.get("path").unwrap_or_default())];
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
+    let path = agent_client::task_path(&task, &format!("files?{query}"));
+    let (parts, body) = agent_client::request(&agent, Method::GET, &path, &headers, None).await?.into_parts();
+    let mut response = logs::continuing(Body::new(body).into_data_stream(), permit);
+    for name in [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CONTENT_DISPOSITION] {
+        if let Some(value) = parts.headers.get(&name) {
+            response.headers_mut().insert(name, value.clone());
+        }
+    }
+    Ok(response)
+}

@@ -1,0 +1,67 @@
+//! `GET /v1/instances`: where every instance runs, and in which state.
+//!
+//! The rows refer to lists of apps, agents and states by position, so that a response with 10,000 instances has less than
+//! 200 kB.
+
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use super::allow_only;
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::etag::ETag;
+use crate::api::extract::{JSON, Query};
+use crate::env::blocking;
+use crate::state::{ClusterState, InstanceState};
+
+#[derive(Serialize)]
+struct Instances<'a> {
+    index: u64,
+    apps: Vec<&'a str>,
+    agents: Vec<&'a str>,
+    states: [&'static str; 6],
+    /// Positions of the app, the agent (null if pending) and the state.
+    instances: Vec<(usize, Option<usize>, u8)>,
+}
+
+pub(in crate::api) async fn list(
+    State(context): State<Context>,
+    query: Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &["stale"])?;
+    let view = context.read(query.is_stale()).await?;
+    // A new or restored cluster repeats indexes.
+    let tag = ETag::of(format!("{:?} {} {}", view.cluster, view.epoch, view.index).as_bytes());
+    if tag.is_known(&headers) {
+        return Ok(tag.respond(&headers, || ().into_response()));
+    }
+    let body = blocking(move || serde_json::to_vec(&Instances::of(&view)).unwrap_or_default()).await;
+    Ok(tag.respond(&headers, || ([(header::CONTENT_TYPE, JSON)], body).into_response()))
+}
+
+impl<'a> Instances<'a> {
+    fn of(state: &'a ClusterState) -> Self {
+        let agents: Vec<&str> = state.agents.values().map(|row| row.info.id.as_str()).collect();
+        let agent_positions: BTreeMap<&str, usize> =
+            agents.iter().enumerate().map(|(position, id)| (*id, position)).collect();
+        let (mut apps, mut app_positions) = (Vec::new(), BTreeMap::new());
+        let mut instances = Vec::new();
+        for row in state.instances.values() {
+            let Some(instance_state) = state.instance_state(row) else { continue };
+            let app = *app_positions.entry(&row.app).or_insert_with(|| {
+                apps.push(row.app.as_str());
+                apps.len() - 1
+            });
+            let task = row.task.as_ref().filter(|task| task.is_live());
+            let agent = task.and_then(|task| agent_positions.get(task.agent.as_str()).copied());
+            instances.push((app, agent, instance_state as u8));
+        }
+        let states = InstanceState::ALL.map(InstanceState::as_str);
+        Self { index: state.index, apps, agents, states, instances }
+    }
+}

@@ -1,0 +1,211 @@
+//! `GET /v1/usage`: CPUs and memory that apps and agents use at the moment, and the requests that apps get, as the agents
+//! measure them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, Limited};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{agent_client, allow_only};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::Query;
+use crate::domain::{AgentInfo, AppId, Resources, TaskId};
+use crate::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
+
+/// Agents that are asked at the same time. Each takes half a second.
+const CONCURRENT_MAX: usize = 256;
+/// Longest wait for an agent.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Largest response of an agent: enough for ten thousand tasks.
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+#[derive(Deserialize)]
+struct AgentUsage {
+    tasks: Vec<TaskUsage>,
+    /// `None` without a proxy.
+    #[serde(default)]
+    traffic: Option<RecentTraffic>,
+}
+
+#[derive(Deserialize)]
+struct TaskUsage {
+    id: String,
+    cpus: f64,
+    /// In MiB.
+    mem: f64,
+}
+
+/// Requests per second, from all proxies.
+#[derive(Default)]
+struct TrafficSum {
+    requests: f64,
+    errors: f64,
+    connections: f64,
+    durations: DurationHistogram,
+}
+
+impl TrafficSum {
+    fn add(&mut self, app: &AppTraffic, millis: u64) {
+        let count = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
+        let rate = |events| count(events) * 1000.0 / count(millis.max(1000));
+        self.requests += rate(app.requests);
+        self.errors += rate(app.errors);
+        self.connections += rate(app.connections);
+        self.durations.add(&app.durations);
+    }
+
+    fn json(&self) -> Value {
+        let millis = |share| self.durations.quantile(share).map(|time| round(time.as_secs_f64() * 1000.0));
+        json!({
+            "requestsPerSecond": round(self.requests),
+            "errorsPerSecond": round(self.errors),
+            "connectionsPerSecond": round(self.connections),
+            "p50Millis": millis(0.5),
+            "p99Millis": millis(0.99),
+        })
+    }
+}
+
+fn round(amount: f64) -> f64 {
+    (amount * 1000.0).round() / 1000.0
+}
+
+/// Sum over some tasks.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Sum {
+    tasks: usize,
+    cpus: f64,
+    mem: f64,
+    requested: Resources,
+}
+
+impl Sum {
+    fn add(&mut self, task: &TaskUsage, requested: &Resources) {
+        self.tasks += 1;
+        self.cpus += task.cpus;
+        self.mem += task.mem;
+        self.requested = self.requested.plus(requested);
+    }
+
+    fn json(&self, name: &str, total: &Resources) -> Value {
+        json!({
+            "name": name,
+            "tasks": self.tasks,
+            "used": { "cpus": round(self.cpus), "mem": round(self.mem) },
+            "totals": { "cpus": total.cpus.to_f64(), "mem": total.mem.to_f64() },
+        })
+    }
+}
+
+/// In the response, the `totals` of an agent are its resources. For an app, they are what its measured tasks request. With
+/// `app`, the response is about that app alone, and also has `instances`: its tasks.
+pub(in crate::api) async fn show(
+    State(context): State<Context>,
+    query: Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    allow_only(&query, &["app", "stale"])?;
+    let view = context.read(query.is_stale()).await?;
+    let agents = view.agents.values().filter(|row| row.takes_tasks()).map(|row| Arc::clone(&row.info));
+    let only = query.get("app");
+    let path = only.map_or_else(
+        || "/v1/usage".to_owned(),
+        |app| format!("/v1/usage?app={}", utf8_percent_encode(app, NON_ALPHANUMERIC)),
+    );
+    let requests: Vec<_> = agents.map(|agent| ask(agent, path.clone(), headers.clone())).collect();
+    let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
+    let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
+    let mut apps: BTreeMap<AppId, Sum> = BTreeMap::new();
+    let mut instances = Vec::new();
+    let (mut proxies, mut traffic) = (BTreeSet::new(), BTreeMap::<AppId, TrafficSum>::new());
+    while let Some((agent, response)) = responses.next().await {
+        let response = match response {
+            Ok(response) => response,
+            Err(reason) => {
+                unavailable.insert(agent.hostname.clone(), reason);
+                continue;
+            }
+        };
+        // The agents of `platformd dev` have the same proxy.
+        if let Some(RecentTraffic { proxy, millis, apps: received }) = response.traffic
+            && proxies.insert(proxy)
+        {
+            for app in received.iter().filter(|it| only.is_none_or(|only| only == it.app)) {
+                if let Ok(id) = AppId::parse(&app.app) {
+                    traffic.entry(id).or_default().add(app, millis);
+                }
+            }
+        }
+        let mut sum = Sum::default();
+        for task in &response.tasks {
+            let Some((instance, row)) = view.task(&TaskId::new(task.id.as_str())) else { continue };
+            if only.is_some_and(|only| only != instance.app.as_str()) {
+                continue;
+            }
+            sum.add(task, &row.resources);
+            apps.entry(instance.app.clone()).or_default().add(task, &row.resources);
+            if only.is_some() {
+                let mut usage = Sum::default();
+                usage.add(task, &row.resources);
+                let mut usage = usage.json(&task.id, &row.resources);
+                if let Some(fields) = usage.as_object_mut() {
+                    fields.insert("host".to_owned(), json!(agent.hostname));
+                }
+                instances.push(usage);
+            }
+        }
+        if only.is_none() || sum.tasks > 0 {
+            let row = sum.json(&agent.hostname, &agent.totals);
+            agents.insert((agent.hostname.clone(), agent.id.clone()), row);
+        }
+    }
+    for app in traffic.keys() {
+        apps.entry(app.clone()).or_default();
+    }
+    let apps = apps.iter().map(|(id, sum)| {
+        let mut row = sum.json(id.as_str(), &sum.requested);
+        if let (Some(fields), Some(traffic)) = (row.as_object_mut(), traffic.get(id)) {
+            fields.insert("traffic".to_owned(), traffic.json());
+        }
+        row
+    });
+    let unavailable = unavailable.iter().map(|(name, why)| json!({ "name": name, "reason": why }));
+    let mut body = json!({
+        "agents": agents.into_values().collect::<Vec<_>>(),
+        "apps": apps.collect::<Vec<_>>(),
+        "unavailable": unavailable.collect::<Vec<_>>(),
+    });
+    if let Some(fields) = body.as_object_mut().filter(|_| only.is_some()) {
+        fields.insert("instances".to_owned(), Value::Array(instances));
+    }
+    Ok((StatusCode::OK, Json(body)).into_response())
+}
+
+async fn ask(
+    agent: Arc<AgentInfo>,
+    path: String,
+    headers: HeaderMap,
+) -> (Arc<AgentInfo>, Result<AgentUsage, String>) {
+    let usage = read_usage(&agent, &path, &headers).await;
+    (agent, usage)
+}
+
+async fn read_usage(agent: &AgentInfo, path: &str, headers: &HeaderMap) -> Result<AgentUsage, String> {
+    let request = agent_client::request(agent, Method::GET, path, headers, None);
+    let response = timeout(AGENT_TIMEOUT, request).await.map_err(|_| "no response".to_owned())?;
+    let response = response.map_err(|error| error.message().to_owned())?;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    serde_json::from_slice(&body).map_err(|error| error.to_string())
+}

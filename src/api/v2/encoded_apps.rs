@@ -1,0 +1,78 @@
+//! Keeps encoded apps as long as the state does not change.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use super::apps::EmbedOptions;
+use crate::api::etag::ETag;
+use crate::domain::AppId;
+
+/// Maximum number of cached apps.
+const APPS_MAX: usize = 1_000;
+
+/// The body of a response to `GET /v2/apps/{id}`.
+#[derive(Clone)]
+pub(super) struct EncodedApp {
+    pub(super) text: Bytes,
+    pub(super) tag: ETag,
+}
+
+impl EncodedApp {
+    pub(super) fn new(text: String) -> Self {
+        Self { tag: ETag::of(text.as_bytes()), text: text.into() }
+    }
+}
+
+#[derive(Default)]
+pub struct EncodedApps(Mutex<Kept>);
+
+#[derive(Default)]
+struct Kept {
+    /// Log index at which all cached apps were encoded.
+    index: u64,
+    apps: HashMap<AppId, (EmbedOptions, EncodedApp)>,
+}
+
+impl EncodedApps {
+    pub(super) fn get(&self, index: u64, app: &AppId, embeds: EmbedOptions) -> Option<EncodedApp> {
+        let kept = self.lock();
+        let (own, encoded) = kept.apps.get(app).filter(|_| kept.index == index)?;
+        (*own == embeds).then(|| encoded.clone())
+    }
+
+    pub(super) fn keep(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
+        let mut kept = self.lock();
+        if index > kept.index {
+            *kept = Kept { index, apps: HashMap::new() };
+        }
+        if index == kept.index && kept.apps.len() < APPS_MAX {
+            kept.apps.insert(app.clone(), (embeds, encoded));
+        }
+    }
+
+    /// The data is valid after any panic.
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgets_apps_when_state_changes() {
+        let (apps, app) = (EncodedApps::default(), AppId::parse("/a").unwrap());
+        let embeds = EmbedOptions::default();
+        let text = |index| apps.get(index, &app, embeds).map(|encoded| encoded.text);
+        apps.keep(5, &app, embeds, EncodedApp::new("five".to_owned()));
+        assert_eq!((text(5), text(6)), (Some("five".into()), None));
+        let mut other = embeds;
+        assert!(other.add("tasks") && apps.get(5, &app, other).is_none());
+        apps.keep(6, &app, embeds, EncodedApp::new("six".to_owned()));
+        apps.keep(5, &app, embeds, EncodedApp::new("late".to_owned()));
+        assert_eq!((text(5), text(6)), (None, Some("six".into())));
+    }
+}

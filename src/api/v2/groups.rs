@@ -1,0 +1,240 @@
+//! Reads and changes groups.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+
+use super::app_lists::respond_from_list;
+use super::app_writes::{set_location, started_response};
+use super::apps::parse_version;
+use super::group_json::{GroupEmbeds, GroupTree};
+use crate::api::app_path::PathId;
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::{JSON, Query};
+use crate::api::group_path::GroupPath;
+use crate::api::wire::app::app_json;
+use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::deployment::step_json;
+use crate::api::wire::group::{GroupUpdate, GroupUpdateKind, decode_group};
+use crate::api::wire::pod::status_json;
+use crate::api::write_request::{WriteRequest, warn};
+use crate::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
+use crate::env::blocking;
+use crate::service::GroupEdit;
+use crate::state::ClusterState;
+
+/// `GET /v2/groups`, and everything below
+pub(in crate::api) async fn get(
+    State(context): State<Context>,
+    path: GroupPath,
+    query: Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    match path {
+        GroupPath::Group(group) => show(&context, group, &query, headers).await,
+        GroupPath::Apps(group) => apps(&context, group, &query, headers).await,
+        GroupPath::Versions(group) => versions(&context, &group, &query).await,
+        GroupPath::Version(group, version) => show_version(&context, &group, &version, &query).await,
+    }
+}
+
+async fn show(
+    context: &Context,
+    group: PathId,
+    query: &Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (embeds, warnings) = GroupEmbeds::of(query);
+    respond_from_list(context, query.is_stale(), (embeds.of_apps, warnings), move |list| {
+        let (state, id) = (&*list.view, group.as_str());
+        if !state.has_group(id) {
+            return Err(ApiError::missing_group(id));
+        }
+        let version = state.groups_version();
+        // Everything besides apps and pods changes only with the version.
+        let pods = list.pods_in_group(id).filter(|_| embeds.pods);
+        let pods: Vec<(AppId, String)> =
+            pods.map(|pod| (pod.app.clone(), status_json(state, pod).to_string())).collect();
+        let mut other_content = [&embeds.key()[..], id.as_bytes(), version.to_string().as_bytes()].concat();
+        pods.iter().for_each(|(_, text)| other_content.extend_from_slice(text.as_bytes()));
+        Ok(list.etag(&other_content).respond(&headers, || {
+            let mut text = Vec::with_capacity(if id == ROOT_GROUP { list.size() } else { 0 });
+            let tree = GroupTree::new(id, list.apps_in_group(id), state.stored_groups(id));
+            tree.with_pods(id, &pods).write(id, version, embeds, &mut text);
+            ([(header::CONTENT_TYPE, JSON)], text).into_response()
+        }))
+    })
+    .await
+}
+
+/// All apps below a group; none if it does not exist.
+async fn apps(
+    context: &Context,
+    group: PathId,
+    query: &Query,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (embeds, warnings) = GroupEmbeds::of(query);
+    respond_from_list(context, query.is_stale(), (embeds.of_apps, warnings), move |list| {
+        let texts: Vec<&[u8]> = list.apps_in_group(group.as_str()).map(|(_, text)| text).collect();
+        Ok(list.etag(group.as_str().as_bytes()).respond(&headers, || {
+            let text = [&b"["[..], &texts.join(&b','), b"]"].concat();
+            ([(header::CONTENT_TYPE, JSON)], text).into_response()
+        }))
+    })
+    .await
+}
+
+/// Versions at which the group existed, latest first.
+async fn versions(context: &Context, group: &PathId, query: &Query) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let group = group.clone();
+    let work = move || {
+        let versions = view.versions_of_group(group.as_str());
+        if versions.is_empty() && !view.has_group(group.as_str()) {
+            return Err(ApiError::missing_group(group.as_str()));
+        }
+        let versions: Vec<String> = versions.iter().map(ToString::to_string).collect();
+        Ok(Json(versions).into_response())
+    };
+    blocking(work).await
+}
+
+async fn show_version(
+    context: &Context,
+    group: &PathId,
+    version: &str,
+    query: &Query,
+) -> Result<Response, ApiError> {
+    let at = parse_version(version)?;
+    let view = context.read(query.is_stale()).await?;
+    let (embeds, warnings) = GroupEmbeds::of(query);
+    let id = group.as_str().to_owned();
+    let text = blocking(move || earlier_text(&view, &id, SpecVersion(at), embeds)).await;
+    let missing = || ApiError::missing(format!("Group '{}' does not exist in version {at}", group.as_str()));
+    let mut response = ([(header::CONTENT_TYPE, JSON)], text.ok_or_else(missing)?).into_response();
+    warn(&mut response, &warnings);
+    Ok(response)
+}
+
+/// A group at an earlier version, without the status of its apps, and without pods.
+fn earlier_text(
+    state: &ClusterState,
+    group: &str,
+    version: SpecVersion,
+    embeds: GroupEmbeds,
+) -> Option<Vec<u8>> {
+    let earlier = state.groups_at(version)?;
+    let (apps, groups) = (earlier.apps(state, group), earlier.groups(state, group));
+    if apps.is_empty() && groups.is_empty() && group != ROOT_GROUP {
+        return None;
+    }
+    let text = |(app, version): (&AppId, &SpecVersion)| {
+        let content = state.versions.get(&(app.clone(), *version)).filter(|it| it.spec.pod.is_none())?;
+        Some((app.clone(), Value::Object(app_json(app, content)).to_string()))
+    };
+    let texts: Vec<(AppId, String)> = apps.iter().filter_map(text).collect();
+    let mut text = Vec::new();
+    let apps = texts.iter().map(|(app, text)| (app, text.as_bytes()));
+    GroupTree::new(group, apps, groups.iter()).write(group, version, embeds, &mut text);
+    Some(text)
+}
+
+/// Decodes a body, whose id may be relative to the path.
+fn parse(path: GroupPath, request: &WriteRequest) -> Result<GroupUpdate, ApiError> {
+    let base = valid_id(&path.into_id())?;
+    Ok(decode_group(&parse_body(request.any_bytes())?, &base)?)
+}
+
+/// # Errors
+/// 422 if no group can have the id.
+fn valid_id(id: &PathId) -> Result<String, ApiError> {
+    if id.as_str() == ROOT_GROUP {
+        return Ok(ROOT_GROUP.to_owned());
+    }
+    let id = AppId::parse(id.as_str());
+    Ok(id.map_err(|error| AppError::NotValid(vec![Violation::new("/id", error.to_string())]))?.to_string())
+}
+
+/// `POST /v2/groups/{parent}`
+pub(in crate::api) async fn post(
+    State(context): State<Context>,
+    path: GroupPath,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let GroupUpdate { group, change, warnings } = parse(path, &request)?;
+    let edit = match change {
+        GroupUpdateKind::Define(definition) => GroupEdit::Create(definition),
+        other => edit_of(group.clone(), other),
+    };
+    let started = context.service.edit_group(edit, request.options(false)).await?;
+    let mut response = started_response(StatusCode::CREATED, &started);
+    set_location(&mut response, &request, &group);
+    warn(&mut response, &warnings);
+    Ok(response)
+}
+
+/// `PUT /v2/groups/{id}`. With `dryRun`, returns the steps of the deployment and changes nothing.
+pub(in crate::api) async fn put(
+    State(context): State<Context>,
+    path: GroupPath,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let GroupUpdate { group, change, warnings } = parse(path, &request)?;
+    let edit = edit_of(group, change);
+    let mut response = if request.query.flag("dryRun", false) {
+        let plan = context.service.plan_group(edit).await?;
+        let state = context.store().snapshot();
+        let steps: Vec<Value> = plan.steps.iter().map(|step| step_json(&state, step)).collect();
+        Json(json!({ "steps": steps })).into_response()
+    } else {
+        let started = context.service.edit_group(edit, request.options(false)).await?;
+        started_response(StatusCode::OK, &started)
+    };
+    warn(&mut response, &warnings);
+    Ok(response)
+}
+
+fn edit_of(group: String, change: GroupUpdateKind) -> GroupEdit {
+    match change {
+        GroupUpdateKind::Define(definition) => GroupEdit::Put(definition),
+        GroupUpdateKind::Scale(factor) => GroupEdit::Scale { group, factor },
+        GroupUpdateKind::Rollback(version) => GroupEdit::Rollback { group, version: SpecVersion(version) },
+    }
+}
+
+/// `PATCH /v2/groups/{id}`: changes only `enforceRole`.
+pub(in crate::api) async fn patch(
+    State(context): State<Context>,
+    path: GroupPath,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let group = valid_id(&path.into_id())?;
+    let body = parse_body(request.any_bytes())?;
+    let enforce = match body.get("enforceRole") {
+        Some(Value::Bool(enforce)) => Ok(*enforce),
+        None | Some(Value::Null) => Err("error.path.missing"),
+        Some(_) => Err("error.expected.jsboolean"),
+    };
+    let enforce =
+        enforce.map_err(|code| AppError::InvalidJson(vec![Violation::new("/enforceRole", code)]))?;
+    if group == ROOT_GROUP || group.rfind('/') != Some(0) {
+        return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "Path needs to be top-level"));
+    }
+    context.service.edit_group(GroupEdit::EnforceRole { group, enforce }, request.options(false)).await?;
+    Ok(StatusCode::OK.into_response())
+}
+
+/// `DELETE /v2/groups/{id}`: removes the group with everything in it.
+pub(in crate::api) async fn delete(
+    State(context): State<Context>,
+    path: GroupPath,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let group = path.into_id().as_str().to_owned();
+    let started = context.service.edit_group(GroupEdit::Remove { group }, request.options(false)).await?;
+    Ok(started_response(StatusCode::OK, &started))
+}

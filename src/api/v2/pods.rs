@@ -1,0 +1,232 @@
+//! Pods: definitions, status, versions and instances.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+
+use super::app_writes::set_location;
+use super::apps::{all_apps, parse_version};
+use crate::api::app_path::PathId;
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::{Query, path_after};
+use crate::api::headers::{DEPLOYMENT, INDEX};
+use crate::api::wire::app::Decoded;
+use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::pod::{decode_pod, pod_json, status_json};
+use crate::api::write_request::{WriteRequest, deployment_response, warn};
+use crate::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
+use crate::env::blocking;
+use crate::service::{Edit, KillMode, ServiceError, StartedDeployment};
+use crate::state::ClusterState;
+
+const PREFIX: &str = "/v2/pods/";
+
+/// All pods in id order.
+pub(super) fn all_pods(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
+    all_apps(state).filter(|app| app.spec.pod.is_some())
+}
+
+/// A path below `/v2/pods/`: an id, and what follows `::`.
+struct PodPath {
+    id: PathId,
+    part: Option<String>,
+}
+
+impl PodPath {
+    fn parse(uri: &Uri) -> Self {
+        let path = path_after(uri, PREFIX);
+        let (id, part) = match path.split_once("::") {
+            Some((id, part)) => (id, Some(part.trim_end_matches('/').to_owned())),
+            None => (path.as_str(), None),
+        };
+        let segments: Vec<&str> = id.split('/').filter(|segment| !segment.is_empty()).collect();
+        Self { id: PathId::of(&segments), part }
+    }
+
+    /// The id, if the path has nothing else.
+    fn only_id(self) -> Result<PathId, ApiError> {
+        match self.part {
+            None => Ok(self.id),
+            Some(_) => Err(ApiError::from_status(StatusCode::METHOD_NOT_ALLOWED)),
+        }
+    }
+}
+
+fn missing(id: &PathId) -> ApiError {
+    ApiError::missing(format!("Pod '{}' does not exist", id.as_str()))
+}
+
+fn find<'a>(state: &'a ClusterState, id: &PathId) -> Result<&'a AppVersion, ApiError> {
+    let pod = id.app().and_then(|id| state.current(&id)).filter(|pod| pod.spec.pod.is_some());
+    pod.ok_or_else(|| missing(id))
+}
+
+/// `GET /v2/pods`. Clients ask with HEAD whether pods are supported.
+pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let work = move || Json(all_pods(&view).map(pod_json).collect::<Vec<_>>()).into_response();
+    Ok(blocking(work).await)
+}
+
+/// `GET /v2/pods/{id}` with `::status`, `::versions` or `::versions/{version}`, and `GET /v2/pods/::status`
+pub(in crate::api) async fn get(
+    State(context): State<Context>,
+    uri: Uri,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let PodPath { id, part } = PodPath::parse(&uri);
+    let view = context.read(query.is_stale()).await?;
+    let body = match part.as_deref() {
+        Some("status") if id.as_str() == "/" => {
+            let all = move || all_pods(&view).map(|pod| status_json(&view, pod)).collect();
+            Value::Array(blocking(all).await)
+        }
+        None => pod_json(find(&view, &id)?),
+        Some("status") => status_json(&view, find(&view, &id)?),
+        Some("versions") => {
+            let pod = find(&view, &id)?;
+            let mut versions: Vec<String> =
+                view.app_versions(&pod.app).map(|(version, _)| version.to_string()).collect();
+            versions.reverse();
+            json!(versions)
+        }
+        Some(part) => {
+            let version = part.strip_prefix("versions/").ok_or_else(ApiError::unknown_uri)?;
+            let (pod, at) = (find(&view, &id)?, parse_version(version)?);
+            let content = view.versions.get(&(pod.app.clone(), SpecVersion(at)));
+            let message = format!("Pod '{}' does not exist in version {at}", pod.app);
+            let content = content.filter(|content| content.spec.pod.is_some());
+            pod_json(content.ok_or_else(|| ApiError::missing(message))?)
+        }
+    };
+    Ok(Json(body).into_response())
+}
+
+fn decode(request: &WriteRequest) -> Result<(AppId, Decoded), ApiError> {
+    let mut decoded = decode_pod(&parse_body(request.json_bytes()?)?)?;
+    let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
+    Ok((decoded.id.take().ok_or_else(missing)?, decoded))
+}
+
+/// The pod as requested, with its version.
+fn started_response(
+    status: StatusCode,
+    id: AppId,
+    spec: RunSpec,
+    started: &StartedDeployment,
+    warnings: &[String],
+) -> Response {
+    let version = started.version;
+    let pod = AppVersion { app: id, spec, last_scaling: version, last_config_change: version, keys_index: 0 };
+    let mut response = deployment_response(status, &pod_json(&pod), started);
+    warn(&mut response, warnings);
+    response
+}
+
+/// `POST /v2/pods`
+pub(in crate::api) async fn create(
+    State(context): State<Context>,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let (id, decoded) = decode(&request)?;
+    let edits = vec![(id.clone(), Edit::Create(Box::new(decoded.spec.clone())))];
+    let started = match context.service.edit_apps(edits, request.options(false)).await {
+        Err(ServiceError::AppExists(id)) => {
+            return Err(ServiceError::Conflict(format!("A pod with id [{id}] already exists.")).into());
+        }
+        result => result?,
+    };
+    let path = id.to_string();
+    let mut response = started_response(StatusCode::CREATED, id, decoded.spec, &started, &decoded.warnings);
+    set_location(&mut response, &request, &path);
+    Ok(response)
+}
+
+/// `PUT /v2/pods/{id}`: creates or replaces a pod.
+pub(in crate::api) async fn put(
+    State(context): State<Context>,
+    uri: Uri,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let path = PodPath::parse(&uri).only_id()?;
+    let (id, decoded) = decode(&request)?;
+    if id.as_str() != path.as_str() {
+        let message = format!("'{}' does not match definition's id ('{id}')", path.as_str());
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
+    }
+    let edits = vec![(id.clone(), Edit::Put(Box::new(decoded.spec.clone())))];
+    let started = context.service.edit_apps(edits, request.options(false)).await?;
+    Ok(started_response(StatusCode::OK, id, decoded.spec, &started, &decoded.warnings))
+}
+
+/// `DELETE /v2/pods/{id}`, and with `::instances` or `::instances/{instance}`
+pub(in crate::api) async fn delete(
+    State(context): State<Context>,
+    uri: Uri,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let PodPath { id, part } = PodPath::parse(&uri);
+    let view = context.read(/* stale */ false).await?;
+    let pod = find(&view, &id)?;
+    match part.as_deref() {
+        None => {}
+        Some("instances") => {
+            let ids = parse_instances(&parse_body(request.json_bytes()?)?)?;
+            return Ok(Json(kill(&context, &view, pod, &ids, &request).await?).into_response());
+        }
+        Some(part) => {
+            let instance = part.strip_prefix("instances/").ok_or_else(ApiError::unknown_uri)?;
+            let killed = kill(&context, &view, pod, &[InstanceId::new(instance)], &request).await?;
+            let missing = || ApiError::missing(format!("Instance '{instance}' does not exist"));
+            return Ok(Json(killed.into_iter().next().ok_or_else(missing)?).into_response());
+        }
+    }
+    let edits = vec![(pod.app.clone(), Edit::Remove)];
+    let started = context.service.edit_apps(edits, request.options(false)).await?;
+    let mut response = StatusCode::ACCEPTED.into_response();
+    if let Ok(deployment) = HeaderValue::try_from(started.deployment.as_str()) {
+        response.headers_mut().insert(header::LOCATION, deployment.clone());
+        response.headers_mut().insert(DEPLOYMENT, deployment);
+        response.headers_mut().insert(INDEX, HeaderValue::from(started.index));
+    }
+    Ok(response)
+}
+
+/// A JSON array of instance ids.
+fn parse_instances(body: &Value) -> Result<Vec<InstanceId>, AppError> {
+    let invalid = |path: String, code| AppError::InvalidJson(vec![Violation::new(path, code)]);
+    let items = body.as_array().ok_or_else(|| invalid("/".to_owned(), "error.expected.jsarray"))?;
+    let id = |(at, item): (usize, &Value)| {
+        let text = item.as_str().ok_or_else(|| invalid(format!("({at})"), "error.expected.jsstring"))?;
+        Ok(InstanceId::new(text))
+    };
+    items.iter().enumerate().map(id).collect()
+}
+
+/// Kills instances of a pod. Returns their status before that.
+async fn kill(
+    context: &Context,
+    state: &ClusterState,
+    pod: &AppVersion,
+    ids: &[InstanceId],
+    request: &WriteRequest,
+) -> Result<Vec<Value>, ApiError> {
+    let rows = state.app_instances(&pod.app).filter(|row| !row.expunged && ids.contains(&row.id));
+    let tasks: Vec<_> = rows.filter_map(|row| Some((row, row.task.as_ref()?.id.clone()))).collect();
+    let mut status = status_json(state, pod);
+    let all = status.get_mut("instances").map(Value::take).unwrap_or_default();
+    let is_killed = |instance: &Value| {
+        tasks.iter().any(|(row, _)| instance.get("id").is_some_and(|id| id == row.id.as_str()))
+    };
+    let killed =
+        all.as_array().into_iter().flatten().filter(|instance| is_killed(instance)).cloned().collect();
+    if !tasks.is_empty() {
+        let mode = if request.query.flag("wipe", false) { KillMode::Wipe } else { KillMode::Relaunch };
+        let tasks = tasks.iter().map(|(_, task)| task.clone()).collect();
+        context.service.kill_tasks(tasks, mode, request.options(false)).await?;
+    }
+    Ok(killed)
+}

@@ -1,0 +1,137 @@
+//! Decodes and encodes what a task gets from its agent: artifacts, secrets and limits.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::super::decode::into_map;
+use super::super::number::scalar;
+use super::super::reader::{Fields, Item, text_at};
+use super::definition::AMOUNT_MAX;
+use crate::domain::{Artifact, EnvKey, Limit, ResourceLimits, RunSpec, Scalar};
+
+const UNLIMITED: &str = "unlimited";
+
+pub(super) fn read(fields: &mut Fields, spec: &mut RunSpec) {
+    spec.fetch = read_fetch(fields);
+    read_env(fields, "env", spec);
+    spec.secrets = read_secrets(fields);
+    spec.limits = read_limits(fields).unwrap_or_default();
+}
+
+/// From `fetch` or the legacy field `uris`. Responses contain both.
+fn read_fetch(fields: &mut Fields) -> Vec<Artifact> {
+    let items = fields.list("fetch").unwrap_or_default();
+    let fetch: Vec<Artifact> = items.iter().filter_map(|item| read_artifact(item, fields)).collect();
+    let uris = fields.texts("uris").unwrap_or_default();
+    if fetch.is_empty() {
+        return uris.into_iter().map(Artifact::of_uri).collect();
+    }
+    if !uris.is_empty() && !uris.iter().eq(fetch.iter().map(|artifact| &artifact.uri)) {
+        fields.violation("uris", "may not be set in conjunction with fetch");
+    }
+    fetch
+}
+
+pub(in crate::api::wire) fn read_artifact(item: &Item, fields: &Fields) -> Option<Artifact> {
+    let mut inner = Fields::open(item.value, item.path.clone(), fields.problems())?;
+    let uri = inner.non_empty_text("uri");
+    let uri = inner.required("uri", uri);
+    let artifact = Artifact {
+        uri: uri.unwrap_or_default(),
+        extract: inner.flag("extract").unwrap_or(true),
+        executable: inner.flag("executable").unwrap_or_default(),
+        cache: inner.flag("cache").unwrap_or_default(),
+        dest_path: inner.text("destPath"),
+    };
+    inner.finish();
+    Some(artifact)
+}
+
+/// Variables with their values, the names of their secrets, or keys of the key/value store.
+pub(in crate::api::wire) fn read_env(fields: &mut Fields, field: &'static str, spec: &mut RunSpec) {
+    let Some(value) = fields.value(field) else { return };
+    let Some(map) = value.as_object() else { return fields.json_error(field, "error.expected.jsobject") };
+    for (name, value) in map {
+        let path = format!("{}/{name}", fields.path_of(field));
+        if let Some(secret) = value.get("secret") {
+            let secret = text_at(secret, &format!("{path}/secret"), fields.problems());
+            spec.env_secrets.extend(secret.map(|secret| (name.clone(), secret)));
+        } else if let Some(key) = value.get("kv") {
+            let key = text_at(key, &format!("{path}/kv"), fields.problems());
+            spec.env_keys.extend(key.map(|key| (name.clone(), EnvKey { key, value: None })));
+        } else {
+            let text = text_at(value, &path, fields.problems());
+            spec.env.extend(text.map(|text| (name.clone(), text)));
+        }
+    }
+}
+
+pub(in crate::api::wire) fn read_secrets(fields: &mut Fields) -> BTreeMap<String, String> {
+    let Some(value) = fields.value("secrets") else { return BTreeMap::new() };
+    let Some(map) = value.as_object() else {
+        fields.json_error("secrets", "error.expected.jsobject");
+        return BTreeMap::new();
+    };
+    let read = |(name, value): (&String, &Value)| {
+        let path = format!("{}/{name}", fields.path_of("secrets"));
+        let mut inner = Fields::open(value, path, fields.problems())?;
+        let source = inner.text("source");
+        let source = inner.required("source", source);
+        inner.finish();
+        // Marathon's examples start with a slash.
+        Some((name.clone(), source?.trim_start_matches('/').to_owned()))
+    };
+    map.iter().filter_map(read).collect()
+}
+
+pub(in crate::api::wire) fn read_limits(fields: &mut Fields) -> Option<ResourceLimits> {
+    let mut inner = fields.object("resourceLimits")?;
+    let mut read = |name| {
+        if inner.value(name)?.as_str() == Some(UNLIMITED) {
+            return Some(Limit::Unlimited);
+        }
+        inner.number(name, 0.0, AMOUNT_MAX).and_then(Scalar::from_f64).map(Limit::Amount)
+    };
+    let limits = ResourceLimits { cpus: read("cpus"), mem: read("mem") };
+    inner.finish();
+    Some(limits)
+}
+
+pub(in crate::api::wire) fn write_env(spec: &RunSpec) -> Value {
+    let values = spec.env.iter().map(|(name, value)| (name.clone(), json!(value)));
+    let secrets = spec.env_secrets.iter().map(|(name, secret)| (name.clone(), json!({"secret": secret})));
+    let keys = spec.env_keys.iter().map(|(name, source)| (name.clone(), json!({"kv": source.key})));
+    Value::Object(values.chain(secrets).chain(keys).collect())
+}
+
+pub(in crate::api::wire) fn write_artifact(artifact: &Artifact) -> Value {
+    let mut map = into_map(json!({
+        "uri": artifact.uri,
+        "extract": artifact.extract,
+        "executable": artifact.executable,
+        "cache": artifact.cache,
+    }));
+    if let Some(path) = &artifact.dest_path {
+        map.insert("destPath".to_owned(), json!(path));
+    }
+    Value::Object(map)
+}
+
+/// `None` if there are none.
+pub(in crate::api::wire) fn write_secrets(spec: &RunSpec) -> Option<Value> {
+    let secrets = spec.secrets.iter().map(|(name, source)| (name.clone(), json!({"source": source})));
+    (!spec.secrets.is_empty()).then(|| Value::Object(secrets.collect()))
+}
+
+/// `None` if there are none.
+pub(in crate::api::wire) fn write_limits(limits: ResourceLimits) -> Option<Value> {
+    let value = |limit| match limit {
+        Limit::Unlimited => json!(UNLIMITED),
+        Limit::Amount(amount) => scalar(amount),
+    };
+    let given = [("cpus", limits.cpus), ("mem", limits.mem)];
+    let map: Map<String, Value> =
+        given.into_iter().filter_map(|(name, limit)| Some((name.to_owned(), value(limit?)))).collect();
+    (!map.is_empty()).then_some(Value::Object(map))
+}

@@ -1,0 +1,194 @@
+//! Decodes jobs and schedules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::super::decode::AppError;
+use super::super::reader::{Fields, Problems, items_at};
+use super::run;
+use crate::domain::schedule::tidy_cron;
+use crate::domain::{
+    ConcurrencyPolicy, JobDefinition, JobId, RestartPolicy, Schedule, ScheduleError, Timestamp, Violation,
+};
+use crate::state::JobContent;
+
+const INT_MAX: u32 = i32::MAX as u32;
+const STARTING_DEADLINE_DEFAULT: u32 = 900;
+const DEPENDENCIES_MAX: usize = 1024;
+const ID_EXPECTED: &str = "expected lower case letters, digits and inner hyphens, in parts joined by dots";
+
+/// What a code of [`super::super::reader`] means.
+const MEANINGS: [(&str, &str); 11] = [
+    ("error.path.missing", "is missing"),
+    ("error.expected.jsstring", "expected a string"),
+    ("error.expected.jsnumber", "expected a number"),
+    ("error.expected.int", "expected a whole number"),
+    ("error.expected.jsboolean", "expected true or false"),
+    ("error.expected.jsobject", "expected an object"),
+    ("error.expected.jsarray", "expected a list"),
+    ("error.minLength", "must not be empty"),
+    ("error.min", "is too small"),
+    ("error.max", "is too large"),
+    ("error.unknown.enum.literal", "is not one of the possible values"),
+];
+
+pub struct DecodedJob {
+    pub id: JobId,
+    pub content: JobContent,
+}
+
+/// # Errors
+/// All problems of the document. Unknown fields are problems, too.
+pub fn decode_job(body: &Value, now: Timestamp) -> Result<DecodedJob, AppError> {
+    let problems = Problems::default();
+    let read = read_job(body, now, &problems);
+    problems.into_result(read).map(|(job, _)| job).map_err(not_valid)
+}
+
+/// # Errors
+/// All problems of the document. `id` overrides the id in the body.
+pub fn decode_schedule(body: &Value, id: Option<&str>, now: Timestamp) -> Result<Arc<Schedule>, AppError> {
+    let problems = Problems::default();
+    let read = read_schedule(body, "", id, now, &problems);
+    problems.into_result(read).map(|(schedule, _)| Arc::new(schedule)).map_err(not_valid)
+}
+
+/// Metronome has one message for all invalid documents.
+fn not_valid(error: AppError) -> AppError {
+    let (AppError::InvalidJson(violations) | AppError::NotValid(violations)) = error;
+    let explain = |violation: Violation| {
+        let meaning = MEANINGS.iter().find(|(code, _)| *code == violation.message);
+        let message = meaning.map_or(violation.message.clone(), |(_, meaning)| (*meaning).to_owned());
+        Violation { message, ..violation }
+    };
+    AppError::NotValid(violations.into_iter().map(explain).collect())
+}
+
+fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<DecodedJob> {
+    let mut fields = Fields::open(body, "", problems)?;
+    let id = read_id(&mut fields);
+    let description = fields.text("description");
+    let labels = fields.text_map("labels").unwrap_or_default();
+    let dependencies = read_dependencies(&mut fields);
+    let schedules = fields.list("schedules").unwrap_or_default();
+    if schedules.len() > 1 {
+        fields.violation("schedules", format!("has size {}, expected 1 or less", schedules.len()));
+    }
+    let schedules = schedules
+        .iter()
+        .filter_map(|item| read_schedule(item.value, &item.path, None, now, problems).map(Arc::new));
+    let schedules: Vec<Arc<Schedule>> = schedules.collect();
+    let run = fields.object("run");
+    let run = fields.required("run", run).and_then(|mut run| {
+        let read = run::read(&mut run, &labels);
+        run.finish_strictly();
+        read
+    });
+    fields.finish_strictly();
+
+    let ids = dependencies.iter().map(|id| json!({ "id": id.as_str() }));
+    let mut document = Map::new();
+    document.insert("dependencies".to_owned(), ids.collect());
+    document.insert("labels".to_owned(), json!(labels));
+    document.extend(description.map(|text| ("description".to_owned(), json!(text))));
+    let run::Run { document: run, spec, restart } = run?;
+    document.insert("run".to_owned(), Value::Object(run));
+    let document = Value::Object(document).to_string();
+    let definition = Arc::new(JobDefinition { document, spec, restart, dependencies });
+    Some(DecodedJob { id: id?, content: JobContent { definition, schedules } })
+}
+
+fn read_id(fields: &mut Fields) -> Option<JobId> {
+    let text = fields.text("id");
+    let text = fields.required("id", text)?;
+    let id = JobId::parse(&text);
+    if let Err(error) = &id {
+        fields.violation("id", format!("{error}; {ID_EXPECTED}"));
+    }
+    id.ok()
+}
+
+fn read_dependencies(fields: &mut Fields) -> Vec<JobId> {
+    let mut dependencies: Vec<JobId> = Vec::new();
+    let items = fields.list("dependencies").unwrap_or_default();
+    if items.len() > DEPENDENCIES_MAX {
+        fields.violation("dependencies", format!("must not have more than {DEPENDENCIES_MAX} items"));
+        return dependencies;
+    }
+    for item in items {
+        let Some(mut inner) = Fields::open(item.value, item.path, fields.problems()) else { continue };
+        let Some(id) = read_id(&mut inner) else { continue };
+        if dependencies.contains(&id) {
+            fields.violation("dependencies", "has double entries");
+        } else {
+            dependencies.push(id);
+        }
+    }
+    dependencies
+}
+
+/// Ignores unknown fields, such as `nextRunAt` of a response.
+fn read_schedule(
+    value: &Value,
+    path: &str,
+    id: Option<&str>,
+    now: Timestamp,
+    problems: &Problems,
+) -> Option<Schedule> {
+    let mut fields = Fields::open(value, path, problems)?;
+    let id = match id {
+        Some(id) => Some(id.to_owned()),
+        None => read_id(&mut fields).map(|id| id.to_string()),
+    };
+    let cron = fields.text("cron");
+    let cron = tidy_cron(&fields.required("cron", cron)?);
+    // One client spells the field `timeZone`.
+    let timezone = fields.text("timezone").or_else(|| fields.text("timeZone"));
+    let timezone = timezone.filter(|zone| !zone.is_empty()).unwrap_or_else(|| "UTC".to_owned());
+    let deadline = fields.integer("startingDeadlineSeconds", 1, INT_MAX).unwrap_or(STARTING_DEADLINE_DEFAULT);
+    let policy = |text: &str| match text {
+        "" => Some(ConcurrencyPolicy::default()),
+        _ => ConcurrencyPolicy::ALL.into_iter().find(|policy| policy.as_str() == text),
+    };
+    let schedule = Schedule {
+        id: id?,
+        cron,
+        timezone,
+        starting_deadline: Duration::from_secs(u64::from(deadline)),
+        concurrency: fields.choice("concurrencyPolicy", policy).unwrap_or_default(),
+        enabled: fields.flag("enabled").unwrap_or(true),
+    };
+    let checked = schedule.timetable().and_then(|timetable| match timetable.next_after(now) {
+        Some(_) => Ok(()),
+        None => Err(ScheduleError::Never(schedule.cron.clone())),
+    });
+    if let Err(error) = checked {
+        let field = if matches!(error, ScheduleError::TimeZone(_)) { "timezone" } else { "cron" };
+        fields.violation(field, error.to_string());
+    }
+    Some(schedule)
+}
+
+/// `restart` of a run.
+pub(super) fn read_restart(run: &mut Fields) -> RestartPolicy {
+    let Some(mut inner) = run.object("restart") else { return RestartPolicy::Never };
+    let policy = inner.choice("policy", |text| ["NEVER", "ON_FAILURE"].into_iter().find(|it| *it == text));
+    let policy = inner.required("policy", policy);
+    let deadline = inner.integer("activeDeadlineSeconds", 0, INT_MAX);
+    inner.finish_strictly();
+    match policy {
+        Some("ON_FAILURE") => {
+            RestartPolicy::OnFailure { deadline: deadline.map(|it| Duration::from_secs(u64::from(it))) }
+        }
+        _ => RestartPolicy::Never,
+    }
+}
+
+/// The elements of a list that are objects.
+pub(super) fn objects<'v, 'p>(fields: &mut Fields<'v, 'p>, name: &'static str) -> Vec<Fields<'v, 'p>> {
+    let Some(value) = fields.value(name) else { return Vec::new() };
+    let items = items_at(value, &fields.path_of(name), fields.problems()).unwrap_or_default();
+    items.into_iter().filter_map(|item| Fields::open(item.value, item.path, fields.problems())).collect()
+}

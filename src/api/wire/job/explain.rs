@@ -1,0 +1,54 @@
+//! Why runs of a job wait, or why there are none.
+
+use serde_json::{Value, json};
+
+use super::Explainer;
+use crate::api::wire::explain::explanation_json;
+use crate::domain::{JobId, RunId};
+use crate::scheduler::explain;
+use crate::state::{ClusterState, JobRow, RunRow};
+
+/// `GET /v1/jobs/{id}/explain`. Explains the run that waits longest, or the run `only`.
+pub fn job_explanation_json(
+    state: &ClusterState,
+    job: &JobRow,
+    only: Option<&RunId>,
+    explainer: &Explainer<'_>,
+) -> Value {
+    let Explainer { ineligible_agents, strategy, now } = explainer;
+    let is_waiting = |run: &&RunRow| state.instance_of_run(run).is_some_and(|row| !row.is_live());
+    let waiting: Vec<&RunRow> = state.active_runs(&job.id).filter(is_waiting).collect();
+    let run = waiting.iter().find(|run| only.is_none_or(|only| run.id == *only));
+    let explanation = run.and_then(|run| {
+        let mut explanation = explain(state, &run.owner, ineligible_agents, *now, *strategy)?;
+        (explanation.instances.desired, explanation.instances.pending) = (1, 1);
+        Some(explanation_json(&explanation))
+    });
+    json!({
+        "job": job.id.as_str(),
+        "index": state.index,
+        "activeRuns": job.summary.active,
+        "waitingRuns": waiting.len(),
+        "run": run.map(|run| run.id.as_str()),
+        "explanation": explanation,
+        "nextStart": next_start(state, job, explainer),
+    })
+}
+
+/// When or why the next run starts.
+fn next_start(state: &ClusterState, job: &JobRow, explainer: &Explainer<'_>) -> String {
+    if let Some(schedule) = job.schedules.first().map(|row| &row.schedule) {
+        return match schedule.next_after(explainer.now).filter(|_| schedule.enabled) {
+            Some(next) => format!("at {next}, by its schedule {:?}", schedule.cron),
+            None => "on request only, because its schedule is disabled".to_owned(),
+        };
+    }
+    if job.definition.dependencies.is_empty() {
+        return "on request only".to_owned();
+    }
+    let missing: Vec<&str> = state.unfinished_dependencies(job).map(JobId::as_str).collect();
+    if missing.is_empty() {
+        return "after the present run, when all dependencies have succeeded again".to_owned();
+    }
+    format!("after the next success of {}", missing.join(", "))
+}

@@ -1,0 +1,180 @@
+//! Encodes definitions of pods.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::super::app::{encode, health, inputs};
+use super::super::decode::into_map;
+use super::super::number::{millionths, scalar};
+use crate::domain::{
+    AppVersion, Constraint, ContainerSpec, HealthCheck, HealthProtocol, PodSpec, PodVolume, PodVolumeSource,
+    RunSpec, Scalar, VolumeMount,
+};
+
+/// A recorded pod.
+pub fn pod_json(pod: &AppVersion) -> Value {
+    let mut map = definition_json(pod.app.as_str(), &pod.spec);
+    let version = pod.last_scaling.max(pod.last_config_change);
+    map.insert("version".to_owned(), json!(version.to_string()));
+    Value::Object(map)
+}
+
+/// A definition without its version.
+pub fn definition_json(id: &str, spec: &RunSpec) -> Map<String, Value> {
+    let default = PodSpec::default();
+    let pod = spec.pod.as_ref().unwrap_or(&default);
+    let mut map = into_map(json!({
+        "id": id,
+        "labels": spec.labels,
+        "environment": inputs::write_env(spec),
+        "containers": containers_json(pod),
+        "volumes": pod.volumes.iter().map(volume).collect::<Vec<_>>(),
+        "networks": spec.networks.iter().map(encode::network).collect::<Vec<_>>(),
+        "scaling": { "kind": "fixed", "instances": spec.instances },
+        "scheduling": {
+            "backoff": {
+                "backoff": seconds(spec.backoff.initial),
+                "backoffFactor": millionths(spec.backoff.factor),
+                "maxLaunchDelay": seconds(spec.backoff.max),
+            },
+            "upgrade": encode::upgrade(&spec.upgrade),
+            "placement": {
+                "constraints": spec.constraints.iter().map(constraint).collect::<Vec<_>>(),
+                "acceptedResourceRoles": spec.accepted_resource_roles,
+            },
+            "killSelection": encode::kill_selection(spec.kill_selection),
+            "unreachableStrategy": encode::unreachable(spec.unreachable),
+        },
+        "role": spec.role,
+    }));
+    put(&mut map, "user", spec.user.as_ref().map(|user| json!(user)));
+    put(&mut map, "secrets", inputs::write_secrets(spec));
+    map
+}
+
+fn put(map: &mut Map<String, Value>, name: &str, value: Option<Value>) {
+    if let Some(value) = value {
+        map.insert(name.to_owned(), value);
+    }
+}
+
+/// Omits an empty list or object.
+fn put_filled(map: &mut Map<String, Value>, name: &str, value: Value) {
+    let is_empty =
+        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
+    put(map, name, (!is_empty).then_some(value));
+}
+
+fn seconds(duration: Duration) -> Value {
+    scalar(Scalar::from_thousandths(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
+}
+
+fn constraint(constraint: &Constraint) -> Value {
+    let mut map =
+        into_map(json!({ "fieldName": constraint.field, "operator": constraint.operator.as_str() }));
+    put(&mut map, "value", constraint.operand.as_ref().map(|operand| json!(operand)));
+    Value::Object(map)
+}
+
+fn volume(volume: &PodVolume) -> Value {
+    match &volume.source {
+        PodVolumeSource::Ephemeral => json!({ "name": volume.name }),
+        PodVolumeSource::Host(path) => json!({ "name": volume.name, "host": path }),
+        PodVolumeSource::Secret(secret) => json!({ "name": volume.name, "secret": secret }),
+    }
+}
+
+pub(in crate::api::wire) fn containers_json(pod: &PodSpec) -> Vec<Value> {
+    pod.containers.iter().map(container).collect()
+}
+
+pub(super) fn resources(spec: &RunSpec) -> Value {
+    json!({
+        "cpus": scalar(spec.cpus),
+        "mem": scalar(spec.mem),
+        "disk": scalar(spec.disk),
+        "gpus": scalar(spec.gpus),
+    })
+}
+
+fn container(container: &ContainerSpec) -> Value {
+    let spec = &container.spec;
+    let mut map = into_map(json!({ "name": container.name, "resources": resources(spec) }));
+    let command = match &spec.cmd {
+        Some(shell) => Some(json!({ "shell": shell })),
+        None => (!spec.args.is_empty()).then(|| json!({ "argv": spec.args })),
+    };
+    put(&mut map, "exec", command.map(|command| json!({ "command": command })));
+    let image = spec.container.as_ref().and_then(|container| container.docker.as_ref());
+    put(
+        &mut map,
+        "image",
+        image.map(|docker| {
+            let mut image =
+                into_map(json!({ "kind": "DOCKER", "id": docker.image, "forcePull": docker.force_pull }));
+            let secret = docker.pull_secret.as_ref();
+            put(&mut image, "pullConfig", secret.map(|secret| json!({ "secret": secret })));
+            Value::Object(image)
+        }),
+    );
+    put(&mut map, "user", spec.user.as_ref().map(|user| json!(user)));
+    put(&mut map, "resourceLimits", inputs::write_limits(spec.limits));
+    put(&mut map, "healthCheck", spec.health_checks.first().map(|check| health_check(check, container)));
+    let grace = spec.kill_grace.map(|grace| json!({ "killGracePeriodSeconds": seconds(grace) }));
+    put(&mut map, "lifecycle", grace);
+    put(&mut map, "tty", spec.tty.then_some(Value::Bool(true)));
+    put_filled(&mut map, "endpoints", endpoints(container));
+    put_filled(&mut map, "environment", inputs::write_env(spec));
+    put_filled(&mut map, "labels", json!(spec.labels));
+    put_filled(&mut map, "volumeMounts", container.mounts.iter().map(mount).collect());
+    put_filled(&mut map, "artifacts", spec.fetch.iter().map(inputs::write_artifact).collect());
+    Value::Object(map)
+}
+
+fn mount(mount: &VolumeMount) -> Value {
+    json!({ "name": mount.volume, "mountPath": mount.path, "readOnly": mount.read_only })
+}
+
+fn endpoints(container: &ContainerSpec) -> Value {
+    let spec = &container.spec;
+    let on_host = spec.port_definitions.iter().map(|port| {
+        let map = into_map(json!({ "name": port.name, "hostPort": port.port }));
+        (port.name.as_ref(), map, &port.labels)
+    });
+    let mapped = spec.container.iter().flat_map(|container| &container.port_mappings).map(|port| {
+        let mut map = into_map(json!({ "name": port.name, "containerPort": port.container_port }));
+        put(&mut map, "hostPort", port.host_port.map(|port| json!(port)));
+        put_filled(&mut map, "networkNames", json!(port.network_names));
+        (port.name.as_ref(), map, &port.labels)
+    });
+    let ports = on_host.chain(mapped);
+    ports
+        .map(|(name, mut map, labels)| {
+            let protocols = name.and_then(|name| container.protocols.get(name));
+            put(&mut map, "protocol", protocols.map(|protocols| json!(protocols)));
+            put_filled(&mut map, "labels", json!(labels));
+            Value::Object(map)
+        })
+        .collect()
+}
+
+fn health_check(check: &HealthCheck, container: &ContainerSpec) -> Value {
+    let mut map = health::write_times(check);
+    let names = container.host_port_names();
+    let index = check.port_index.and_then(|index| usize::try_from(index).ok());
+    let endpoint = index.and_then(|index| names.get(index).copied()).unwrap_or_default();
+    let (name, target) = match check.protocol {
+        HealthProtocol::Command => ("exec", json!({ "command": { "shell": check.command } })),
+        HealthProtocol::Tcp | HealthProtocol::MesosTcp => ("tcp", json!({ "endpoint": endpoint })),
+        protocol => {
+            let is_https = matches!(protocol, HealthProtocol::Https | HealthProtocol::MesosHttps);
+            let scheme = if is_https { "HTTPS" } else { "HTTP" };
+            let mut target = into_map(json!({ "endpoint": endpoint, "scheme": scheme }));
+            put(&mut target, "path", check.path.as_ref().map(|path| json!(path)));
+            ("http", Value::Object(target))
+        }
+    };
+    map.insert(name.to_owned(), target);
+    Value::Object(map)
+}

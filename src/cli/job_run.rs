@@ -1,0 +1,107 @@
+//! Starts a job and waits for its end.
+
+use std::collections::BTreeSet;
+
+use hyper::Method;
+use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::client::print;
+use super::http::{MasterClient, encode_segment, send_change};
+use super::job_logs::follow;
+use super::jobs::{ask, path, result_of};
+use super::logs::eprint;
+use super::table::{rows, str_at};
+use super::{ExitError, LogRange, exit_code};
+use crate::domain::Timestamp;
+
+/// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
+pub(super) async fn start(master: &MasterClient, job: &str, detach: bool) -> Result<(), ExitError> {
+    let started = send_change(master, Method::POST, &path(job, "/runs"), None).await?;
+    let started = result_of(master, job, started)?;
+    let run = str_at(&started, "id");
+    if detach {
+        return print(&format!("{run}\n"));
+    }
+    tokio::select! {
+        result = follow_all(master, job, &started) => result,
+        () = interrupted() => {
+            stop_all(master, job, &started).await?;
+            Err(ExitError::new(exit_code::FAILED, format!("run {run} was stopped")))
+        }
+    }
+}
+
+async fn interrupted() {
+    let handlers = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
+    let [Ok(mut terminate), Ok(mut interrupt)] = handlers else { return std::future::pending().await };
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}
+
+/// The runs on all hosts that were created together with `started`, if the job runs on every agent.
+async fn pinned_runs(master: &MasterClient, job: &str, started: &Value) -> Result<Vec<Value>, ExitError> {
+    let created_at = |run: &Value| Timestamp::parse(str_at(run, "createdAt"));
+    let history = ask(master, Method::GET, job, "/history", None).await?;
+    let runs = rows(&history, "runs").filter(|run| run.get("host").is_some());
+    Ok(runs.filter(|run| created_at(run) == created_at(started)).cloned().collect())
+}
+
+/// Prints the output of one run after another, and returns the first failure.
+async fn follow_all(master: &MasterClient, job: &str, started: &Value) -> Result<(), ExitError> {
+    let (id, range) = (str_at(started, "id"), LogRange::default());
+    let first = follow(master, job, id, &range).await?;
+    if !first.is_null() && first.get("host").is_none() {
+        return outcome(&first);
+    }
+    let mut results = Vec::from_iter(report(&first));
+    let mut followed = BTreeSet::from([id.to_owned()]);
+    // One response lists a limited number of runs.
+    loop {
+        let mut runs = pinned_runs(master, job, started).await?;
+        runs.retain(|run| followed.insert(str_at(run, "id").to_owned()));
+        if runs.is_empty() {
+            return results.into_iter().reduce(Result::and).unwrap_or_else(|| outcome(&first));
+        }
+        for run in &runs {
+            results.extend(report(&follow(master, job, str_at(run, "id"), &range).await?));
+        }
+    }
+}
+
+/// Prints and returns the outcome of a pinned run; `None` if later runs with the same outcome replaced it in the history.
+fn report(run: &Value) -> Option<Result<(), ExitError>> {
+    let (host, result) = (run.get("host")?.as_str()?, outcome(run));
+    eprint(&match result {
+        Ok(()) => format!("succeeded on {host}"),
+        Err(_) => format!("failed on {host}: {}", str_at(run, "reason")),
+    });
+    Some(result)
+}
+
+async fn stop_all(master: &MasterClient, job: &str, started: &Value) -> Result<(), ExitError> {
+    let mut runs = pinned_runs(master, job, started).await?;
+    if runs.is_empty() {
+        runs.push(started.clone());
+    }
+    let mut result = Ok(());
+    for run in runs.iter().filter(|run| str_at(run, "endedAt").is_empty()) {
+        let path = format!("/runs/{}/actions/stop", encode_segment(str_at(run, "id")));
+        result = result.and(ask(master, Method::POST, job, &path, None).await.map(drop));
+    }
+    result
+}
+
+/// # Errors
+/// If the run failed. If its command exited with an error, the error has that exit code and no message.
+fn outcome(run: &Value) -> Result<(), ExitError> {
+    if str_at(run, "status") == "SUCCESS" {
+        return Ok(());
+    }
+    match run.get("exitCode").and_then(Value::as_u64).and_then(|code| u8::try_from(code).ok()) {
+        Some(code) if code > 0 => Err(ExitError::new(code, "")),
+        _ => Err(ExitError::new(exit_code::FAILED, format!("the run failed: {}", str_at(run, "reason")))),
+    }
+}

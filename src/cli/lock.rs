@@ -1,0 +1,252 @@
+//! `platformd lock`: runs a command while holding a lock.
+//!
+//! The lock is a key that a session holds. The command is stopped when the session can no longer be renewed, which is well
+//! before the masters give the lock to somebody else.
+
+use std::io::{self, IsTerminal as _};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::kv::{entries, failed, index_of, key_path, request};
+use super::logs::eprint;
+use super::{ExitError, MasterClient, exit_code};
+use crate::settings::parse_duration;
+
+/// The masters end the session after twice this time without a renewal.
+const TTL: Duration = Duration::from_secs(15);
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time that the command has to end after SIGTERM, when the lock is lost. This time plus [`TTL`] ends before
+/// another client can get the lock.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a master holds the request that waits for a change of the lock, in seconds.
+const HOLD_SECONDS: u64 = 60;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause before the next attempt if the lock is free but cannot be taken yet, and after errors.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Start of the keys of locks.
+const PREFIX: &str = "locks/";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct LockFlags {
+    /// Name of the lock; its key is locks/NAME
+    pub name: String,
+    /// How long to wait for the lock; 0s tries once [default: forever]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub wait: Option<Duration>,
+    /// Command and its arguments, after '--'. PLATFORMD_FENCING_TOKEN has a number that grows with each holder
+    #[arg(required = true, last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+}
+
+/// If the command exits with a code other than 0, returns an error with that code and no message.
+pub(super) async fn lock(master: &MasterClient, flags: &LockFlags) -> Result<(), ExitError> {
+    let session = create_session(master, &flags.name).await?;
+    let key = format!("{PREFIX}{}", flags.name);
+    let mut lost = Box::pin(renew_until_lost(master, &session));
+    let result = tokio::select! {
+        acquired = acquire(master, &key, &session, flags.wait) => match acquired {
+            Ok(token) => run(flags, &token, async {
+                tokio::select! {
+                    reason = &mut lost => reason,
+                    reason = wait_until_key_lost(master, &key, &session) => reason,
+                }
+            }).await,
+            Err(error) => Err(error),
+        },
+        reason = &mut lost => Err(failed(format!("cannot wait for lock '{}': {reason}", flags.name))),
+    };
+    drop(lost);
+    // Otherwise the lock stays until the session ends by itself.
+    let _may_be_gone = send(master, Method::PUT, &format!("{}?release={session}", key_path(&key))).await;
+    let _may_be_gone = send(master, Method::PUT, &format!("/v1/session/destroy/{session}")).await;
+    match result?.code() {
+        Some(0) => Ok(()),
+        Some(code) => Err(ExitError::new(u8::try_from(code).unwrap_or(exit_code::FAILED), "")),
+        None => Err(failed("the command was ended by a signal")),
+    }
+}
+
+async fn send(
+    master: &MasterClient,
+    method: Method,
+    path: &str,
+) -> Result<super::http::RawResponse, ExitError> {
+    request(master, method, path, Bytes::new(), REQUEST_TIMEOUT).await
+}
+
+async fn create_session(master: &MasterClient, name: &str) -> Result<String, ExitError> {
+    let body = json!({
+        "Name": format!("platformd lock {name}"),
+        "TTL": format!("{}s", TTL.as_secs()),
+        "LockDelay": format!("{}s", STOP_TIMEOUT.as_secs()),
+    });
+    let response =
+        request(master, Method::PUT, "/v1/session/create", body.to_string(), REQUEST_TIMEOUT).await?;
+    let created: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let id = created.get("ID").and_then(Value::as_str);
+    id.map(str::to_owned).ok_or_else(|| failed(format!("master {} created no session", master.url)))
+}
+
+/// Renews the session until it is lost, and returns the reason.
+async fn renew_until_lost(master: &MasterClient, session: &str) -> String {
+    let mut renewed_at = Instant::now();
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        let asked_at = Instant::now();
+        let path = format!("/v1/session/renew/{session}");
+        let left = TTL.saturating_sub(renewed_at.elapsed());
+        match timeout(left, send(master, Method::PUT, &path)).await {
+            Ok(Ok(response)) if response.status == StatusCode::NOT_FOUND => {
+                return "its session has ended".to_owned();
+            }
+            Ok(Ok(_)) => renewed_at = asked_at,
+            Ok(Err(error)) if renewed_at.elapsed() >= TTL => return error.message,
+            Ok(Err(_)) => {}
+            Err(_) => return format!("no master has answered for {} s", TTL.as_secs()),
+        }
+    }
+}
+
+/// Waits until `session` no longer holds the key, and returns the reason.
+async fn wait_until_key_lost(master: &MasterClient, key: &str, session: &str) -> String {
+    let mut index = 0;
+    loop {
+        let Ok((holder, next)) = holder(master, key, index).await else {
+            // The renewals tell whether masters can be reached.
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        if holder.is_none_or(|(holder, _)| holder != session) {
+            return format!("key '{key}' was released, deleted or taken by somebody else");
+        }
+        index = next;
+    }
+}
+
+/// Session and value of the holder. Waits for a change after `index`, and returns the next index.
+async fn holder(
+    master: &MasterClient,
+    key: &str,
+    index: u64,
+) -> Result<(Option<(String, String)>, u64), ExitError> {
+    let path = format!("{}?index={index}&wait={HOLD_SECONDS}s", key_path(key));
+    let limit = Duration::from_secs(HOLD_SECONDS) + TTL;
+    let response = request(master, Method::GET, &path, Bytes::new(), limit).await?;
+    let entry = entries(&response)?.into_iter().next();
+    let holder = entry.and_then(|entry| Some((entry.session.clone()?, entry.text())));
+    Ok((holder, index_of(&response)))
+}
+
+/// Takes the lock as soon as it is free. Returns the fencing token.
+async fn acquire(
+    master: &MasterClient,
+    key: &str,
+    session: &str,
+    wait: Option<Duration>,
+) -> Result<String, ExitError> {
+    let until = wait.map(|wait| Instant::now() + wait);
+    let own_name = format!("{} pid {}", host_name(), std::process::id());
+    let path = format!("{}?acquire={session}", key_path(key));
+    let mut has_waited = false;
+    loop {
+        let response = request(master, Method::PUT, &path, own_name.clone(), REQUEST_TIMEOUT).await?;
+        if response.body == "true" {
+            let token = response.headers.get("x-platformd-fencing-token");
+            return Ok(token.and_then(|token| token.to_str().ok()).unwrap_or_default().to_owned());
+        }
+        let (holder, index) = holder(master, key, 0).await?;
+        let name = holder.as_ref().map_or("a client whose session has just ended", |(_, name)| name.as_str());
+        if until.is_some_and(|until| Instant::now() >= until) {
+            return Err(failed(format!("lock '{}' is held by {name}", key.trim_start_matches(PREFIX))));
+        }
+        if !has_waited {
+            eprint(&format!("waiting for lock '{}', held by {name}", key.trim_start_matches(PREFIX)));
+            has_waited = true;
+        }
+        let released = async {
+            if holder.is_some() {
+                drop(self::holder(master, key, index).await);
+            } else {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        match until {
+            Some(until) => drop(tokio::time::timeout_at(until, released).await),
+            None => released.await,
+        }
+    }
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// Runs the command until it ends or the lock is lost.
+async fn run(
+    flags: &LockFlags,
+    token: &str,
+    lost: impl Future<Output = String>,
+) -> Result<ExitStatus, ExitError> {
+    let Some((program, arguments)) = flags.command.split_first() else { return Err(failed("no command")) };
+    let mut command = Command::new(program);
+    // The command gets its own process group, so that its children also stop when the lock is lost.
+    command.args(arguments).env("PLATFORMD_FENCING_TOKEN", token).process_group(0);
+    if io::stdin().is_terminal() {
+        // The kernel would suspend a process of that group when it reads from the terminal.
+        command.stdin(Stdio::null());
+    }
+    let mut child = command.spawn().map_err(|error| {
+        let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
+        ExitError::new(code, format!("cannot run '{program}': {error}"))
+    })?;
+    let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+    let signals = async {
+        let handlers = [SignalKind::hangup(), SignalKind::terminate(), SignalKind::interrupt()].map(signal);
+        let [Ok(mut hangup), Ok(mut terminate), Ok(mut interrupt)] = handlers else {
+            return std::future::pending().await;
+        };
+        loop {
+            let received = tokio::select! {
+                _ = hangup.recv() => Signal::HUP,
+                _ = terminate.recv() => Signal::TERM,
+                _ = interrupt.recv() => Signal::INT,
+            };
+            signal_group(group, received);
+        }
+    };
+    tokio::select! {
+        ended = child.wait() => ended.map_err(|error| failed(format!("lost the command: {error}"))),
+        reason = lost => {
+            eprint(&format!("lock '{}' is lost, stopping the command: {reason}", flags.name));
+            stop(&mut child, group).await;
+            Err(failed(format!("lost lock '{}': {reason}; the command was stopped", flags.name)))
+        }
+        () = signals => Err(failed("cannot handle signals")),
+    }
+}
+
+fn signal_group(group: Option<Pid>, signal: Signal) {
+    if let Some(group) = group {
+        let _may_have_ended = kill_process_group(group, signal);
+    }
+}
+
+async fn stop(child: &mut Child, group: Option<Pid>) {
+    signal_group(group, Signal::TERM);
+    let _ended = timeout(STOP_TIMEOUT, child.wait()).await;
+    signal_group(group, Signal::KILL);
+}

@@ -1,0 +1,79 @@
+//! Starts runs of jobs at their scheduled times, and ends those that wait too long, with [`JobPlanner`].
+
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::instances::{InstanceIdGenerator, scan};
+use super::leader_store::instant_of;
+use super::{Controller, ControllerError, LeaderStore};
+use crate::domain::Timestamp;
+use crate::env::random_uuid;
+use crate::planner::{JobIntent, JobPlanner, plan_start};
+use crate::state::{ClusterState, Command};
+
+pub(super) struct Jobs {
+    store: LeaderStore,
+    planner: JobPlanner,
+}
+
+impl Jobs {
+    pub(super) fn new(store: LeaderStore) -> Self {
+        Self { store, planner: JobPlanner::default() }
+    }
+
+    async fn plan(&mut self) -> Result<Option<Instant>, ControllerError> {
+        let (view, now) = self.store.snapshot();
+        let mut planner = std::mem::take(&mut self.planner);
+        let (planner, plan) = scan(&view, move |view| {
+            let plan = planner.plan(view, now);
+            (planner, plan)
+        })
+        .await;
+        for (job, first, last) in &plan.missed {
+            tracing::warn!(%job, %first, %last, "passed over scheduled times before the last one");
+        }
+        if !plan.intents.is_empty() {
+            let mut ids = InstanceIdGenerator::at(now);
+            let commands = plan.intents.into_iter().map(|intent| command(&view, intent, &mut ids, now));
+            self.store.propose(commands.collect()).await?;
+        }
+        // After a failed proposal, the next pass checks all jobs.
+        self.planner = planner;
+        Ok(plan.next_check_at.map(|at| instant_of(at, now)))
+    }
+}
+
+fn command(
+    state: &ClusterState,
+    intent: JobIntent,
+    ids: &mut InstanceIdGenerator,
+    now: Timestamp,
+) -> Command {
+    match intent {
+        JobIntent::Start { job, cause } => {
+            let start = plan_start(state, job, cause, now, random_uuid().as_u128(), &mut |run| ids.next(run));
+            Command::StartRun(Box::new(start))
+        }
+        JobIntent::ExpirePinned { run } => {
+            let reason = "its host was unavailable or full for too long".to_owned();
+            Command::StopRun { run, reason, unless_started: false }
+        }
+        JobIntent::Expire { run } => {
+            let reason = "no task started within startingDeadlineSeconds".to_owned();
+            Command::StopRun { run, reason, unless_started: true }
+        }
+        JobIntent::ReplaceLost { run, instance } => {
+            Command::ReplaceLostRunTask { instance, replacement: ids.next(&run) }
+        }
+    }
+}
+
+impl Controller for Jobs {
+    fn name(&self) -> &'static str {
+        "jobs"
+    }
+
+    fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
+        Box::pin(self.plan())
+    }
+}

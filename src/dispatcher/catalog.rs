@@ -1,0 +1,92 @@
+//! Notifies of changes of the service catalog, and sends it to agents that answer DNS queries.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::routes::wait_for_change;
+use crate::endpoints::{Catalog, SharedCatalog};
+use crate::protocol::{CatalogChanges, Fence, MasterAddress};
+use crate::store::{StateStore, View};
+
+/// Keeps messages far below the maximum frame size: an instance takes about 200 bytes.
+const INSTANCES_PER_MESSAGE_MAX: usize = 50_000;
+
+/// Lists the masters of the cluster, the leader first.
+pub type MasterAddresses = Arc<dyn Fn() -> Vec<MasterAddress> + Send + Sync>;
+
+/// Keeps `catalog` up to date on every master. `changed_at` is the index of its latest change.
+pub(super) async fn publish(
+    store: Arc<dyn StateStore>,
+    masters: MasterAddresses,
+    catalog: Arc<SharedCatalog>,
+    changed_at: Arc<watch::Sender<u64>>,
+    shutdown: CancellationToken,
+) {
+    let (mut applied, mut leadership) = (store.applied_index(), store.leadership());
+    loop {
+        applied.borrow_and_update();
+        leadership.borrow_and_update();
+        catalog.set_masters(masters());
+        let latest = catalog.at(&store.snapshot()).changed_at();
+        changed_at.send_if_modified(|last| std::mem::replace(last, latest) != latest);
+        if !wait_for_change(&mut applied, &mut leadership, &shutdown).await {
+            return;
+        }
+    }
+}
+
+/// The catalog that was sent to one agent.
+pub(super) struct SentCatalog {
+    /// Whether the agent answers DNS queries.
+    pub(super) is_needed: bool,
+    catalog: Arc<SharedCatalog>,
+    changed_at: watch::Receiver<u64>,
+    sent: Option<Arc<Catalog>>,
+}
+
+impl SentCatalog {
+    pub(super) fn new(
+        catalog: Arc<SharedCatalog>,
+        changed_at: watch::Receiver<u64>,
+        is_needed: bool,
+    ) -> Self {
+        Self { is_needed, catalog, changed_at, sent: None }
+    }
+
+    /// Notifies at once, and then of changes.
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        let mut changes = self.changed_at.clone();
+        changes.mark_changed();
+        changes
+    }
+
+    /// The next messages for the agent. They include everything up to `view`, and thus what earlier leaders have sent.
+    pub(super) fn next_messages(&mut self, view: &View, fence: Fence) -> Vec<CatalogChanges> {
+        let catalog = self.catalog.at(view);
+        let fence = Fence { index: catalog.index(), ..fence };
+        let changes = catalog.changes_since(self.sent.as_deref(), fence);
+        self.sent = Some(catalog);
+        if changes.is_empty() { Vec::new() } else { split(changes) }
+    }
+}
+
+fn split(mut changes: CatalogChanges) -> Vec<CatalogChanges> {
+    let apps = std::mem::take(&mut changes.apps);
+    let next = CatalogChanges::new(changes.fence.clone(), false);
+    let mut messages = vec![changes];
+    let mut instances = 0;
+    for app in apps {
+        let count = app.groups.iter().map(|group| group.instances.len()).sum::<usize>();
+        instances += count;
+        if instances > INSTANCES_PER_MESSAGE_MAX {
+            instances = count;
+            messages.push(next.clone());
+        }
+        if let Some(last) = messages.last_mut() {
+            last.apps.push(app);
+        }
+    }
+    messages
+}

@@ -1,0 +1,42 @@
+//! Reports of an agent that wait to be recorded.
+
+use crate::domain::{AgentConditions, AgentId, Evidence, PortRanges, TaskId, UpdateId};
+use crate::protocol::StatusUpdate;
+use crate::state::{ClusterState, Command};
+
+pub(super) enum PendingReport {
+    Statuses(Vec<StatusUpdate>),
+    HeldPorts(PortRanges),
+    Conditions(AgentConditions),
+    Evidence(TaskId, Evidence),
+}
+
+impl PendingReport {
+    /// Whether the report may change the state.
+    pub(super) fn is_needed(&self, agent: &AgentId, state: &ClusterState) -> bool {
+        match self {
+            Self::Statuses(_) | Self::HeldPorts(_) => true,
+            // Sent after each registration, usually unchanged.
+            Self::Conditions(conditions) => {
+                state.agents.get(agent).is_none_or(|row| row.conditions != *conditions)
+            }
+            // When many tasks fail together, the state keeps only some of the failures.
+            Self::Evidence(task, _) => state.deployment_lacking_evidence(agent, task).is_some(),
+        }
+    }
+
+    /// Also returns the status updates to acknowledge once the command is recorded.
+    pub(super) fn into_command(self, agent: AgentId) -> (Command, Vec<UpdateId>) {
+        let command = match self {
+            Self::Statuses(updates) => {
+                let ids = updates.iter().map(|update| update.id.clone()).collect();
+                let statuses = updates.into_iter().map(|update| (update.id.task, update.status)).collect();
+                return (Command::RecordStatuses { agent, statuses }, ids);
+            }
+            Self::HeldPorts(ports) => Command::SetHeldPorts { agent, ports },
+            Self::Conditions(conditions) => Command::SetAgentConditions { agent, conditions },
+            Self::Evidence(task, evidence) => Command::RecordEvidence { agent, task, evidence },
+        };
+        (command, Vec::new())
+    }
+}

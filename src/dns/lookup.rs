@@ -1,0 +1,311 @@
+//! Finds the records of a name in the service catalog.
+//!
+//! Names are those of Consul (zone `consul`) and of mesos-dns (zone `mesos`).
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+
+use crate::domain::{NamedPort, PortProtocol};
+use crate::endpoints::Catalog;
+use crate::env;
+use crate::protocol::{AppEndpoints, DATACENTER, InstanceEndpoint, MasterAddress};
+
+pub(super) enum Answer {
+    /// Records for the question, and addresses of the names in them.
+    Records {
+        answers: Vec<Record>,
+        additionals: Vec<Record>,
+    },
+    /// The name has no records of this type.
+    NoRecords,
+    NoSuchName,
+    /// The name is in a zone of other servers.
+    OtherZone,
+}
+
+/// A question to answer.
+pub(super) struct Question<'a> {
+    pub(super) catalog: &'a Catalog,
+    pub(super) name: &'a Name,
+    pub(super) kind: RecordType,
+    /// Maximum number of answers. More would not fit into the response.
+    pub(super) answers_max: usize,
+    /// In seconds.
+    pub(super) ttl: u32,
+}
+
+/// What a name leads to.
+enum Found {
+    Endpoints(Vec<(IpAddr, u16)>),
+    Addresses(Vec<IpAddr>),
+    /// A host name, for a CNAME record.
+    Alias(String),
+    Zone,
+    Nothing,
+}
+
+impl Question<'_> {
+    pub(super) fn answer(&self) -> Answer {
+        let labels: Option<Vec<String>> = self
+            .name
+            .iter()
+            .map(|label| std::str::from_utf8(label).ok().map(str::to_ascii_lowercase))
+            .collect();
+        let labels = labels.unwrap_or_default();
+        let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+        let (found, priority) = match labels.as_slice() {
+            [rest @ .., DATACENTER, "consul"] | [rest @ .., "consul"] => (self.find_in_consul(rest), 1),
+            [rest @ .., "mesos"] => (self.find_in_mesos(rest), 0),
+            [.., "arpa"] => return self.find_name(),
+            _ => return Answer::OtherZone,
+        };
+        match found {
+            Found::Endpoints(endpoints) if endpoints.is_empty() => Answer::NoSuchName,
+            Found::Endpoints(endpoints) if self.kind == RecordType::SRV => self.services(endpoints, priority),
+            Found::Endpoints(endpoints) => {
+                self.addresses(endpoints.into_iter().map(|(address, _)| address).collect())
+            }
+            Found::Addresses(addresses) if addresses.is_empty() => Answer::NoSuchName,
+            Found::Addresses(addresses) => self.addresses(addresses),
+            Found::Alias(host) => match Name::from_ascii(host + ".") {
+                Ok(host) => Answer::records(vec![self.record(RData::CNAME(CNAME(host)))]),
+                Err(_) => Answer::NoSuchName,
+            },
+            Found::Zone => match self.kind {
+                RecordType::SOA => Answer::records(self.start_of_authority().into_iter().collect()),
+                RecordType::NS => match zone_name("ns", self.name) {
+                    Some(server) => Answer::records(vec![self.record(RData::NS(NS(server)))]),
+                    None => Answer::NoRecords,
+                },
+                _ => Answer::NoRecords,
+            },
+            Found::Nothing => Answer::NoSuchName,
+        }
+    }
+
+    /// `labels` is the name without zone and datacenter.
+    fn find_in_consul(&self, labels: &[&str]) -> Found {
+        match labels {
+            [] => Found::Zone,
+            ["ns"] | ["consul", "service"] => self.masters(),
+            [name, "service"] => self.service(name, None),
+            [service, tag, "service"] if service.starts_with('_') && tag.starts_with('_') => {
+                self.service_by_rfc_2782(service, tag)
+            }
+            [tag, name, "service"] => self.service(name, Some(tag)),
+            [service, tag] if service.starts_with('_') && tag.starts_with('_') => {
+                self.service_by_rfc_2782(service, tag)
+            }
+            [name @ .., "node"] if !name.is_empty() => {
+                let name = name.join(".");
+                Found::Addresses(
+                    self.catalog.nodes_with_name(&name).filter_map(|node| node.address).collect(),
+                )
+            }
+            [address, "addr"] => Found::Addresses(decode_address(address).into_iter().collect()),
+            _ => Found::Nothing,
+        }
+    }
+
+    /// `_web._tcp`. Any word other than `_tcp` is a tag, as in Consul.
+    fn service_by_rfc_2782(&self, service: &str, tag: &str) -> Found {
+        let tag = tag.trim_start_matches('_');
+        self.service(service.trim_start_matches('_'), Some(tag).filter(|tag| *tag != "tcp"))
+    }
+
+    fn service(&self, name: &str, tag: Option<&str>) -> Found {
+        let endpoints = self.catalog.service(name).filter(|endpoint| {
+            let has_tag = |tag: &str| endpoint.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
+            endpoint.instance.status.is_passing() && tag.is_none_or(has_tag)
+        });
+        Found::Endpoints(
+            endpoints.filter_map(|endpoint| Some((endpoint.instance.address?, endpoint.port))).collect(),
+        )
+    }
+
+    /// `labels` is the name without zone.
+    fn find_in_mesos(&self, labels: &[&str]) -> Found {
+        match labels {
+            [] => Found::Zone,
+            ["leader" | "marathon"] => leader(self.catalog.masters()),
+            ["master" | "ns"] => self.masters(),
+            ["slave"] => Found::Addresses(self.catalog.nodes().filter_map(|node| node.address).collect()),
+            [address, "addr"] => Found::Addresses(decode_address(address).into_iter().collect()),
+            [task, "marathon"] => {
+                Found::Addresses(self.instances(task).filter_map(|instance| instance.address).collect())
+            }
+            [task, "marathon", "slave"] => {
+                let node = |instance: &InstanceEndpoint| self.catalog.node(&instance.agent)?.address;
+                Found::Addresses(self.instances(task).filter_map(node).collect())
+            }
+            [task, protocol, "marathon"] => self.ports(task, protocol, None),
+            [port, task, protocol, "marathon"] => self.ports(task, protocol, Some(port)),
+            _ => Found::Nothing,
+        }
+    }
+
+    fn apps(&self, name: &str) -> impl Iterator<Item = &AppEndpoints> {
+        self.catalog.apps_by_reversed_path(name)
+    }
+
+    fn instances(&self, name: &str) -> impl Iterator<Item = &InstanceEndpoint> {
+        self.apps(name).flat_map(|app| &app.groups).flat_map(|group| &group.instances)
+    }
+
+    /// `_web-shop._tcp`: all ports of an app, or only the port named `port`.
+    fn ports(&self, task: &str, protocol: &str, port: Option<&str>) -> Found {
+        let port = port.map(|port| port.strip_prefix('_'));
+        let (Some(task), is_udp) = (task.strip_prefix('_'), protocol == "_udp") else {
+            return Found::Nothing;
+        };
+        if port == Some(None) || !matches!(protocol, "_tcp" | "_udp") {
+            return Found::Nothing;
+        }
+        let is_wanted = |named: &NamedPort| {
+            let other = if is_udp { PortProtocol::Tcp } else { PortProtocol::Udp };
+            let is_named = |name: &str| named.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name));
+            named.protocol != other && port.flatten().is_none_or(is_named)
+        };
+        let mut endpoints = Vec::new();
+        for group in self.apps(task).flat_map(|app| &app.groups) {
+            for instance in &group.instances {
+                let ports = group.ports.iter().zip(&instance.ports);
+                let ports = ports.filter(|(named, port)| **port != 0 && is_wanted(named));
+                endpoints.extend(ports.filter_map(|(_, port)| Some((instance.address?, *port))));
+            }
+        }
+        Found::Endpoints(endpoints)
+    }
+
+    fn masters(&self) -> Found {
+        let masters = self.catalog.masters();
+        let endpoints: Vec<(IpAddr, u16)> =
+            masters.iter().filter_map(|master| Some((master.host.parse().ok()?, master.http_port))).collect();
+        if endpoints.is_empty() { leader(masters) } else { Found::Endpoints(endpoints) }
+    }
+
+    /// Answers a reverse (PTR) query with the name of the node that has the address.
+    fn find_name(&self) -> Answer {
+        let Ok(network) = self.name.parse_arpa_name() else { return Answer::OtherZone };
+        let is_single = network.prefix_len() == network.max_prefix_len();
+        let node = self.catalog.nodes_with_address(network.addr()).next().filter(|_| is_single);
+        let name =
+            node.and_then(|node| Name::from_ascii(format!("{}.node.{DATACENTER}.consul.", node.name)).ok());
+        match (name, self.kind) {
+            (None, _) => Answer::OtherZone,
+            (Some(name), RecordType::PTR | RecordType::ANY) => {
+                Answer::records(vec![self.record(RData::PTR(PTR(name)))])
+            }
+            _ => Answer::NoRecords,
+        }
+    }
+
+    fn record(&self, data: RData) -> Record {
+        Record::from_rdata(self.name.clone(), self.ttl, data)
+    }
+
+    fn addresses(&self, mut addresses: Vec<IpAddr>) -> Answer {
+        addresses.retain(|address| match self.kind {
+            RecordType::A => address.is_ipv4(),
+            RecordType::AAAA => address.is_ipv6(),
+            kind => kind == RecordType::ANY,
+        });
+        let chosen = choose(addresses, self.answers_max);
+        if chosen.is_empty() {
+            return Answer::NoRecords;
+        }
+        Answer::records(chosen.into_iter().map(|address| self.record(address_data(address))).collect())
+    }
+
+    /// SRV records, whose targets are names that contain the address.
+    fn services(&self, endpoints: Vec<(IpAddr, u16)>, priority: u16) -> Answer {
+        let (mut answers, mut additionals) = (Vec::new(), Vec::new());
+        let mut named = BTreeSet::new();
+        for (address, port) in choose(endpoints, self.answers_max) {
+            let Some(target) = zone_name(&format!("{}.addr", encode_address(address)), self.name) else {
+                continue;
+            };
+            if named.insert(address) {
+                additionals.push(Record::from_rdata(target.clone(), self.ttl, address_data(address)));
+            }
+            answers.push(self.record(RData::SRV(SRV::new(priority, 1, port, target))));
+        }
+        Answer::Records { answers, additionals }
+    }
+
+    /// The SOA record of the zone. Resolvers use its values for the time that they remember a missing name.
+    pub(super) fn start_of_authority(&self) -> Option<Record> {
+        let (server, contact) = (zone_name("ns", self.name)?, zone_name("hostmaster", self.name)?);
+        let serial = u32::try_from(self.catalog.changed_at() % (1 << 32)).unwrap_or_default();
+        let data = SOA::new(server, contact, serial, 3600, 600, 86_400, self.ttl);
+        let zone = self.name.trim_to(1);
+        Some(Record::from_rdata(zone, self.ttl, RData::SOA(data)))
+    }
+}
+
+impl Answer {
+    fn records(answers: Vec<Record>) -> Self {
+        Self::Records { answers, additionals: Vec::new() }
+    }
+}
+
+fn leader(masters: &[MasterAddress]) -> Found {
+    match masters.first() {
+        None => Found::Nothing,
+        Some(leader) => match leader.host.parse() {
+            Ok(address) => Found::Endpoints(vec![(address, leader.http_port)]),
+            Err(_) => Found::Alias(leader.host.clone()),
+        },
+    }
+}
+
+/// `host` in the zone of `name`, with the datacenter if the zone is Consul's.
+fn zone_name(host: &str, name: &Name) -> Option<Name> {
+    let zone = std::str::from_utf8(name.iter().next_back()?).ok()?.to_ascii_lowercase();
+    if !matches!(zone.as_str(), "consul" | "mesos") {
+        return None;
+    }
+    let is_address = host.ends_with(".addr") && zone == "consul";
+    let datacenter = if is_address { format!("{DATACENTER}.") } else { String::new() };
+    Name::from_ascii(format!("{host}.{datacenter}{zone}.")).ok()
+}
+
+/// At most `max` different items, in random order.
+fn choose<T: Ord + Copy>(mut items: Vec<T>, max: usize) -> Vec<T> {
+    let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
+    while chosen.len() < max && !items.is_empty() {
+        let count = u64::try_from(items.len()).unwrap_or(u64::MAX);
+        let item = items.swap_remove(usize::try_from(env::random_u64() % count).unwrap_or_default());
+        if seen.insert(item) {
+            chosen.push(item);
+        }
+    }
+    chosen
+}
+
+fn address_data(address: IpAddr) -> RData {
+    match address {
+        IpAddr::V4(address) => RData::A(A(address)),
+        IpAddr::V6(address) => RData::AAAA(AAAA(address)),
+    }
+}
+
+/// 8 or 32 hexadecimal digits.
+fn encode_address(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => format!("{:08x}", u32::from(address)),
+        IpAddr::V6(address) => format!("{:032x}", u128::from(address)),
+    }
+}
+
+fn decode_address(digits: &str) -> Option<IpAddr> {
+    let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match digits.len() {
+        8 if is_hex => Some(IpAddr::V4(u32::from_str_radix(digits, 16).ok()?.into())),
+        32 if is_hex => Some(IpAddr::V6(u128::from_str_radix(digits, 16).ok()?.into())),
+        _ => None,
+    }
+}

@@ -1,0 +1,75 @@
+//! Readiness checks of an app: HTTP requests that must succeed once before a new instance gets traffic.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{RunSpec, Violation};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadinessCheck {
+    pub name: String,
+    /// Certificates are not checked.
+    pub is_https: bool,
+    pub path: String,
+    /// Name of a port definition or mapping.
+    pub port_name: String,
+    pub interval: Duration,
+    pub timeout: Duration,
+    /// HTTP status codes that mean ready.
+    pub ready_statuses: Vec<u16>,
+    /// Whether the API shows the latest response.
+    pub preserve_last_response: bool,
+}
+
+/// Latest result of a readiness check. After a success, the check does not run again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadinessResult {
+    pub is_ready: bool,
+    /// Set only if the check has `preserve_last_response`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_response: Option<ReadinessResponse>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadinessResponse {
+    pub status: u16,
+    pub content_type: String,
+    pub body: String,
+}
+
+impl RunSpec {
+    /// Position of the port with this name in the host ports of a task. `None` if there is none, or it has no host port.
+    pub fn host_port_index(&self, name: &str) -> Option<usize> {
+        if self.is_host_network() {
+            return self.port_definitions.iter().position(|port| port.name.as_deref() == Some(name));
+        }
+        let mappings = self.container.iter().flat_map(|container| &container.port_mappings);
+        mappings.filter(|port| port.host_port.is_some()).position(|port| port.name.as_deref() == Some(name))
+    }
+}
+
+/// Source of the rules: Marathon.
+pub(super) fn violations(spec: &RunSpec) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    if spec.readiness_checks.len() > 1 {
+        violations.push(Violation::new("/readinessChecks", "must not have more than 1 entry"));
+    }
+    for (at, check) in spec.readiness_checks.iter().enumerate() {
+        let mut add = |field: &str, message: String| {
+            violations.push(Violation::new(format!("/readinessChecks({at})/{field}"), message));
+        };
+        if spec.host_port_index(&check.port_name).is_none() {
+            add("portName", format!("No port definition reference for portName {}", check.port_name));
+        }
+        if check.timeout >= check.interval {
+            add("timeoutSeconds", "must be less than intervalSeconds".to_owned());
+        }
+        if check.path.bytes().any(|byte| byte.is_ascii_control() || byte == b' ') {
+            add("path", "must not contain spaces or control characters".to_owned());
+        }
+    }
+    violations
+}

@@ -1,0 +1,140 @@
+//! The upgrade of one app to another configuration.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{DeploymentId, SpecVersion, Timestamp};
+
+/// Time without any progress after which an upgrade has failed: the default of `deadlineSeconds`.
+pub const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
+
+/// An upgrade fails once its new instances have failed `max(FAILURES_MIN, instances)` times.
+pub const FAILURES_MIN: u32 = 3;
+
+/// Options of `upgradeStrategy` that Marathon does not have. They do not affect running instances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RolloutOptions {
+    /// See [`PROGRESS_DEADLINE`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Duration>,
+    /// How long old instances are kept after all requests go to the new ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bake: Option<Duration>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
+    /// Whether a failed upgrade is rolled back. The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auto_rollback: Option<bool>,
+    /// Maximum time for open requests to end before an instance stops.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Duration>,
+    /// Time that a task without health checks must run before it is ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_ready: Option<Duration>,
+    /// What happens when a key that the app uses changes. The default is a restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_key_change: Option<KeyChangeAction>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyChangeAction {
+    /// Instances with the old value are replaced.
+    Restart,
+    /// Instances get SIGHUP and keep running.
+    Signal,
+}
+
+impl KeyChangeAction {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Restart => "restart",
+            Self::Signal => "signal",
+        }
+    }
+}
+
+impl RolloutOptions {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The share of requests that new instances get before they get all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Canary {
+    /// Percentage, 1 to 99.
+    pub share: u32,
+    /// Length of the canary phase. `None` waits until a user promotes the upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration: Option<Duration>,
+}
+
+/// Which instances of an app get requests during an upgrade. A configuration is identified by the
+/// `last_config_change` of its versions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    pub configs: BTreeSet<SpecVersion>,
+    /// A configuration that gets this percentage of the requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<(SpecVersion, u32)>,
+}
+
+impl Traffic {
+    pub fn includes(&self, config: SpecVersion) -> bool {
+        self.configs.contains(&config) || self.canary.is_some_and(|(canary, _)| canary == config)
+    }
+}
+
+/// Phases in order. An upgrade without a complete second set of instances begins with `Replacing`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RolloutPhase {
+    /// New instances start. They get no requests yet.
+    Starting,
+    /// New instances get a share of the requests.
+    Canary,
+    /// New instances get all requests. The old ones are kept, in case the new ones fail.
+    Baking,
+    /// Old instances stop, and missing new ones start. New instances get requests once they are ready.
+    Replacing,
+}
+
+impl RolloutPhase {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "start",
+            Self::Canary => "canary",
+            Self::Baking => "bake",
+            Self::Replacing => "replace",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    pub deployment: DeploymentId,
+    pub phase: RolloutPhase,
+    pub phase_since: Timestamp,
+    /// When a new instance last became ready or an old one was asked to stop.
+    pub progress_at: Timestamp,
+    /// How often new instances ended by their own fault.
+    #[serde(default)]
+    pub failures: u32,
+    pub traffic: Traffic,
+    /// Why the upgrade does not run as configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+    /// Set while a user has paused the upgrade. Its timeouts do not run then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<Pause>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    pub since: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<Arc<str>>,
+}

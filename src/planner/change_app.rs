@@ -1,0 +1,95 @@
+//! Gives an app a new definition. Compares it with earlier ones, so that instances that already run it are kept.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion, Timestamp};
+use crate::state::{AppChange, ClusterState};
+
+/// Where the definition of a new version comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpecSource {
+    Edited,
+    /// Restored from this version.
+    Restored(SpecVersion),
+    /// All instances are replaced, even if they run this definition.
+    Restarted,
+}
+
+/// The current time, or the last version plus 1 ms if that is later.
+pub fn next_version(state: &ClusterState, now: Timestamp) -> SpecVersion {
+    let after_last = state.last_version.0.plus(Duration::from_millis(1));
+    SpecVersion(now.max(state.now).max(after_last))
+}
+
+/// The change that gives an app this definition. `None` if the app has it already.
+pub fn change_app(
+    state: &ClusterState,
+    app: &AppId,
+    spec: RunSpec,
+    version: SpecVersion,
+    source: SpecSource,
+) -> Option<AppChange> {
+    let keys_index = keys_index(state, app, &spec);
+    let change = |spec, last_scaling, last_config_change, same_as| {
+        let content = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
+        let expected = state.apps.get(app).map(|row| row.version);
+        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(content)), same_as })
+    };
+    let Some(current) = state.current(app) else { return change(spec, version, version, None) };
+    let (scaled, configured) = (current.last_scaling, current.last_config_change);
+    let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
+    match (spec.diff(&current.spec), source) {
+        (SpecChange::Nothing, SpecSource::Restarted) => change(spec, scaled, version, None),
+        (_, SpecSource::Restarted) => change(spec, version, version, None),
+        // An earlier version can differ although the definitions are equal: the app was restarted since.
+        (difference, SpecSource::Restored(earlier)) if config_of(earlier) != Some(configured) => {
+            let scaled = if difference == SpecChange::Nothing { scaled } else { version };
+            let same_as = config_of(earlier).map(|config| config_to_keep(state, app, &spec, config));
+            change(spec, scaled, version, same_as)
+        }
+        (SpecChange::Nothing, _) => None,
+        (SpecChange::Scale, _) => change(spec, version, configured, None),
+        (SpecChange::Replace, _) => {
+            let mut versions: Vec<&AppVersion> =
+                state.app_versions(app).map(|(_, content)| content).collect();
+            versions.reverse();
+            let same = versions.into_iter().find(|earlier| spec.diff(&earlier.spec) != SpecChange::Replace);
+            let same_as = same.map(|earlier| earlier.last_config_change);
+            change(spec, version, version, same_as)
+        }
+    }
+}
+
+/// The configuration whose instances are kept when `spec` is restored from the configuration `restored`. If an earlier
+/// rollback has kept them already, they have the configuration of that rollback.
+fn config_to_keep(state: &ClusterState, app: &AppId, spec: &RunSpec, restored: SpecVersion) -> SpecVersion {
+    let usable = state.app_instances(app).filter(|row| row.goal == Goal::Running || state.can_stay(row));
+    let in_use: BTreeSet<SpecVersion> = usable.filter_map(|row| state.config_of(row)).collect();
+    if in_use.contains(&restored) {
+        return restored;
+    }
+    let equal = state.app_versions(app).filter(|(_, other)| spec.diff(&other.spec) != SpecChange::Replace);
+    equal
+        .map(|(_, other)| other.last_config_change)
+        .find(|config| in_use.contains(config))
+        .unwrap_or(restored)
+}
+
+/// See [`AppVersion::keys_index`]. A change that keeps the values, such as scaling, must not hide a later change of a key.
+fn keys_index(state: &ClusterState, app: &AppId, spec: &RunSpec) -> u64 {
+    match state.current(app) {
+        Some(current)
+            if current.spec.env_keys == spec.env_keys && current.spec.file_keys().eq(spec.file_keys()) =>
+        {
+            current.keys_index
+        }
+        _ => spec.keys().map(|key| state.kv.index_of_key(key)).max().unwrap_or(0),
+    }
+}
+
+/// Whether a change replaces instances that run the app's current configuration.
+pub fn replaces_instances(state: &ClusterState, change: &AppChange) -> bool {
+    let current = state.current(&change.app).map(|current| current.last_config_change);
+    change.content.as_ref().is_some_and(|content| Some(content.last_config_change) != current)
+}

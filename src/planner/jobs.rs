@@ -1,0 +1,232 @@
+//! Decides which runs of jobs start, and which runs have timed out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::domain::{AppId, InstanceId, JobId, RunCause, RunId, Timestamp};
+use crate::scheduler::agents_for;
+use crate::state::{ClusterState, InstanceRow, JobRow, PinnedRun, RunRow, ScheduleRow, StartRun, Table};
+
+/// How long the task of a run may be on an unreachable agent before it counts as failed. Longer than for apps, because it is
+/// usually worse if a job runs twice than if it is late.
+const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// How long a pinned run waits for its host, which may never return.
+const HOST_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobIntent {
+    Start {
+        job: JobId,
+        cause: RunCause,
+    },
+    /// End a run of which no task has started in time.
+    Expire {
+        run: AppId,
+    },
+    /// End a pinned run that has waited too long for its host.
+    ExpirePinned {
+        run: AppId,
+    },
+    /// Replace an instance whose agent is unreachable for too long.
+    ReplaceLost {
+        run: AppId,
+        instance: InstanceId,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JobPlan {
+    pub intents: Vec<JobIntent>,
+    /// Jobs with several overdue scheduled times, as (job, first time, last time). Only the last time can start a run.
+    pub missed: Vec<(JobId, Timestamp, Timestamp)>,
+    /// When to plan again if nothing changes.
+    pub next_check_at: Option<Timestamp>,
+}
+
+/// Checks only jobs and runs that changed since the last pass, or whose timer has expired.
+#[derive(Clone, Debug, Default)]
+pub struct JobPlanner {
+    jobs: Table<JobId, JobRow>,
+    runs: Table<AppId, RunRow>,
+    instances: Table<InstanceId, InstanceRow>,
+    /// Jobs by each of their dependencies.
+    dependents: BTreeMap<JobId, BTreeSet<JobId>>,
+    due: Timers<JobId>,
+    timeouts: Timers<AppId>,
+}
+
+/// One time for each key.
+#[derive(Clone, Debug)]
+struct Timers<K> {
+    by_key: BTreeMap<K, Timestamp>,
+    by_time: BTreeSet<(Timestamp, K)>,
+}
+
+impl<K> Default for Timers<K> {
+    fn default() -> Self {
+        Self { by_key: BTreeMap::new(), by_time: BTreeSet::new() }
+    }
+}
+
+impl<K: Ord + Clone> Timers<K> {
+    fn set(&mut self, key: &K, at: Option<Timestamp>) {
+        let before = match at {
+            Some(at) => self.by_key.insert(key.clone(), at),
+            None => self.by_key.remove(key),
+        };
+        if let Some(before) = before {
+            self.by_time.remove(&(before, key.clone()));
+        }
+        if let Some(at) = at {
+            self.by_time.insert((at, key.clone()));
+        }
+    }
+
+    fn next(&self) -> Option<Timestamp> {
+        self.by_time.first().map(|(at, _)| *at)
+    }
+
+    fn passed(&self, now: Timestamp) -> Vec<K> {
+        self.by_time.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| key.clone()).collect()
+    }
+}
+
+impl JobPlanner {
+    /// The caller must record the intents, or else drop this value and start with a new one.
+    pub fn plan(&mut self, state: &ClusterState, now: Timestamp) -> JobPlan {
+        let mut plan = JobPlan::default();
+        let mut jobs: BTreeSet<JobId> = self.due.passed(now).into_iter().collect();
+        jobs.extend(state.jobs.keys_changed_since(&self.jobs));
+        for id in &jobs {
+            self.check_job(state, id, now, &mut plan);
+        }
+        let dependents = jobs.iter().filter_map(|id| self.dependents.get(id)).flatten();
+        let changed: BTreeSet<&JobId> = jobs.iter().chain(dependents).collect();
+        let is_ready =
+            |id: &&JobId| state.jobs.get(*id).is_some_and(|row| state.has_finished_dependencies(row));
+        let start = |job: &JobId| JobIntent::Start { job: job.clone(), cause: RunCause::Dependencies };
+        plan.intents.extend(changed.into_iter().filter(is_ready).map(start));
+        let mut runs: BTreeSet<AppId> = self.timeouts.passed(now).into_iter().collect();
+        runs.extend(state.runs.keys_changed_since(&self.runs));
+        let instances = state.instances.changes_since(&self.instances);
+        let owners = instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app));
+        runs.extend(owners.filter(|owner| owner.is_run()).cloned());
+        for owner in runs {
+            let timeout =
+                state.runs.get(&owner).and_then(|run| check_run(state, run, now, &mut plan.intents));
+            self.timeouts.set(&owner, timeout);
+        }
+        plan.next_check_at = self.due.next().into_iter().chain(self.timeouts.next()).min();
+        self.jobs = state.jobs.clone();
+        self.runs = state.runs.clone();
+        self.instances = state.instances.clone();
+        plan
+    }
+
+    /// Starts a run if one is due, and sets the next time.
+    fn check_job(&mut self, state: &ClusterState, id: &JobId, now: Timestamp, plan: &mut JobPlan) {
+        self.index_dependencies(state, id);
+        let Some(row) = state.jobs.get(id) else { return self.due.set(id, None) };
+        let enabled = row.schedules.iter().filter(|row| row.schedule.enabled);
+        let next = enabled.filter_map(|schedule| check_schedule(id, schedule, now, plan)).min();
+        self.due.set(id, next);
+    }
+
+    /// Updates `dependents` to the present dependencies of a job.
+    fn index_dependencies(&mut self, state: &ClusterState, id: &JobId) {
+        let dependencies = |jobs: &Table<JobId, JobRow>| {
+            jobs.get(id).map_or_else(Vec::new, |row| row.definition.dependencies.clone())
+        };
+        let (old, new) = (dependencies(&self.jobs), dependencies(&state.jobs));
+        for removed in old.iter().filter(|it| !new.contains(it)) {
+            let Some(dependents) = self.dependents.get_mut(removed) else { continue };
+            dependents.remove(id);
+            if dependents.is_empty() {
+                self.dependents.remove(removed);
+            }
+        }
+        for added in new.iter().filter(|it| !old.contains(it)) {
+            self.dependents.entry(added.clone()).or_default().insert(id.clone());
+        }
+    }
+}
+
+/// The command that starts a job. A job that runs on every agent gets one run per eligible host; if there is none, it gets
+/// one run that waits for any eligible host.
+pub fn plan_start(
+    state: &ClusterState,
+    job: JobId,
+    cause: RunCause,
+    now: Timestamp,
+    random: u128,
+    new_id: &mut dyn FnMut(&AppId) -> InstanceId,
+) -> StartRun {
+    let spec = state.jobs.get(&job).map(|row| &row.definition.spec).filter(|spec| spec.is_on_every_agent());
+    let agents = spec.into_iter().flat_map(|spec| agents_for(state, spec));
+    let hosts: BTreeSet<&str> =
+        agents.filter_map(|id| Some(state.agents.get(id)?.info.hostname.as_str())).collect();
+    // Consecutive numbers, because random ids of thousands of runs could collide.
+    let mut ids = |offset: u128| {
+        let run = RunId::at(now, random.wrapping_add(offset));
+        let instance = new_id(&AppId::of_run(&job, &run));
+        (run, instance)
+    };
+    let pinned = hosts.into_iter().zip(0..).map(|(host, offset)| {
+        let (run, instance) = ids(offset);
+        PinnedRun { run, instance, host: host.to_owned() }
+    });
+    let pinned: Vec<PinnedRun> = pinned.collect();
+    let (run, instance) = pinned.first().map_or_else(|| ids(0), |it| (it.run.clone(), it.instance.clone()));
+    StartRun { job, run, instance, cause, request: None, pinned }
+}
+
+/// Starts a run for the latest scheduled time that has come, and skips earlier times. Returns when to check again;
+/// that time stays in the past until the run is recorded.
+fn check_schedule(job: &JobId, row: &ScheduleRow, now: Timestamp, plan: &mut JobPlan) -> Option<Timestamp> {
+    let timetable = row.schedule.timetable().ok()?;
+    let first = timetable.next_after(row.settled_until)?;
+    if first <= now {
+        let due = timetable.latest(row.settled_until, now).unwrap_or(first);
+        if first < due {
+            plan.missed.push((job.clone(), first, due));
+        }
+        let cause = RunCause::Schedule { schedule: row.schedule.id.clone(), due };
+        plan.intents.push(JobIntent::Start { job: job.clone(), cause });
+    }
+    Some(first)
+}
+
+/// Checks the deadlines of a run. Returns the next one.
+fn check_run(
+    state: &ClusterState,
+    run: &RunRow,
+    now: Timestamp,
+    intents: &mut Vec<JobIntent>,
+) -> Option<Timestamp> {
+    let instance = state.instance_of_run(run)?;
+    let task = instance.task.as_ref().filter(|task| task.is_live());
+    if let Some(since) = task.and_then(|task| task.unreachable_since) {
+        let lost_at = since.plus(LOST_AFTER);
+        if lost_at <= now {
+            intents.push(JobIntent::ReplaceLost { run: run.owner.clone(), instance: instance.id.clone() });
+        }
+        return Some(lost_at);
+    }
+    let has_started = || state.tasks_of_run(run).iter().any(|task| task.started_at.is_some());
+    let (deadline, intent) = match run.start_by.filter(|_| !has_started()) {
+        Some(start_by) => (start_by, JobIntent::Expire { run: run.owner.clone() }),
+        None if run.host.is_some() && task.is_none() => {
+            let since = run.delay.map_or(run.created_at, |delay| delay.until());
+            (since.plus(HOST_WAIT_MAX), JobIntent::ExpirePinned { run: run.owner.clone() })
+        }
+        None => return None,
+    };
+    if deadline <= now {
+        intents.push(intent);
+    }
+    Some(deadline)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,356 @@
+//! Carries out the upgrade of one app: starts instances of the new version, moves the requests to them, and stops the
+//! old ones.
+//!
+//! If the bounds allow a complete second set of instances, all requests move at once when it is ready. Otherwise old
+//! instances are replaced in batches, and each new one gets requests as soon as it is ready.
+
+use std::time::Duration;
+
+use super::Intent;
+use super::advance::{StepPlanner, count, is_considered_healthy, select_replaced};
+use super::app_instances::{AppInstances, is_unreachable, returning_instances};
+use super::capacity::{Bounds, Counts, next_batch};
+use super::kill_selection::victims;
+use crate::domain::{AppId, AppVersion, MIN_READY, Rollout, RolloutPhase, TaskId, Timestamp, Traffic};
+use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, InstanceRow, TaskRow};
+
+/// If a new instance is pending for this long, the planner assumes that a second set of instances does not fit.
+const NO_ROOM_AFTER: Duration = Duration::from_secs(10);
+
+const REPLACED: &str = "replaced by a newer version";
+
+const NO_ROOM: &str =
+    "the agents have no room for a second set of instances, so old ones are replaced in batches";
+
+/// Instances of an app that count towards its number, during an upgrade.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RolloutCounts {
+    pub new: u32,
+    /// New instances that are ready.
+    pub new_ready: u32,
+    /// Old instances that serve requests.
+    pub old_serving: u32,
+    /// When the next new instance becomes ready, if that depends on time alone.
+    next_ready_at: Option<Timestamp>,
+}
+
+pub fn rollout_counts(state: &ClusterState, app: &AppId, now: Timestamp) -> RolloutCounts {
+    let serves = state.capacity_of(app);
+    let listens = state.app_instances(app).any(was_ready);
+    let mut counts = RolloutCounts::default();
+    for row in state.app_instances(app).filter(|row| row.is_counted()) {
+        if state.is_outdated(row) {
+            counts.old_serving += u32::from(serves(row));
+            continue;
+        }
+        counts.new += 1;
+        match ready_at(state, row, listens) {
+            Some(at) if at <= now => counts.new_ready += 1,
+            Some(at) => counts.next_ready_at = Some(counts.next_ready_at.map_or(at, |other| other.min(at))),
+            None => {}
+        }
+    }
+    counts
+}
+
+fn was_ready(row: &InstanceRow) -> bool {
+    row.task.as_ref().is_some_and(|task| task.ready_at.is_some())
+}
+
+/// When an instance of the new version is ready. `None` if that does not depend on time alone.
+///
+/// An app that never listens on its ports is never reported as ready. Its instances only have to run for some time.
+fn ready_at(state: &ClusterState, row: &InstanceRow, listens: bool) -> Option<Timestamp> {
+    let task = row.task.as_ref().filter(|_| state.serves(row))?;
+    if task.status.ready {
+        return task.ready_at;
+    }
+    let spec = &state.app_version_of(row)?.spec;
+    let min_ready = spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
+    let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
+    (!listens && !has_checks).then(|| task.started_at.map(|at| at.plus(min_ready)))?
+}
+
+impl StepPlanner<'_> {
+    /// Returns whether the upgrade is finished.
+    pub(super) fn upgrade(&mut self, app: &AppId, content: &AppVersion) -> bool {
+        if content.spec.instances == 0 {
+            return true;
+        }
+        let Some(rollout) = self.state.apps.get(app).and_then(|row| row.rollout.as_ref()) else {
+            return false;
+        };
+        if rollout.paused.is_some() {
+            self.replace_stopped(app, content);
+            return false;
+        }
+        let counts = rollout_counts(self.state, app, self.now);
+        counts.next_ready_at.into_iter().for_each(|at| self.check_again_at(at));
+        if rollout.phase == RolloutPhase::Replacing {
+            return self.replace(app, content, counts);
+        }
+        if rollout.phase != RolloutPhase::Baking {
+            self.stop_unused(app, content);
+        }
+        if content.spec.upgrade.is_blue_green() {
+            self.create(app, content.spec.instances.saturating_sub(counts.new));
+        }
+        let is_due = match rollout.phase {
+            RolloutPhase::Starting => self.has_started(app, content, counts),
+            // A set that has lost instances is completed first. If that takes too long, the upgrade fails.
+            _ if counts.new_ready < required_ready(self.deployment, content, counts) => false,
+            phase => {
+                let options = content.spec.upgrade.options;
+                let is_canary = phase == RolloutPhase::Canary;
+                let wait = if is_canary { options.canary.and_then(|it| it.duration) } else { options.bake };
+                wait.is_some_and(|wait| self.is_due(rollout.phase_since.plus(wait)))
+            }
+        };
+        if is_due {
+            let next = next_phase(self.deployment, rollout, content, counts);
+            self.intents.push(Intent::AdvanceRollout(Box::new(next)));
+        } else if rollout.phase == RolloutPhase::Starting && self.has_no_room(app, content) {
+            let note = Some(NO_ROOM.to_owned());
+            let next = replace_in_batches(self.deployment, rollout, content);
+            self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { note, ..next })));
+        }
+        false
+    }
+
+    /// During a pause, replaces the instances that the upgrade has already stopped.
+    fn replace_stopped(&mut self, app: &AppId, content: &AppVersion) {
+        let app_instances = AppInstances::of(self.state, app);
+        let missing = content.spec.instances.saturating_sub(count(&app_instances.counted));
+        let returning = returning_instances(self.state, &app_instances, missing);
+        if returning.is_empty() {
+            // A stopping instance may still hold resources that its replacement needs.
+            self.create(app, missing.saturating_sub(count(&app_instances.stopping)));
+        } else {
+            self.intents.push(Intent::ReturnToService(returning));
+        }
+    }
+
+    /// Whether `at` has passed. If not, schedules the next check.
+    fn is_due(&mut self, at: Timestamp) -> bool {
+        if at > self.now {
+            self.check_again_at(at);
+        }
+        at <= self.now
+    }
+
+    /// Stops instances of other versions that have never got requests, for example after two changes in a row.
+    fn stop_unused(&mut self, app: &AppId, content: &AppVersion) {
+        let state = self.state;
+        let unused = state
+            .app_instances(app)
+            .filter(|row| row.is_counted() && state.is_outdated(row) && !state.has_traffic(row));
+        let unused = unused.map(|row| row.id.clone()).collect();
+        self.decommission(app, unused, Some(content.spec.instances), REPLACED);
+    }
+
+    /// Whether enough new instances are ready to get requests.
+    fn has_started(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+        if content.spec.upgrade.is_blue_green() {
+            return counts.new_ready >= required_ready(self.deployment, content, counts);
+        }
+        // The first batch of a rolling upgrade.
+        let is_waiting = self.replace_batch(app, content, RolloutCounts { new_ready: 0, ..counts });
+        !is_waiting && counts.new > 0 && counts.new_ready == counts.new
+    }
+
+    /// Whether a new instance has been pending for `NO_ROOM_AFTER` past any backoff, while all placed new instances serve.
+    fn has_no_room(&mut self, app: &AppId, content: &AppVersion) -> bool {
+        let state = self.state;
+        if !content.spec.upgrade.is_blue_green() {
+            return false;
+        }
+        let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+        let (pending, placed): (Vec<&InstanceRow>, Vec<&InstanceRow>) = new.partition(|row| row.is_pending());
+        if placed.iter().any(|row| !state.serves(row)) {
+            return false;
+        }
+        let Some(since) = pending.iter().map(|row| row.pending_since).min() else { return false };
+        let delayed_until = state.apps.get(app).and_then(|row| row.delay).map(|delay| delay.until());
+        let since = delayed_until.map_or(since, |until| until.max(since));
+        self.is_due(since.plus(NO_ROOM_AFTER))
+    }
+
+    /// Stops and starts instances within the bounds. Returns whether any are created or are stopping.
+    fn replace_batch(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+        let state = self.state;
+        let app_instances = AppInstances::of(state, app);
+        let old = app_instances.counted.iter().copied().filter(|row| state.is_outdated(row));
+        // Outdated instances that are pending or unreachable are removed right away.
+        let (mut obsolete, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
+            old.partition(|row| !row.is_live() || is_unreachable(row));
+        obsolete.extend(app_instances.inactive.iter().filter(|row| state.is_outdated(row)));
+        let is_healthy = |row: &&&InstanceRow| is_considered_healthy(state, row) && state.has_traffic(row);
+        let old_healthy = old.iter().filter(is_healthy).count();
+        let batch_counts = Counts {
+            old: count(&old),
+            old_healthy: old_healthy.try_into().unwrap_or(u32::MAX),
+            stopping: count(&app_instances.stopping),
+            new: counts.new,
+            new_ready: counts.new_ready,
+        };
+        let target = content.spec.instances;
+        let bounds = Bounds::of(target, &content.spec.upgrade);
+        // With `everyAgent`, the old instance must stop before its replacement starts on the same agent.
+        let bounds = if content.spec.is_on_every_agent() { bounds.for_restart() } else { bounds };
+        let batch = next_batch(batch_counts, bounds);
+        let to_stop = select_replaced(state, content, &old, batch.stop, state.capacity_of(app));
+        let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
+        let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
+        self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
+        self.decommission(app, to_stop, Some(bounds.min_healthy), REPLACED);
+        let returning = returning_instances(state, &app_instances, target.saturating_sub(counts.new));
+        if returning.is_empty() {
+            self.create(app, batch.start);
+        } else {
+            self.intents.push(Intent::ReturnToService(returning));
+        }
+        is_waiting
+    }
+
+    /// Restarts instances with persistent volumes, which keep their agents and get the new version when they have stopped.
+    /// Returns whether any instances are created or are stopping.
+    fn restart_batch(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+        let state = self.state;
+        let app_instances = AppInstances::of(state, app);
+        let bounds = Bounds::of(content.spec.instances, &content.spec.upgrade).for_restart();
+        let surplus =
+            app_instances.counted.len().saturating_sub(usize::try_from(bounds.target).unwrap_or(usize::MAX));
+        let surplus = victims(state, &app_instances.counted, surplus, &[], &content.spec);
+        if !surplus.is_empty() {
+            self.decommission(app, surplus, Some(bounds.min_healthy), "scaled down");
+            return true;
+        }
+        let is_stopping = |row: &&InstanceRow| row.task.as_ref().is_some_and(TaskRow::is_stopping);
+        let old = app_instances.counted.iter().copied().filter(|row| state.is_outdated(row));
+        let (stopping, old): (Vec<&InstanceRow>, Vec<&InstanceRow>) = old.partition(is_stopping);
+        let old_healthy = old.iter().filter(|row| is_considered_healthy(state, row)).count();
+        let batch_counts = Counts {
+            old: count(&old),
+            old_healthy: old_healthy.try_into().unwrap_or(u32::MAX),
+            stopping: count(&stopping),
+            new: counts.new,
+            new_ready: counts.new_ready,
+        };
+        let batch = next_batch(batch_counts, bounds);
+        let to_restart = select_replaced(state, content, &old, batch.stop, state.capacity_of(app));
+        let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
+        let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
+        if !tasks.is_empty() {
+            self.intents.push(Intent::StopTasks { tasks, reason: "restarted with a newer version" });
+        }
+        let returning = returning_instances(state, &app_instances, batch.start);
+        if returning.is_empty() {
+            self.create(app, batch.start);
+        } else {
+            self.intents.push(Intent::ReturnToService(returning));
+        }
+        batch.stop + batch.start > 0 || !stopping.is_empty()
+    }
+
+    fn replace(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+        let state = self.state;
+        let is_waiting = if content.spec.is_resident() {
+            self.restart_batch(app, content, counts)
+        } else {
+            self.replace_batch(app, content, counts)
+        };
+        let target = content.spec.instances;
+        let app_instances = AppInstances::of(state, app);
+        let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
+            app_instances.counted.iter().partition(|row| state.is_outdated(row));
+        let surplus = usize::try_from(counts.new.saturating_sub(target)).unwrap_or(usize::MAX);
+        let surplus = victims(state, &new, surplus, &[], &content.spec);
+        let has_surplus = !surplus.is_empty();
+        self.decommission(app, surplus, Some(target), "scaled down");
+        let has_inactive = app_instances.inactive.iter().any(|row| state.is_outdated(row));
+        !is_waiting && !has_surplus && !has_inactive && old.is_empty() && counts.new_ready == target
+    }
+}
+
+/// Number of new instances that must be ready before they get all requests.
+fn required_ready(deployment: &DeploymentRow, content: &AppVersion, counts: RolloutCounts) -> u32 {
+    let target = content.spec.instances;
+    match counts.old_serving {
+        0 => 1,
+        _ if !content.spec.upgrade.is_blue_green() => counts.new.max(1),
+        // A rollback needs only as many ready instances as the failed version still has serving.
+        serving if deployment.is_rollback => target.min(serving),
+        _ => target,
+    }
+}
+
+/// The phase after `rollout.phase`.
+fn next_phase(
+    deployment: &DeploymentRow,
+    rollout: &Rollout,
+    content: &AppVersion,
+    counts: RolloutCounts,
+) -> AdvanceRollout {
+    let options = content.spec.upgrade.options;
+    let config = content.last_config_change;
+    let can_wait = !deployment.is_rollback && counts.old_serving > 0;
+    let (to, traffic) = match rollout.phase {
+        RolloutPhase::Starting if can_wait && options.canary.is_some() => {
+            let canary = options.canary.map(|canary| (config, canary.share));
+            (RolloutPhase::Canary, Traffic { canary, ..rollout.traffic.clone() })
+        }
+        RolloutPhase::Starting | RolloutPhase::Canary => {
+            if !content.spec.upgrade.is_blue_green() {
+                return replace_in_batches(deployment, rollout, content);
+            }
+            let bakes = can_wait && options.bake.is_some_and(|bake| !bake.is_zero());
+            let phase = if bakes { RolloutPhase::Baking } else { RolloutPhase::Replacing };
+            (phase, Traffic { configs: [config].into(), canary: None })
+        }
+        RolloutPhase::Baking | RolloutPhase::Replacing => (RolloutPhase::Replacing, rollout.traffic.clone()),
+    };
+    advance_to(deployment, rollout, content, to, traffic)
+}
+
+/// New instances get requests beside the old ones.
+fn replace_in_batches(deployment: &DeploymentRow, rollout: &Rollout, content: &AppVersion) -> AdvanceRollout {
+    let mut configs = rollout.traffic.configs.clone();
+    configs.insert(content.last_config_change);
+    advance_to(deployment, rollout, content, RolloutPhase::Replacing, Traffic { configs, canary: None })
+}
+
+fn advance_to(
+    deployment: &DeploymentRow,
+    rollout: &Rollout,
+    content: &AppVersion,
+    to: RolloutPhase,
+    traffic: Traffic,
+) -> AdvanceRollout {
+    AdvanceRollout {
+        deployment: deployment.id.clone(),
+        app: content.app.clone(),
+        from: rollout.phase,
+        to,
+        traffic,
+        keep_serving: content.spec.instances,
+        note: None,
+    }
+}
+
+/// Ends the canary or baking phase of all upgrades in a deployment. `None` if there is none.
+pub fn promote(state: &ClusterState, deployment: &DeploymentRow, now: Timestamp) -> Option<Vec<Command>> {
+    let promote_app = |app: &AppId| {
+        let rollout = state.apps.get(app)?.rollout.as_ref()?;
+        let can_promote = matches!(rollout.phase, RolloutPhase::Canary | RolloutPhase::Baking);
+        if !can_promote || rollout.deployment != deployment.id {
+            return None;
+        }
+        let next = next_phase(deployment, rollout, state.current(app)?, rollout_counts(state, app, now));
+        Some(Command::AdvanceRollout(Box::new(next)))
+    };
+    let commands: Vec<Command> = deployment.plan.upgraded_apps().filter_map(promote_app).collect();
+    (!commands.is_empty()).then_some(commands)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! Explains to users why new instances of an upgrade are not ready.
+
+use crate::domain::{AppId, MIN_READY, TaskState, Timestamp};
+use crate::state::{ClusterState, InstanceRow, TaskRow};
+
+/// Why a new instance is not ready although it should be by now. `None` if no instance has a known reason.
+pub fn unready_reason(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {
+    let mut new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+    new.find_map(|row| instance_unready_reason(state, row, now))
+}
+
+fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timestamp) -> Option<String> {
+    let spec = &state.app_version_of(row)?.spec;
+    let min_ready = spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
+    let is_late = |task: &&TaskRow| {
+        task.status.state == TaskState::Running
+            && !task.status.ready
+            && !task.is_stopping()
+            && task.unreachable_since.is_none()
+            && task.started_at.is_some_and(|at| at.plus(min_ready) <= now)
+    };
+    let task = row.task.as_ref().filter(is_late)?;
+    let host = &task.hostname;
+    if let Some(address) = state.unready_address(row) {
+        let index = spec.routed_ports().first()?.host_port_index;
+        let mappings = spec.container.iter().flat_map(|container| &container.port_mappings);
+        let mapping = mappings.filter(|mapping| mapping.host_port.is_some()).nth(index);
+        let port = match mapping.filter(|mapping| !spec.is_host_network() && mapping.container_port != 0) {
+            Some(mapping) => format!("its containerPort {}", mapping.container_port),
+            None => format!("$PORT{index}"),
+        };
+        return Some(format!("{address} does not answer; the app must listen on {port}"));
+    }
+    let cause = task.status.health.iter().filter(|result| !result.alive);
+    let cause = cause.filter_map(|result| result.last_failure_cause.as_deref()).next();
+    let has_note = state.apps.get(&row.app)?.rollout.as_ref().is_some_and(|rollout| rollout.note.is_some());
+    Some(match cause {
+        Some(cause) => format!("a health check on {host} fails: {cause}"),
+        // Agents do not report failures within the grace period. If the upgrade has a note, that note is more useful.
+        None if !has_note && !spec.health_checks.is_empty() && task.status.health.is_empty() => {
+            format!("no health check on {host} has passed yet")
+        }
+        None if task.status.readiness.as_ref().is_some_and(|result| !result.is_ready) => {
+            format!("the readiness check on {host} has not passed")
+        }
+        None => return None,
+    })
+}

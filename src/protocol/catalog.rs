@@ -1,0 +1,134 @@
+//! The service catalog: where clients find the instances of each app.
+//!
+//! The leader sends [`CatalogChanges`] to agents that answer DNS queries. They keep answering from their copy while no
+//! master is running.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Fence;
+use crate::domain::{AgentId, AppId, NamedPort, TaskId};
+
+/// Name of the only datacenter in DNS and in Consul's API.
+pub const DATACENTER: &str = "dc1";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatalogChanges {
+    /// `index` is the state index from which the catalog was computed.
+    pub fence: Fence,
+    /// Whether this replaces the whole catalog.
+    pub full: bool,
+    pub apps: Vec<Arc<AppEndpoints>>,
+    #[serde(default)]
+    pub removed_apps: Vec<AppId>,
+    pub nodes: Vec<Node>,
+    #[serde(default)]
+    pub removed_nodes: Vec<AgentId>,
+    /// All masters, the leader first. `None` if they did not change.
+    #[serde(default)]
+    pub masters: Option<Vec<MasterAddress>>,
+}
+
+impl CatalogChanges {
+    pub fn new(fence: Fence, full: bool) -> Self {
+        Self {
+            fence,
+            full,
+            apps: Vec::new(),
+            removed_apps: Vec::new(),
+            nodes: Vec::new(),
+            removed_nodes: Vec::new(),
+            masters: None,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::new(self.fence.clone(), false)
+    }
+}
+
+/// The running instances of an app.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppEndpoints {
+    pub app: AppId,
+    /// Instances, grouped by the names and services of their ports.
+    pub groups: Vec<EndpointGroup>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointGroup {
+    /// In the order of the app definition.
+    pub ports: Vec<NamedPort>,
+    /// Instances that receive requests.
+    pub instances: Vec<InstanceEndpoint>,
+    /// Other running instances. Agents do not need them.
+    #[serde(skip)]
+    pub others: Vec<InstanceEndpoint>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceEndpoint {
+    pub task: TaskId,
+    pub agent: AgentId,
+    /// Address at which other machines reach the instance: its own, or else that of its agent.
+    pub address: Option<IpAddr>,
+    /// One per [`EndpointGroup::ports`]; 0 if clients cannot connect to the port.
+    pub ports: Vec<u16>,
+    #[serde(skip)]
+    pub status: EndpointStatus,
+}
+
+/// Consul's states of a health check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EndpointStatus {
+    /// Receives requests.
+    #[default]
+    Passing,
+    /// Ready, but receives no requests because of an upgrade.
+    Warning,
+    /// Not ready, unreachable or stopping.
+    Critical,
+}
+
+impl EndpointStatus {
+    pub fn is_passing(self) -> bool {
+        self == Self::Passing
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Passing => "passing",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// A machine with an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    pub agent: AgentId,
+    /// Host name of the agent.
+    pub name: String,
+    #[serde(default)]
+    pub address: Option<IpAddr>,
+    #[serde(default = "yes")]
+    pub is_reachable: bool,
+}
+
+fn yes() -> bool {
+    true
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MasterAddress {
+    pub node: u64,
+    /// Host name or IP address for masters and agents.
+    pub host: String,
+    /// Port for masters and agents.
+    pub port: u16,
+    /// Port of the API.
+    pub http_port: u16,
+}

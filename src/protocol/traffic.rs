@@ -1,0 +1,113 @@
+//! What a proxy reports to the agent of its host, and what masters learn of it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::RoutesApplied;
+
+/// Sent for each routing table, and when something has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyReport {
+    /// The part that the leader gets.
+    pub routes: RoutesApplied,
+    /// At most a second old.
+    #[serde(default)]
+    pub traffic: Traffic,
+}
+
+/// Requests since the start of the proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    pub services: Vec<ServiceTraffic>,
+    /// Times until instances responded, for all service ports that the proxy has had.
+    pub durations: DurationHistogram,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceTraffic {
+    pub service_port: u16,
+    /// Numbers by result: the class of the status code, such as `2xx`; `connected` in TCP mode; or `failed`.
+    pub results: Vec<(String, u64)>,
+    pub retries: u64,
+    /// Requests, or connections in TCP mode, that have not ended.
+    pub open: u64,
+    #[serde(default)]
+    pub durations: DurationHistogram,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DurationHistogram {
+    /// Upper bounds in microseconds, each with the number of values above the previous bound.
+    pub buckets: Vec<(u64, u64)>,
+    /// Number of values above the last bound.
+    pub beyond: u64,
+    pub sum_micros: u64,
+}
+
+/// Requests that one proxy has forwarded within the last seconds, by app. Agents send it to masters in JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecentTraffic {
+    /// Several agents on a host have the same proxy.
+    pub proxy: String,
+    pub millis: u64,
+    pub apps: Vec<AppTraffic>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppTraffic {
+    pub app: String,
+    /// Including `errors`.
+    pub requests: u64,
+    /// Responses with status 5xx, and requests to which no instance responded.
+    pub errors: u64,
+    /// New connections in TCP mode.
+    pub connections: u64,
+    pub durations: DurationHistogram,
+}
+
+impl DurationHistogram {
+    /// Both must have the same bounds, or no values.
+    pub fn add(&mut self, other: &Self) {
+        if self.buckets.is_empty() {
+            self.buckets.clone_from(&other.buckets);
+        } else {
+            self.buckets.iter_mut().zip(&other.buckets).for_each(|((_, count), (_, more))| *count += more);
+        }
+        self.beyond += other.beyond;
+        self.sum_micros += other.sum_micros;
+    }
+
+    /// Estimates the time within which a share of the values lies. `None` without values.
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
+        let as_f64 = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
+        let total: u64 = self.buckets.iter().map(|(_, count)| count).sum::<u64>() + self.beyond;
+        let rank = as_f64(total) * share;
+        let (mut lower, mut below) = (0, 0);
+        for (upper, count) in &self.buckets {
+            if *count > 0 && as_f64(below + count) >= rank {
+                let part = (rank - as_f64(below)) / as_f64(*count);
+                let micros = as_f64(lower) + part * as_f64(upper - lower);
+                return Some(Duration::from_secs_f64(micros / 1e6));
+            }
+            (lower, below) = (*upper, below + count);
+        }
+        (total > 0).then(|| Duration::from_micros(lower))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn estimates_quantiles_between_bounds() {
+        let buckets = vec![(1_000, 0), (2_000, 90), (10_000, 8)];
+        let mut durations = DurationHistogram { buckets, beyond: 1, sum_micros: 0 };
+        durations.add(&DurationHistogram { beyond: 1, ..DurationHistogram::default() });
+        assert_eq!(durations.quantile(0.45), Some(Duration::from_micros(1_500)));
+        assert_eq!(durations.quantile(0.94), Some(Duration::from_micros(6_000)));
+        assert_eq!(durations.quantile(1.0), Some(Duration::from_micros(10_000)), "the last bound");
+        assert_eq!(DurationHistogram::default().quantile(0.5), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! Applies changes that concern upgrades of apps.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::Recorder;
+use super::deployments::record_deployment;
+use super::drains::return_to_service;
+use crate::domain::{
+    AppId, DeploymentId, Goal, InstanceId, Pause, Rollout, RolloutPhase, SpecVersion, Step, Timestamp,
+    Traffic,
+};
+use crate::state::event::DeploymentChange;
+use crate::state::{AdvanceRollout, ClusterState, DeploymentRow, InstanceRow, Refusal};
+
+/// Keeps the instances that run an earlier version whose configuration is current again. Draining instances of that version
+/// return to service until the app has enough instances.
+pub(super) fn keep_instances(
+    state: &mut ClusterState,
+    app: &AppId,
+    config: SpecVersion,
+    record: &mut Recorder,
+) {
+    let Some((version, wanted)) = state.apps.get(app).map(|row| row.version).zip(state.current(app)) else {
+        return;
+    };
+    let wanted = usize::try_from(wanted.spec.instances).unwrap_or(usize::MAX);
+    let (desired, other): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state
+        .app_instances(app)
+        .filter(|row| state.config_of(row) == Some(config))
+        .partition(|row| row.goal == Goal::Running);
+    let missing = wanted.saturating_sub(desired.iter().filter(|row| row.is_counted()).count());
+    let draining = other.into_iter().filter(|row| state.can_stay(row)).take(missing);
+    let returning: Vec<InstanceId> = draining.map(|row| row.id.clone()).collect();
+    let desired: Vec<InstanceId> = desired.into_iter().map(|row| row.id.clone()).collect();
+    for id in desired.iter().chain(&returning) {
+        if let Some(row) = state.instances.get_mut(id) {
+            row.version = version;
+        }
+    }
+    return_to_service(state, &returning, record);
+    let rollout = state.apps.get_mut(app).and_then(|row| row.rollout.as_mut());
+    if let Some(configs) = rollout.map(|rollout| &mut rollout.traffic.configs)
+        && configs.remove(&config)
+    {
+        configs.insert(version);
+    }
+}
+
+/// Begins the upgrades in the current step of a deployment.
+pub(super) fn begin_step(state: &mut ClusterState, id: &DeploymentId) {
+    let Some(deployment) = state.deployments.get(id).map(Arc::clone) else { return };
+    let step = usize::try_from(deployment.steps_done).ok().and_then(|at| deployment.plan.steps.get(at));
+    for app in step.into_iter().flat_map(Step::upgraded_apps) {
+        begin(state, &deployment, app);
+    }
+}
+
+/// Begins the upgrade of one app. Versions that receive requests now keep receiving them.
+fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
+    let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return };
+    let config = current.last_config_change;
+    let mut configs: BTreeSet<SpecVersion> = match &row.rollout {
+        Some(rollout) => rollout.traffic.configs.clone(),
+        None => {
+            let desired = state.app_instances(app).filter(|row| row.goal == Goal::Running);
+            desired.filter_map(|row| state.config_of(row)).collect()
+        }
+    };
+    let strategy = &current.spec.upgrade;
+    let has_canary = strategy.options.canary.is_some() && !deployment.is_rollback;
+    let starts_without_traffic =
+        !configs.is_empty() && !configs.contains(&config) && (strategy.is_blue_green() || has_canary);
+    if !starts_without_traffic {
+        configs.insert(config);
+    }
+    let rollout = Rollout {
+        deployment: deployment.id.clone(),
+        phase: if starts_without_traffic { RolloutPhase::Starting } else { RolloutPhase::Replacing },
+        phase_since: state.now,
+        progress_at: state.now,
+        failures: 0,
+        traffic: Traffic { configs, canary: None },
+        note: None,
+        paused: None,
+    };
+    if let Some(row) = state.apps.get_mut(app) {
+        row.rollout = Some(rollout);
+    }
+}
+
+pub(super) fn advance(state: &mut ClusterState, change: &AdvanceRollout, record: &mut Recorder) {
+    let app = &change.app;
+    let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
+    let Some(rollout) = rollout.filter(|rollout| rollout.deployment == change.deployment) else {
+        return record.refuse(Refusal::UnknownDeployment(change.deployment.clone()));
+    };
+    if rollout.paused.is_some() {
+        return record.refuse(Refusal::Paused(app.clone()));
+    }
+    if rollout.phase != change.from {
+        return record.refuse(Refusal::StepConflict(change.deployment.clone()));
+    }
+    let can_serve = state.can_serve(app);
+    let serving = |traffic: &Traffic| {
+        let has_traffic = |row: &&InstanceRow| state.config_of(row).is_some_and(|it| traffic.includes(it));
+        state.app_instances(app).filter(|row| can_serve(row)).filter(has_traffic).count()
+    };
+    let min = serving(&rollout.traffic).min(usize::try_from(change.keep_serving).unwrap_or(usize::MAX));
+    if serving(&change.traffic) < min {
+        return record.refuse(Refusal::TooFewReady(app.clone()));
+    }
+    let now = state.now;
+    if let Some(rollout) = state.apps.get_mut(app).and_then(|row| row.rollout.as_mut()) {
+        (rollout.phase, rollout.phase_since, rollout.progress_at) = (change.to, now, now);
+        rollout.traffic = change.traffic.clone();
+        if change.note.is_some() {
+            rollout.note.clone_from(&change.note);
+        }
+    }
+    if let Some(row) = state.deployments.get(&change.deployment) {
+        record_deployment(row, DeploymentChange::PhaseBegan(change.to), record);
+    }
+}
+
+/// Pauses or resumes the upgrades of a deployment. Their timeouts continue where they stopped.
+pub(super) fn set_paused(
+    state: &mut ClusterState,
+    id: &DeploymentId,
+    is_paused: bool,
+    record: &mut Recorder,
+) {
+    let Some(deployment) = state.deployments.get(id).map(Arc::clone) else {
+        return record.refuse(Refusal::UnknownDeployment(id.clone()));
+    };
+    let now = state.now;
+    let (mut is_upgrading, mut has_changed) = (false, false);
+    for app in deployment.plan.upgraded_apps() {
+        let rollout = state.apps.get_mut(app).and_then(|row| row.rollout.as_mut());
+        let Some(rollout) = rollout.filter(|rollout| rollout.deployment == *id) else { continue };
+        is_upgrading = true;
+        has_changed |= rollout.paused.is_some() != is_paused;
+        if is_paused {
+            rollout.paused.get_or_insert_with(|| Pause { since: now, by: record.user.clone() });
+        } else if let Some(pause) = rollout.paused.take() {
+            let continued = |at: Timestamp| at.plus(now.since(pause.since)).min(now);
+            (rollout.phase_since, rollout.progress_at) =
+                (continued(rollout.phase_since), continued(rollout.progress_at));
+        }
+    }
+    if !is_upgrading {
+        return record.refuse(Refusal::NotUpgrading(id.clone()));
+    }
+    if has_changed {
+        let change = if is_paused { DeploymentChange::Paused } else { DeploymentChange::Resumed };
+        record_deployment(&deployment, change, record);
+    }
+}
+
+/// Records that the upgrade of an app makes progress, if there is one.
+pub(super) fn record_progress(state: &mut ClusterState, app: &AppId) {
+    let now = state.now;
+    if state.apps.get(app).is_some_and(|row| row.rollout.is_some())
+        && let Some(rollout) = state.apps.get_mut(app).and_then(|row| row.rollout.as_mut())
+    {
+        rollout.progress_at = now;
+    }
+}

@@ -1,0 +1,185 @@
+//! The latest events, numbered by log index and position.
+//!
+//! Readers keep an [`EventId`] as their cursor, on any master: the same log gives the same events and ids. Snapshots contain
+//! the notable events only. A master that starts from a snapshot lacks the earlier routine events.
+
+use std::fmt;
+use std::iter::Peekable;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Event, Table};
+use crate::domain::Timestamp;
+
+/// Changes by users, deployments and problems: a few MiB.
+pub const NOTABLE_EVENTS_MAX: usize = 10_000;
+
+/// Usual steps in the life of instances: about a second of starts at full speed, and 20 MiB.
+pub const ROUTINE_EVENTS_MAX: usize = 50_000;
+
+/// Log index of an event, and its position in the log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventId {
+    pub index: u64,
+    pub position: u32,
+}
+
+impl EventId {
+    /// After all events of an entry.
+    pub fn end_of(index: u64) -> Self {
+        Self { index, position: u32::MAX }
+    }
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.index, self.position)
+    }
+}
+
+impl FromStr for EventId {
+    type Err = std::num::ParseIntError;
+
+    /// Parses `index-position`, or an index for the end of its entry.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('-') {
+            Some((index, position)) => Ok(Self { index: index.parse()?, position: position.parse()? }),
+            None => Ok(Self::end_of(text.parse()?)),
+        }
+    }
+}
+
+/// An event in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PastEvent<'a> {
+    pub id: EventId,
+    pub at: Timestamp,
+    pub event: &'a Event,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    notable: Ring,
+    #[serde(skip)]
+    routine: Ring,
+    /// Log index of the latest events, or of the snapshot that contained this history.
+    #[serde(skip)]
+    latest_index: u64,
+}
+
+/// Masters that started from different snapshots have different routine events.
+impl PartialEq for History {
+    fn eq(&self, other: &Self) -> bool {
+        self.notable == other.notable
+    }
+}
+
+/// A bounded number of events, by log index.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Ring {
+    entries: Table<u64, EntryEvents>,
+    count: usize,
+    /// Log index up to which events are missing.
+    missing_until: u64,
+}
+
+/// Events of one log entry with their positions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct EntryEvents {
+    at: Timestamp,
+    events: Vec<(u32, Event)>,
+}
+
+impl Ring {
+    fn add(&mut self, index: u64, at: Timestamp, events: Vec<(u32, Event)>, max: usize) {
+        if events.is_empty() {
+            return;
+        }
+        self.count += events.len();
+        self.entries.insert(index, EntryEvents { at, events });
+        while self.count > max && self.entries.len() > 1 {
+            let Some(oldest) = self.entries.iter().next().map(|(index, _)| *index) else { return };
+            self.count -= self.entries.remove(&oldest).map_or(0, |entry| entry.events.len());
+            self.missing_until = oldest;
+        }
+    }
+
+    fn after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
+        let entries = self.entries.range_from(&cursor.index);
+        let events = entries.flat_map(|(&index, entry)| {
+            entry.events.iter().map(move |(position, event)| PastEvent {
+                id: EventId { index, position: *position },
+                at: entry.at,
+                event,
+            })
+        });
+        events.skip_while(move |past| past.id <= cursor)
+    }
+}
+
+impl History {
+    pub(super) fn add(&mut self, index: u64, at: Timestamp, events: &[Event]) {
+        if events.is_empty() {
+            return;
+        }
+        self.latest_index = index;
+        let numbered = (0..).zip(events.iter().cloned());
+        let (notable, routine) = numbered.partition(|(_, event)| event.is_notable());
+        self.notable.add(index, at, notable, NOTABLE_EVENTS_MAX);
+        self.routine.add(index, at, routine, ROUTINE_EVENTS_MAX);
+    }
+
+    /// Notes that only notable events are known up to `index`, where a snapshot was taken.
+    pub(super) fn starts_at(&mut self, index: u64) {
+        self.routine.missing_until = self.routine.missing_until.max(index);
+        self.latest_index = index;
+    }
+
+    /// Events after a cursor, oldest first.
+    pub fn after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
+        Merged {
+            notable: self.notable.after(cursor).peekable(),
+            routine: self.routine.after(cursor).peekable(),
+        }
+    }
+
+    /// Like [`History::after`], without the usual steps in the life of instances.
+    pub fn notable_after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
+        self.notable.after(cursor)
+    }
+
+    /// Log index of the latest events. Readers need not look for new events until this index changes.
+    pub fn latest_index(&self) -> u64 {
+        self.latest_index
+    }
+
+    /// Log index after which no event is missing.
+    pub fn complete_after(&self) -> u64 {
+        self.routine.missing_until.max(self.notable.missing_until)
+    }
+}
+
+/// Two lists of events in the order of their ids.
+struct Merged<A: Iterator, B: Iterator> {
+    notable: Peekable<A>,
+    routine: Peekable<B>,
+}
+
+impl<'a, A, B> Iterator for Merged<A, B>
+where
+    A: Iterator<Item = PastEvent<'a>>,
+    B: Iterator<Item = PastEvent<'a>>,
+{
+    type Item = PastEvent<'a>;
+
+    fn next(&mut self) -> Option<PastEvent<'a>> {
+        let is_routine_next = match (self.notable.peek(), self.routine.peek()) {
+            (Some(notable), Some(routine)) => routine.id < notable.id,
+            (notable, _) => notable.is_none(),
+        };
+        if is_routine_next { self.routine.next() } else { self.notable.next() }
+    }
+}

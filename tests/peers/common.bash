@@ -1,0 +1,29 @@
+# For the scripts in this directory: a temporary directory `dir`, processes `pids` that end with the script, free
+# ports, and waiting.
+dir=$(mktemp -d)
+pids=()
+stop() {
+    for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
+    wait
+    rm -rf "$dir"
+}
+trap stop EXIT
+
+free_port() {
+    while :; do
+        local port=$((20000 + RANDOM % 20000))
+        (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || { echo "$port"; return; }
+    done
+}
+wait_for() { # wait_for SECONDS WHAT COMMAND...
+    local deadline=$((SECONDS + $1)) what=$2
+    shift 2
+    until "$@" >/dev/null 2>&1; do
+        if [ "$SECONDS" -ge "$deadline" ]; then
+            echo "error: timed out: $what" >&2
+            tail -n 20 "$dir"/*.log >&2
+            exit 1
+        fi
+        sleep 0.1
+    done
+}
