@@ -8,7 +8,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::spawned::{Process, eventually, free_addresses, get, hello_app, platformd, put};
+use super::spawned::{Process, apply, eventually, free_addresses, get, hello_app, platformd, put};
 
 /// Text before the address of the API in the output of `dev`.
 const API: &str = "API      http://";
@@ -150,7 +150,7 @@ fn keeps_state_when_fresh_start_fails() {
         ["dev", "--cluster", "127.0.0.1:0", "--runtime", "process", "--data-dir", data_dir, "--http"];
     let mut first = Process::start(&[arguments.as_slice(), &["127.0.0.1:0"]].concat());
     let api = first.word_after(API);
-    put(&api, "/kept", &json!({"cmd": "true", "instances": 0}));
+    apply(&api, "/kept", &json!({"cmd": "true", "instances": 0}));
     answer_with(&api, "/v2/apps/kept", "kept");
     assert_eq!(first.stop(Signal::INT), Some(0));
 
@@ -315,6 +315,9 @@ fn readme_first_session_works() {
     let mut dev = Process::start(&arguments);
     let api = dev.word_after(API);
     let hello = dev.word_after("App      /hello answers at http://");
+    eventually("the deployment has finished", || {
+        get(&api, "/v2/deployments").filter(|answer| answer.json() == json!([]))
+    });
     let commands = commands_below("## First session", README);
     assert!(commands.contains("localhost:10000"));
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));

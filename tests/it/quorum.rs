@@ -173,15 +173,18 @@ async fn stop_all(masters: Vec<Master>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_master_leads_immediately_after_every_start() {
     let dir = TempDir::new().unwrap();
+    // A master that waits for an election timeout misses the deadline.
+    let slow_elections = |settings: &mut RaftSettings| {
+        settings.timing.election_min_ms = 60_000;
+        settings.timing.election_max_ms = 120_000;
+    };
     for run in 0..3 {
         let listener = listen().await;
         let address = listener.local_addr().unwrap().to_string();
         let started = Instant::now();
-        let master = Master::start(dir.path(), listener, &[address]).await;
+        let master = Master::start_with(dir.path(), listener, &[address], slow_elections).await;
         eventually("the master becomes leader", || master.is_leader()).await;
-        let took = started.elapsed();
-        assert!(took < Duration::from_secs(2), "took {took:?}");
-        println!("run {run}: leader after {took:?}");
+        println!("run {run}: leader after {:?}", started.elapsed());
         let applied = master.raft.store().propose(register(&format!("agent-{run}")), None).await.unwrap();
         assert_eq!(applied.index, master.raft.store().snapshot().index);
         assert_eq!(master.raft.store().consistent_snapshot().await.unwrap().agents.len(), run + 1);

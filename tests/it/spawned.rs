@@ -100,11 +100,13 @@ pub fn put(address: &str, app: &str, body: &Value) -> Option<Response> {
     http(address, "PUT", &format!("/v2/apps{app}"), &[], &body.to_string())
 }
 
-/// Creates or changes an app. Waits while an earlier deployment locks it, and panics if the change is refused.
+/// Creates or changes an app. Waits while an earlier deployment locks it or no master leads. Panics if the change is
+/// refused.
 #[track_caller]
 pub fn apply(address: &str, app: &str, body: &Value) -> Response {
-    let answer = eventually("no deployment locks the app", || {
-        Some(put(address, app, body).expect("the master answers")).filter(|answer| answer.status != 409)
+    let answer = eventually("a master leads and no deployment locks the app", || {
+        let answer = put(address, app, body).expect("the master answers");
+        (![409, 502, 503].contains(&answer.status)).then_some(answer)
     });
     assert!(answer.status < 300, "PUT of {app}: {} {}", answer.status, answer.body);
     answer
@@ -208,6 +210,16 @@ impl Process {
     /// Everything that the process has printed.
     pub fn text(&self) -> String {
         self.output.lock().unwrap().join("\n")
+    }
+
+    /// Waits until the output contains `part`. The last lines may arrive after the process has exited.
+    #[track_caller]
+    pub fn wait_for_text(&self, part: &str) {
+        let until = Instant::now() + DEADLINE;
+        while !self.text().contains(part) {
+            assert!(Instant::now() < until, "{part:?} is missing in {}", self.text());
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Waits for a line that contains `mark` and returns the next word.

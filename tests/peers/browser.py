@@ -82,7 +82,14 @@ class Browser:
         return self.wait(f"//main//*[contains(normalize-space(), {json.dumps(text)})]", **options)
 
     def click(self, path):
-        self.call("POST", f"/element/{self.wait(path)}/click", {})
+        deadline = time.monotonic() + SECONDS_MAX
+        while True:
+            try:
+                return self.call("POST", f"/element/{self.wait(path)}/click", {})
+            except RuntimeError as error:
+                # The page has just replaced the element.
+                if "stale element" not in str(error) or time.monotonic() > deadline:
+                    raise
 
     def press(self, text, within="//main"):
         self.click(f"{within}//*[self::a or self::button][starts-with(normalize-space(), {json.dumps(text)})]")

@@ -9,9 +9,12 @@ stop() {
 }
 trap stop EXIT
 
+# Prints each port once. The ports are below those of tasks and the ephemeral range, so they stay free.
 free_port() {
     while :; do
-        local port=$((20000 + RANDOM % 20000))
+        local port=$((20000 + RANDOM % 10000))
+        [ ! -e "$dir/port-$port" ] || continue
+        touch "$dir/port-$port"
         (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null || { echo "$port"; return; }
     done
 }

@@ -45,6 +45,8 @@ done
 echo "$(dig -v 2>&1) found the app through master and agent"
 
 "$dir/venv/bin/python" tests/peers/consul-clients.py "$http"
+has_no_deployments() { [ "$(curl -fsS "$PLATFORMD_URL/v2/deployments")" = '[]' ]; }
+wait_for 30 "end of the deployment that stops the app" has_no_deployments
 
 balanced=$(free_port)
 cat >"$dir/haproxy.cfg" <<CONFIG

@@ -93,6 +93,7 @@ def use_groups():
     assert running("/client/more/a", 1) == before, "sending the group back restarted tasks"
     client.delete_group("/client/more")
     wait("the group is gone", lambda: [app.id for app in client.list_apps()] == ["/client/web"])
+    wait("its deployment has finished", lambda: not client.list_deployments())
 
 
 def use_queue_and_deployments():

@@ -81,7 +81,7 @@ app=$(printf '{"id": "/monitored", "cpus": 0.1, "mem": 64, "instances": 2, "port
 curl -fsS -H 'Content-Type: application/json' -d "$app" "http://127.0.0.1:$http/v2/apps" >/dev/null
 wait_for 30 "scrape of both tasks" has_value 'sum(up{job="apps",team="core"})' 2
 $has_consul && wait_for 30 "scrape of the service" has_value 'sum(up{job="services",service="monitored"})' 2
-curl -fsS -X DELETE "http://127.0.0.1:$http/v2/apps/monitored" >/dev/null
+curl -fsS -X DELETE "http://127.0.0.1:$http/v2/apps/monitored?force=true" >/dev/null
 wait_for 30 "end of the tasks" has_value 'count(up{job="apps"}) or vector(0)' 0
 wait_for 30 "end of the service" has_value 'count(up{job="services"}) or vector(0)' 0
 echo "Prometheus found the tasks with marathon_sd_configs"

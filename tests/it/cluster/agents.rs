@@ -155,7 +155,10 @@ impl SmallDisk {
     fn fill(&self, free_bytes: u64) -> std::path::PathBuf {
         let path = self.0.path().join("filler");
         let size = usize::try_from(self.free_bytes() - free_bytes).unwrap();
-        std::fs::write(&path, vec![0; size]).unwrap();
+        // The agent may use some of the space meanwhile.
+        if let Err(error) = std::fs::write(&path, vec![0; size]) {
+            assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
+        }
         path
     }
 }

@@ -169,9 +169,12 @@ fn dev_resumes_with_previous_number_of_masters() {
         let (mut first, api) = dev.start(&["--runtime", "process", "--masters", existing]);
         eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
         assert_eq!(apply(&api, "/a", &json!({"cmd": "true", "instances": 0})).status, 201);
+        // A slow disk can cause warnings while the masters start.
+        let warnings = first.text().matches("WARN").count();
         first.signal(Signal::INT);
         assert_eq!(first.wait().code(), Some(0));
-        assert!(!first.text().contains("WARN"), "masters stop together without warnings: {}", first.text());
+        let text = first.text();
+        assert_eq!(text.matches("WARN").count(), warnings, "masters stop together without warnings: {text}");
 
         let dir = dev.dir.path().join("state").to_string_lossy().into_owned();
         let arguments = ["dev", "--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--data-dir", &dir];
@@ -234,13 +237,16 @@ fn second_signal_stops_dev_immediately() {
     for first in [Signal::INT, Signal::TERM] {
         let dev = Dev::new();
         let (mut process, api) = dev.start(&["--runtime", "process"]);
+        let trapped = dev.dir.path().join("trapped");
+        let cmd = format!("trap '' TERM; : > {}; while :; do sleep 1; done", trapped.display());
         let stubborn = json!({
-            "cmd": "trap '' TERM; while :; do sleep 1; done", "cpus": 0.1, "mem": 16,
+            "cmd": cmd, "cpus": 0.1, "mem": 16,
             "taskKillGracePeriodSeconds": 600,
         });
         eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
         apply(&api, "/stubborn", &stubborn);
         running(std::slice::from_ref(&api), "/stubborn", 1);
+        eventually("the task ignores SIGTERM", || trapped.exists().then_some(()));
         process.signal(first);
         eventually("dev starts to stop", || process.text().contains("Stopping tasks").then_some(()));
         // A second signal right after the first counts as the same one.
@@ -315,6 +321,7 @@ fn removes_containers_on_ctrl_c_and_app_deletion() {
 fn rejects_app_id_used_as_group() {
     let dev = Dev::new();
     let (_process, api) = dev.start(&["--runtime", "process"]);
+    eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
     let app = |id: &str| put(&api, id, &json!({"cmd": "sleep 1", "instances": 0, "cpus": 0.1})).unwrap();
     assert_eq!(app("/a/b").status, 201);
     assert_eq!(app("/a-b").status, 201);

@@ -70,7 +70,7 @@ fn drains_agent_without_losing_capacity_despite_leader_failure() {
     eventually("the first task has moved", || agent(&cluster, &id).filter(|(_, left)| *left < before));
     cluster.masters[leader] = None;
     assert_eq!(drain.wait().code(), Some(0), "{}", drain.text());
-    assert!(drain.text().contains(&format!("{before} of {before} instances left")), "{}", drain.text());
+    drain.wait_for_text(&format!("{before} of {before} instances left"));
     assert_eq!(agent(&cluster, &id), Some(("drained".to_owned(), 0)));
     cluster.running("/web", INSTANCES);
     assert_eq!(sampler.min_running(), INSTANCES);
@@ -111,7 +111,7 @@ fn reports_blocked_drain_and_stops_tasks_at_deadline() {
     drain.word_after("2 instances of /web cannot move: no agent fits");
     drain.signal(Signal::INT);
     assert_eq!(drain.wait().code(), Some(1), "{}", drain.text());
-    assert!(drain.text().contains("error: interrupted"), "{}", drain.text());
+    drain.wait_for_text("error: interrupted");
     assert_eq!(agent(&cluster, &id), Some(("draining".to_owned(), 2)));
 
     let args = ["agents", "drain", &id, "--deadline", "1s", "--wait", "--url", &url];
@@ -122,7 +122,7 @@ fn reports_blocked_drain_and_stops_tasks_at_deadline() {
         "deadline passed; stopping 2 of 2 instances",
         "\n2 instances of /web are now pending; ",
     ] {
-        assert!(drain.text().contains(part), "{part:?} is missing in {}", drain.text());
+        drain.wait_for_text(part);
     }
     let cancelled = http(api, "DELETE", &format!("/v1/agents/{id}/drain"), &[], "").unwrap();
     assert_eq!(cancelled.status, 200, "{}", cancelled.body);

@@ -93,7 +93,7 @@ fn reports_task_killing_before_process_gets_signal() {
     let api = &cluster.http[0];
     let signalled = cluster.dir.path().join("signalled");
     let script = format!(
-        "trap 'date +%s%N > {0}.new; mv {0}.new {0}; exit 0' TERM; while :; do sleep 0.01; done",
+        "trap 'date +%s%N > {0}.new; mv {0}.new {0}; exit 0' TERM; : > {0}.$MESOS_TASK_ID; while :; do sleep 0.01; done",
         signalled.display()
     );
     put(api, "/web", &app(&script)).unwrap();
@@ -101,6 +101,8 @@ fn reports_task_killing_before_process_gets_signal() {
     let mut leads = Vec::new();
     for _ in 0..5 {
         let task = cluster.running("/web", 1)[0]["id"].as_str().unwrap().to_owned();
+        let trapped = cluster.dir.path().join(format!("signalled.{task}"));
+        eventually("the task handles SIGTERM", || trapped.exists().then_some(()));
         let killed = http(api, "DELETE", &format!("/v2/apps/web/tasks/{task}"), &[], "").unwrap();
         assert_eq!(killed.status, 200, "{}", killed.body);
         events.next(|event| event["taskId"] == *task && event["taskStatus"] == "TASK_KILLING");

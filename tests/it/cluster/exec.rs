@@ -99,7 +99,9 @@ fn passes_terminal_and_its_size_to_command() {
         .unwrap();
     // The size arrives soon after the signal. Ctrl-C ends only the command in the task.
     keyboard
-        .write_all(b"until stty size | grep 99; do sleep 0.1; done; echo wait$((1+1)); sleep 1000\r")
+        .write_all(
+            b"until stty size | grep 99; do sleep 0.1; done; sh -c 'echo wait$((1+1)); exec sleep 1000'\r",
+        )
         .unwrap();
     wait_for("33 99");
     wait_for("wait2");

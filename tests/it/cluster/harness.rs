@@ -75,10 +75,7 @@ impl Cluster {
         };
         (0..masters).for_each(|n| cluster.start_master(n));
         (0..agents).for_each(|n| cluster.start_agent(n));
-        eventually("every agent registers", || {
-            let listed = cluster.ask("/v1/agents")?.json();
-            (listed["agents"].as_array()?.len() == agents).then_some(())
-        });
+        cluster.wait_for_agents(agents);
         cluster
     }
 
@@ -180,9 +177,15 @@ impl Cluster {
         self.attributes.push("kind:test".to_owned());
         self.proxies.push(self.proxy);
         self.start_agent(n);
-        eventually("the new agent registers", || {
+        self.wait_for_agents(n + 1);
+    }
+
+    /// Waits until this number of agents is ready. An agent is listed before it can get tasks.
+    pub fn wait_for_agents(&self, count: usize) {
+        eventually("every agent is ready", || {
             let listed = self.ask("/v1/agents")?.json();
-            (listed["agents"].as_array()?.len() > n).then_some(())
+            let ready = listed["agents"].as_array()?.iter().filter(|agent| agent["status"] == "ready");
+            (ready.count() == count).then_some(())
         });
     }
 

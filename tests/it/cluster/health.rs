@@ -134,7 +134,7 @@ fn replaces_unhealthy_tasks_in_turn_and_only_with_a_leader() {
         let is_running = |task: &&Value| task["state"] == "TASK_RUNNING";
         assert!(tasks.iter().filter(is_running).count() >= 2, "more than one is away: {tasks:?}");
         let is_new = ids(&tasks).iter().all(|id| !ids(&first).contains(id));
-        (is_new && are_healthy(&tasks)).then_some(tasks)
+        (is_new && tasks.len() >= 3 && are_healthy(&tasks)).then_some(tasks)
     });
     assert_eq!(last.len(), 3);
     let app = get(&cluster.http[0], "/v2/apps/web").unwrap().json();

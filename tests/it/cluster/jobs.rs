@@ -81,7 +81,7 @@ fn runs_job_on_every_agent_and_fails_if_one_run_fails() {
     let agent = "agent --hostname 127.0.0.1 --http 127.0.0.1:0 --runtime process --proxy off --dns off";
     let flags = ["--data-dir", &dir, "--masters", cluster.cluster_address(0)];
     let _other = Process::start(&agent.split(' ').chain(flags).collect::<Vec<_>>());
-    eventually("both agents are registered", || get(api, "/v1/agents")?.json()["agents"].get(1).map(drop));
+    cluster.wait_for_agents(2);
     let cmd = "echo $HOST; test $HOST != localhost || exit 3";
     let task = json!({"cmd": cmd, "cpus": 0.1, "mem": 32, "disk": 0, "placement": {"everyAgent": true}});
     std::fs::write(&file, json!({"id": "all", "run": task}).to_string()).unwrap();

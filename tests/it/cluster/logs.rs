@@ -141,7 +141,7 @@ fn sends_output_to_log_sink_after_it_was_unavailable() {
     assert!(out["instance"].as_str().unwrap().starts_with("short.instance-"), "{out}");
     assert_eq!(eventually("the errors arrive", || find("err"))["stream"], "stderr");
     let agent = cluster.agents[0].as_ref().unwrap();
-    let text = agent.text();
-    assert!(text.contains("log sink unavailable") && text.contains("task started"), "{text}");
-    assert!(text.contains("task failed"), "{text}");
+    for part in ["log sink unavailable", "task started", "task failed"] {
+        agent.wait_for_text(part);
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::process::Output;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, Process, eventually, get, http};
@@ -255,9 +256,12 @@ fn master_without_quorum_serves_only_stale_reads() {
     let mut cluster = Cluster::start(3, 0, "process");
     write(&cluster, "/a");
     let alone = cluster.leader();
+    let last = cluster.masters[alone].take().unwrap();
     for master in cluster.masters.iter_mut().flatten() {
         master.kill();
     }
+    // SIGKILL could end it before it has recorded that the write is committed.
+    last.stop(Signal::TERM);
     cluster.start_master(alone);
     let message = eventually("it reports that there is no leader", || {
         let (status, message) = ready(&cluster.http[alone])?;

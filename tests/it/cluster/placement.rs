@@ -113,6 +113,7 @@ fn applies_preferences_and_binpack_strategy() {
         let agents = cluster.ask("/v1/agents")?.json();
         agents["agents"].as_array()?.iter().find(|agent| agent["attributes"]["disk"] == "ssd").cloned()
     });
+    cluster.wait_for_agents(2);
     let preferences =
         json!({"strategy": "spread", "preferences": [{"attribute": "disk", "value": "ssd", "weight": 100}]});
     assert_eq!(app("/preferring", json!({"instances": 2, "placement": preferences})).status, 201);

@@ -186,9 +186,9 @@ fn rejects_nodes_with_wrong_or_missing_secret() {
     // Neither role accepts the secret file of the other.
     let mut agent = secured.agent("agent-with-cluster-secret", "127.0.0.1:0", Some("cluster.secret"));
     assert_eq!(agent.wait().code(), Some(2));
-    assert!(agent.text().contains("platformd secret agent"), "{}", agent.text());
+    agent.wait_for_text("platformd secret agent");
     let args = ["--http", "127.0.0.1:0", "--cluster", &secured.cluster[0]];
     let mut master = secured.process("master", "master-with-agent-secret", &args, Some("agent.secret"));
     assert_eq!(master.wait().code(), Some(2));
-    assert!(master.text().contains("this is an agent secret"), "{}", master.text());
+    master.wait_for_text("this is an agent secret");
 }

@@ -122,7 +122,7 @@ fn inspect(handle: &TaskHandle, format: &str) -> String {
 }
 
 pub(super) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    crate::spawned::free_addresses(1)[0].rsplit(':').next().unwrap().parse().unwrap()
 }
 
 /// Waits until an HTTP server on the port responds, and returns the body.

@@ -18,6 +18,10 @@ impl TestRuntime for Fake {
     fn launch(&self, shell_command: &str) -> TaskLaunch {
         suite::a_launch(shell_command)
     }
+
+    fn has_output(&self) -> bool {
+        false
+    }
 }
 
 fn runtime() -> std::future::Ready<Option<Fake>> {

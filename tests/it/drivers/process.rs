@@ -229,10 +229,18 @@ async fn returns_check_exit_code_and_enforces_timeout() {
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
     assert_eq!(within(driver.run_check(&handle, "exit 3", suite::DEADLINE)).await.unwrap(), 3);
     let slow = "sleep 600 & echo $! > pid; wait";
-    let late = within(driver.run_check(&handle, slow, Duration::from_millis(300))).await;
-    let Err(DriverError::Failed(text)) = late else { panic!("{late:?}") };
-    assert!(text.contains("300ms"), "{text}");
-    let pid = read(runtime.task_dir(&handle).join("sandbox/pid")).trim().parse().unwrap();
+    // On a busy machine, a check may time out before it has started its child.
+    let pid: i32 = within(async {
+        loop {
+            let late = driver.run_check(&handle, slow, Duration::from_millis(300)).await;
+            let Err(DriverError::Failed(text)) = late else { panic!("{late:?}") };
+            assert!(text.contains("300ms"), "{text}");
+            if let Ok(pid) = read(runtime.task_dir(&handle).join("sandbox/pid")).trim().parse::<i32>() {
+                break pid;
+            }
+        }
+    })
+    .await;
     eventually("the processes of the check are gone", || (!is_running(pid)).then_some(())).await;
     clean_up(&driver, &handle).await;
 }
@@ -243,7 +251,7 @@ async fn kills_leftover_processes_when_task_ends() {
     let driver = runtime.driver();
     // A child in the task's process group, one in its own session, and one whose parents have exited.
     let line = "sleep 600 & echo $!; setsid sleep 601 & echo $!; \
-                sh -c 'setsid sh -c \"echo \\$\\$; exec sleep 602\" &' ; sleep 0.3; exit 0";
+                echo $(setsid sh -c 'echo $$; exec sleep 602 >/dev/null' &); sleep 0.3; exit 0";
     let handle = start(&driver, &runtime.launch(line)).await;
     let pids = pids_written(&runtime, &handle, 3).await;
     assert_eq!(wait_for_end(&driver, &handle).await.exit.code, Some(0));

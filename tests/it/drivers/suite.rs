@@ -23,6 +23,11 @@ pub trait TestRuntime: Send + Sync {
     /// Each call simulates another run of the agent.
     fn driver(&self) -> Arc<dyn TaskDriver>;
     fn launch(&self, shell_command: &str) -> TaskLaunch;
+
+    /// False if commands are only simulated.
+    fn has_output(&self) -> bool {
+        true
+    }
 }
 
 /// `$runtime` is a future of an optional [`TestRuntime`]. Without one, the tests do nothing.
@@ -236,8 +241,7 @@ pub async fn stop_terminates_task_with_sigterm(runtime: &impl TestRuntime) {
 
 pub async fn kills_task_ignoring_sigterm_after_grace_period(runtime: &impl TestRuntime) {
     let driver = runtime.driver();
-    let handle = start(&driver, &runtime.launch("trap '' TERM; sleep 600")).await;
-    wait_for_trap().await;
+    let handle = start_ignoring_sigterm(runtime, &driver).await;
     let (started_at, grace) = (Instant::now(), Duration::from_secs(1));
     within(driver.stop(&handle, grace)).await.expect("stops");
     let ended = wait_for_end(&driver, &handle).await;
@@ -248,8 +252,7 @@ pub async fn kills_task_ignoring_sigterm_after_grace_period(runtime: &impl TestR
 
 pub async fn repeated_stop_keeps_earliest_kill_deadline(runtime: &impl TestRuntime) {
     let driver = runtime.driver();
-    let handle = start(&driver, &runtime.launch("trap '' TERM; sleep 600")).await;
-    wait_for_trap().await;
+    let handle = start_ignoring_sigterm(runtime, &driver).await;
     within(driver.stop(&handle, Duration::from_secs(600))).await.expect("stops");
     within(driver.stop(&handle, Duration::ZERO)).await.expect("stops");
     assert!(was_ended_by(&wait_for_end(&driver, &handle).await, 9));
@@ -318,9 +321,20 @@ pub async fn reports_unknown_task_as_missing(runtime: &impl TestRuntime) {
     assert!(matches!(within(driver.wait(&handle)).await, Err(DriverError::Missing)));
 }
 
-/// Gives the shell time to run `trap`, which cannot be observed from outside.
-async fn wait_for_trap() {
-    tokio::time::sleep(Duration::from_millis(300)).await;
+/// Starts a task and waits until each of its shells has run `trap`.
+async fn start_ignoring_sigterm(runtime: &impl TestRuntime, driver: &Arc<dyn TaskDriver>) -> TaskHandle {
+    let launch = runtime.launch("trap '' TERM; echo trapped; sleep 600");
+    let handle = start(driver, &launch).await;
+    if runtime.has_output() {
+        let shells = launch.containers.len().max(1);
+        within(async {
+            while read_output(driver, &handle, OutputRange::default()).await.len() < shells {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+    }
+    handle
 }
 
 /// Polls until `poll` returns something. Panics after [`DEADLINE`].
