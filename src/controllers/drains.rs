@@ -60,7 +60,7 @@ impl Drains {
             if drain.index > applied && !injected_bugs::skips_route_check() {
                 continue; // The next report of a proxy wakes this controller.
             }
-            let options = view.app_version_of(row).map(|content| content.spec.upgrade.options);
+            let options = view.app_version_of(row).map(|app_version| app_version.spec.upgrade.options);
             let timeout = drain.since.plus(options.and_then(|it| it.drain).unwrap_or(DRAIN_TIMEOUT));
             let dns_expires_at = drain.since.plus(self.dns_ttl);
             let stops_at =

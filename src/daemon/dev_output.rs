@@ -145,7 +145,7 @@ impl AppStatus {
     fn of(app: &AppId, state: &ClusterState) -> Self {
         let serving = state.app_instances(app).find(|row| row.is_serving(/* health checks */ 0));
         if let Some(task) = serving.and_then(|row| row.task.as_ref()) {
-            let service_ports = state.current(app).map(|content| content.spec.service_ports());
+            let service_ports = state.current(app).map(|app_version| app_version.spec.service_ports());
             return Self::Running(task.ports.first().map(|port| FirstPort {
                 address: format!("{}:{port}", task.hostname),
                 service_port: service_ports.into_iter().flatten().next().unwrap_or_default(),
@@ -155,10 +155,10 @@ impl AppStatus {
         let has_failed = |since: SpecVersion| failure.is_some_and(|failure| failure.version >= since);
         match state.current(app) {
             // An app on every agent has 0 instances until the first agent registers.
-            Some(content) if content.spec.instances == 0 && !content.spec.is_on_every_agent() => {
+            Some(app_version) if app_version.spec.instances == 0 && !app_version.spec.is_on_every_agent() => {
                 Self::ScaledToZero
             }
-            Some(content) if has_failed(content.last_config_change) => Self::Failing,
+            Some(app_version) if has_failed(app_version.last_config_change) => Self::Failing,
             _ => Self::Pending,
         }
     }

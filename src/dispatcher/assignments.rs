@@ -196,7 +196,7 @@ fn is_replaced(state: &ClusterState, row: &InstanceRow) -> bool {
     let is_serving = |other: &&InstanceRow| {
         other.goal == Goal::Running && other.is_serving(state.health_check_count(other))
     };
-    let target = state.current(&row.app).map_or(0, |content| content.spec.instances);
+    let target = state.current(&row.app).map_or(0, |app_version| app_version.spec.instances);
     let target = usize::try_from(target).unwrap_or(usize::MAX);
     let has_enough = || state.app_instances(&row.app).filter(is_serving).count() >= target;
     row.goal == Goal::Decommissioned || (row.expunged && has_enough())

@@ -62,10 +62,11 @@ pub(super) fn launch(
 
 /// The latest change of a key for which an instance gets SIGHUP. 0 if its app restarts instances instead.
 pub(super) fn reload_index(state: &ClusterState, row: &InstanceRow) -> u64 {
-    let content = state.app_version_of(row);
-    let content =
-        content.filter(|content| content.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal));
-    content.map_or(0, |content| content.keys_index)
+    let app_version = state.app_version_of(row);
+    let app_version = app_version.filter(|app_version| {
+        app_version.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal)
+    });
+    app_version.map_or(0, |app_version| app_version.keys_index)
 }
 
 fn process_volumes(spec: &RunSpec) -> Vec<Volume> {

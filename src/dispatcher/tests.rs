@@ -174,7 +174,7 @@ impl TestDispatcher {
         let version = SpecVersion(Timestamp::from_millis(5));
         if self.store.snapshot().apps.is_empty() {
             let spec = RunSpec { cmd: Some("run".into()), ..RunSpec::default() };
-            let content = AppVersion {
+            let app_version = AppVersion {
                 app: app(),
                 spec,
                 last_scaling: version,
@@ -188,7 +188,7 @@ impl TestDispatcher {
                 changes: vec![AppChange {
                     app: app(),
                     expected: None,
-                    content: Some(Box::new(content)),
+                    content: Some(Box::new(app_version)),
                     same_as: None,
                 }],
                 groups: GroupChanges::new(),

@@ -183,7 +183,7 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
             ServiceRoutes { service_port: port.service_port, app: app.clone(), mode, endpoints: Vec::new() };
         Claim { is_former, created, routes }
     };
-    let current = state.current(app).map(|content| content.spec.routed_ports()).unwrap_or_default();
+    let current = state.current(app).map(|app_version| app_version.spec.routed_ports()).unwrap_or_default();
     let mut claims: BTreeMap<u16, Claim> =
         current.iter().map(|port| (port.service_port, claim(port, false))).collect();
     let mut ports_by_version: BTreeMap<SpecVersion, Vec<RoutedPort>> = BTreeMap::new();
@@ -196,7 +196,7 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
             canaries.insert(task.id.clone());
         }
         let ports = ports_by_version.entry(row.version).or_insert_with(|| {
-            state.app_version_of(row).map(|content| content.spec.routed_ports()).unwrap_or_default()
+            state.app_version_of(row).map(|app_version| app_version.spec.routed_ports()).unwrap_or_default()
         });
         for port in ports.iter() {
             let Some(endpoint) = endpoint(task, port) else { continue };

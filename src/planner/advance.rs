@@ -59,8 +59,8 @@ impl StepPlanner<'_> {
             (ActionKind::Stop, _) => self.stop(&action.app),
             // The app was removed by a later deployment.
             (_, None) => true,
-            (ActionKind::Scale, Some(content)) => self.scale(action, content),
-            (ActionKind::Restart, Some(content)) => self.upgrade(&action.app, content),
+            (ActionKind::Scale, Some(app_version)) => self.scale(action, app_version),
+            (ActionKind::Restart, Some(app_version)) => self.upgrade(&action.app, app_version),
         }
     }
 
@@ -93,7 +93,7 @@ impl StepPlanner<'_> {
 
     /// Stops surplus instances, then creates missing ones. Finished when all instances that this deployment
     /// created are serving.
-    fn scale(&mut self, action: &Action, content: &AppVersion) -> bool {
+    fn scale(&mut self, action: &Action, app_version: &AppVersion) -> bool {
         let (state, app) = (self.state, &action.app);
         let app_instances = AppInstances::of(state, app);
         let leftovers = self.leftovers(app, &app_instances);
@@ -107,10 +107,11 @@ impl StepPlanner<'_> {
             self.intents.extend(intents);
             return is_done;
         }
-        let target = content.spec.instances;
+        let target = app_version.spec.instances;
         let counted = count(&app_instances.counted);
         let surplus = usize::try_from(counted.saturating_sub(target)).unwrap_or(usize::MAX);
-        let to_stop = victims(state, &app_instances.counted, surplus, &action.tasks_to_kill, &content.spec);
+        let to_stop =
+            victims(state, &app_instances.counted, surplus, &action.tasks_to_kill, &app_version.spec);
         if !to_stop.is_empty() {
             let (selected, surplus) = to_stop.into_iter().partition(|id| action.tasks_to_kill.contains(id));
             self.decommission(app, selected, None, "scaled down");
@@ -153,16 +154,16 @@ impl StepPlanner<'_> {
 /// Selects `stop` instances from `old`, starting with instances that do not serve.
 pub(super) fn select_replaced(
     state: &ClusterState,
-    content: &AppVersion,
+    app_version: &AppVersion,
     old: &[&InstanceRow],
     stop: u32,
     serves: impl Fn(&InstanceRow) -> bool,
 ) -> Vec<InstanceId> {
     let stop = usize::try_from(stop).unwrap_or(usize::MAX);
     let (serving, idle): (Vec<&InstanceRow>, Vec<&InstanceRow>) = old.iter().partition(|row| serves(row));
-    let mut selected = victims(state, &idle, stop.min(idle.len()), &[], &content.spec);
+    let mut selected = victims(state, &idle, stop.min(idle.len()), &[], &app_version.spec);
     let rest = stop.saturating_sub(selected.len());
-    selected.extend(victims(state, &serving, rest, &[], &content.spec));
+    selected.extend(victims(state, &serving, rest, &[], &app_version.spec));
     selected
 }
 

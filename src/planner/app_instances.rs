@@ -75,7 +75,7 @@ pub(super) fn can_keep_running(row: &InstanceRow) -> bool {
 /// Number of health and readiness checks.
 pub(super) fn health_check_count(state: &ClusterState, row: &InstanceRow) -> usize {
     let count = |spec: &RunSpec| spec.health_checks.len() + spec.readiness_checks.len();
-    state.app_version_of(row).map_or(0, |content| count(&content.spec))
+    state.app_version_of(row).map_or(0, |app_version| count(&app_version.spec))
 }
 
 pub(super) fn serves(state: &ClusterState, row: &InstanceRow) -> bool {

@@ -32,9 +32,9 @@ pub fn change_app(
 ) -> Option<AppChange> {
     let keys_index = keys_index(state, app, &spec);
     let change = |spec, last_scaling, last_config_change, same_as| {
-        let content = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
+        let app_version = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
         let expected = state.apps.get(app).map(|row| row.version);
-        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(content)), same_as })
+        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(app_version)), same_as })
     };
     let Some(current) = state.current(app) else { return change(spec, version, version, None) };
     let (scaled, configured) = (current.last_scaling, current.last_config_change);
@@ -52,7 +52,7 @@ pub fn change_app(
         (SpecChange::Scale, _) => change(spec, version, configured, None),
         (SpecChange::Replace, _) => {
             let mut versions: Vec<&AppVersion> =
-                state.app_versions(app).map(|(_, content)| content).collect();
+                state.app_versions(app).map(|(_, app_version)| app_version).collect();
             versions.reverse();
             let same = versions.into_iter().find(|earlier| spec.diff(&earlier.spec) != SpecChange::Replace);
             let same_as = same.map(|earlier| earlier.last_config_change);
@@ -91,5 +91,5 @@ fn keys_index(state: &ClusterState, app: &AppId, spec: &RunSpec) -> u64 {
 /// Whether a change replaces instances that run the app's current configuration.
 pub fn replaces_instances(state: &ClusterState, change: &AppChange) -> bool {
     let current = state.current(&change.app).map(|current| current.last_config_change);
-    change.content.as_ref().is_some_and(|content| Some(content.last_config_change) != current)
+    change.content.as_ref().is_some_and(|app_version| Some(app_version.last_config_change) != current)
 }

@@ -318,11 +318,11 @@ mod tests {
         assert_eq!(changed(&cluster), Some(index));
         let app = AppId::parse("/web").unwrap();
         let update = update_keys(&cluster.state, &app, DeploymentId::new("d"), cluster.state.now).unwrap();
-        let content = update.changes[0].content.as_ref().unwrap();
-        assert_eq!((value(&content.spec), content.keys_index), (Some("two"), index));
+        let app_version = update.changes[0].content.as_ref().unwrap();
+        assert_eq!((value(&app_version.spec), app_version.keys_index), (Some("two"), index));
 
         let first: SpecVersion = cluster.state.app_versions(&app).next().unwrap().0;
-        deploy(&mut cluster, content.spec.clone(), SpecSource::Edited);
+        deploy(&mut cluster, app_version.spec.clone(), SpecSource::Edited);
         assert_eq!(changed(&cluster), None);
         deploy(&mut cluster, spec, SpecSource::Restored(first));
         assert_eq!((value(&current(&cluster).spec), changed(&cluster)), (Some("one"), None));

@@ -18,8 +18,8 @@ pub fn fit_to_agents(state: &ClusterState, spec: &mut RunSpec) {
 
 /// The agents on which an app has to run; `None` if it does not run on every agent.
 pub(super) fn wanted_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
-    let content = state.current(app).filter(|content| content.spec.is_on_every_agent())?;
-    Some(agents_for(state, &content.spec))
+    let app_version = state.current(app).filter(|app_version| app_version.spec.is_on_every_agent())?;
+    Some(agents_for(state, &app_version.spec))
 }
 
 /// Creates instances for agents in `wanted` that have none, and removes surplus instances. At most one runs on each
@@ -63,7 +63,7 @@ fn agent_of<'a>(row: &&'a InstanceRow) -> Option<&'a AgentId> {
 /// Whether a draining agent still runs tasks of other apps and jobs, which may need this app, such as a log collector.
 fn is_draining_other_tasks(state: &ClusterState, agent: &AgentId) -> bool {
     let is_other = |row: &InstanceRow| {
-        !state.app_version_of(row).is_some_and(|content| content.spec.is_on_every_agent())
+        !state.app_version_of(row).is_some_and(|app_version| app_version.spec.is_on_every_agent())
     };
     state.drains.contains(agent) && state.instances_to_drain(agent).any(is_other)
 }

@@ -27,7 +27,7 @@ pub fn plan_deployment(
     let mut starts = Vec::new();
     let mut changes: BTreeMap<&AppId, ActionKind> = BTreeMap::new();
     for (app, edit) in &target.apps {
-        let current = state.current(app).map(|content| &content.spec);
+        let current = state.current(app).map(|app_version| &app_version.spec);
         match (current, edit) {
             (None, None) => {}
             (Some(_), None) => stops.push(action(app, ActionKind::Stop)),

@@ -66,7 +66,7 @@ impl Reconciler {
         }
         let mut apps = state.apps_changed_since(&self.checked);
         for app in &apps {
-            if state.current(app).is_some_and(|content| content.spec.is_on_every_agent()) {
+            if state.current(app).is_some_and(|app_version| app_version.spec.is_on_every_agent()) {
                 self.on_every_agent.insert(app.clone());
             } else {
                 self.on_every_agent.remove(app);
@@ -100,7 +100,7 @@ fn reconcile_rows(
     let mut intents = Vec::new();
     for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_run()) {
         let app_instances = AppInstances::group(rows.into_iter());
-        let mut target = state.current(app).map_or(0, |content| content.spec.instances);
+        let mut target = state.current(app).map_or(0, |app_version| app_version.spec.instances);
         let agents = every_agent::wanted_agents(state, app);
         if let Some(agents) = &agents {
             let instances = u32::try_from(agents.len()).unwrap_or(u32::MAX);
@@ -146,8 +146,9 @@ fn reconcile_app(
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Vec<Intent> {
-    let content = state.current(app);
-    let relocations = content.and_then(|content| relocate(state, app, content, app_instances, new_id));
+    let app_version = state.current(app);
+    let relocations =
+        app_version.and_then(|app_version| relocate(state, app, app_version, app_instances, new_id));
     relocations.unwrap_or_else(|| scale(state, app, app_instances, new_id))
 }
 
@@ -161,11 +162,11 @@ fn scale(
     let decommission = |ids: Vec<InstanceId>, keep_serving, reason| {
         Intent::decommission(state, app, ids, keep_serving, reason).into_iter().collect()
     };
-    let Some(content) = state.current(app) else {
+    let Some(app_version) = state.current(app) else {
         let rows = app_instances.counted.iter().chain(&app_instances.inactive);
         return decommission(rows.map(|row| row.id.clone()).collect(), None, "the app was removed");
     };
-    let target = content.spec.instances;
+    let target = app_version.spec.instances;
     let counted = u32::try_from(app_instances.counted.len()).unwrap_or(u32::MAX);
     if counted < target {
         let returning = returning_instances(state, app_instances, target - counted);
@@ -175,7 +176,7 @@ fn scale(
         return create(state, app, target - counted, new_id);
     }
     let surplus = usize::try_from(counted - target).unwrap_or(usize::MAX);
-    let ids = victims(state, &app_instances.counted, surplus, &[], &content.spec);
+    let ids = victims(state, &app_instances.counted, surplus, &[], &app_version.spec);
     decommission(ids, Some(target), "more instances than desired")
 }
 

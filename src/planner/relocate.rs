@@ -20,11 +20,11 @@ pub fn starts_replacement_first(spec: &RunSpec) -> bool {
 pub(super) fn relocate(
     state: &ClusterState,
     app: &AppId,
-    content: &AppVersion,
+    app_version: &AppVersion,
     app_instances: &AppInstances<'_>,
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> Option<Vec<Intent>> {
-    let target = content.spec.instances;
+    let target = app_version.spec.instances;
     let (relocating, staying): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
         app_instances.counted.iter().partition(|row| row.is_relocating() && !is_unreachable(row));
     if relocating.is_empty() || target == 0 {
@@ -39,11 +39,11 @@ pub(super) fn relocate(
         new: count(&staying),
         new_ready: to_u32(staying.iter().filter(|row| serves(row)).count()),
     };
-    let bounds = Bounds::of(target, &content.spec.upgrade).for_relocation();
+    let bounds = Bounds::of(target, &app_version.spec.upgrade).for_relocation();
     let batch = next_batch(counts, bounds);
-    let moved = select_replaced(state, content, &relocating, batch.stop, serves);
+    let moved = select_replaced(state, app_version, &relocating, batch.stop, serves);
     let surplus_count = staying.len().saturating_sub(usize::try_from(target).unwrap_or(usize::MAX));
-    let surplus = victims(state, &staying, surplus_count, &[], &content.spec);
+    let surplus = victims(state, &staying, surplus_count, &[], &app_version.spec);
     let decommission = |ids, reason| Intent::decommission(state, app, ids, Some(bounds.min_healthy), reason);
     let moved = decommission(moved, "moved to another agent");
     let surplus = decommission(surplus, "more instances than desired");

@@ -73,54 +73,54 @@ fn ready_at(state: &ClusterState, row: &InstanceRow, listens: bool) -> Option<Ti
 
 impl StepPlanner<'_> {
     /// Returns whether the upgrade is finished.
-    pub(super) fn upgrade(&mut self, app: &AppId, content: &AppVersion) -> bool {
-        if content.spec.instances == 0 {
+    pub(super) fn upgrade(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
+        if app_version.spec.instances == 0 {
             return true;
         }
         let Some(rollout) = self.state.apps.get(app).and_then(|row| row.rollout.as_ref()) else {
             return false;
         };
         if rollout.paused.is_some() {
-            self.replace_stopped(app, content);
+            self.replace_stopped(app, app_version);
             return false;
         }
         let counts = rollout_counts(self.state, app, self.now);
         counts.next_ready_at.into_iter().for_each(|at| self.check_again_at(at));
         if rollout.phase == RolloutPhase::Replacing {
-            return self.replace(app, content, counts);
+            return self.replace(app, app_version, counts);
         }
         if rollout.phase != RolloutPhase::Baking {
-            self.stop_unused(app, content);
+            self.stop_unused(app, app_version);
         }
-        if content.spec.upgrade.is_blue_green() {
-            self.create(app, content.spec.instances.saturating_sub(counts.new));
+        if app_version.spec.upgrade.is_blue_green() {
+            self.create(app, app_version.spec.instances.saturating_sub(counts.new));
         }
         let is_due = match rollout.phase {
-            RolloutPhase::Starting => self.has_started(app, content, counts),
+            RolloutPhase::Starting => self.has_started(app, app_version, counts),
             // A set that has lost instances is completed first. If that takes too long, the upgrade fails.
-            _ if counts.new_ready < required_ready(self.deployment, content, counts) => false,
+            _ if counts.new_ready < required_ready(self.deployment, app_version, counts) => false,
             phase => {
-                let options = content.spec.upgrade.options;
+                let options = app_version.spec.upgrade.options;
                 let is_canary = phase == RolloutPhase::Canary;
                 let wait = if is_canary { options.canary.and_then(|it| it.duration) } else { options.bake };
                 wait.is_some_and(|wait| self.is_due(rollout.phase_since.plus(wait)))
             }
         };
         if is_due {
-            let next = next_phase(self.deployment, rollout, content, counts);
+            let next = next_phase(self.deployment, rollout, app_version, counts);
             self.intents.push(Intent::AdvanceRollout(Box::new(next)));
-        } else if rollout.phase == RolloutPhase::Starting && self.has_no_room(app, content) {
+        } else if rollout.phase == RolloutPhase::Starting && self.has_no_room(app, app_version) {
             let note = Some(NO_ROOM.to_owned());
-            let next = replace_in_batches(self.deployment, rollout, content);
+            let next = replace_in_batches(self.deployment, rollout, app_version);
             self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { note, ..next })));
         }
         false
     }
 
     /// During a pause, replaces the instances that the upgrade has already stopped.
-    fn replace_stopped(&mut self, app: &AppId, content: &AppVersion) {
+    fn replace_stopped(&mut self, app: &AppId, app_version: &AppVersion) {
         let app_instances = AppInstances::of(self.state, app);
-        let missing = content.spec.instances.saturating_sub(count(&app_instances.counted));
+        let missing = app_version.spec.instances.saturating_sub(count(&app_instances.counted));
         let returning = returning_instances(self.state, &app_instances, missing);
         if returning.is_empty() {
             // A stopping instance may still hold resources that its replacement needs.
@@ -139,29 +139,29 @@ impl StepPlanner<'_> {
     }
 
     /// Stops instances of other versions that have never got requests, for example after two changes in a row.
-    fn stop_unused(&mut self, app: &AppId, content: &AppVersion) {
+    fn stop_unused(&mut self, app: &AppId, app_version: &AppVersion) {
         let state = self.state;
         let unused = state
             .app_instances(app)
             .filter(|row| row.is_counted() && state.is_outdated(row) && !state.has_traffic(row));
         let unused = unused.map(|row| row.id.clone()).collect();
-        self.decommission(app, unused, Some(content.spec.instances), REPLACED);
+        self.decommission(app, unused, Some(app_version.spec.instances), REPLACED);
     }
 
     /// Whether enough new instances are ready to get requests.
-    fn has_started(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
-        if content.spec.upgrade.is_blue_green() {
-            return counts.new_ready >= required_ready(self.deployment, content, counts);
+    fn has_started(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
+        if app_version.spec.upgrade.is_blue_green() {
+            return counts.new_ready >= required_ready(self.deployment, app_version, counts);
         }
         // The first batch of a rolling upgrade.
-        let is_waiting = self.replace_batch(app, content, RolloutCounts { new_ready: 0, ..counts });
+        let is_waiting = self.replace_batch(app, app_version, RolloutCounts { new_ready: 0, ..counts });
         !is_waiting && counts.new > 0 && counts.new_ready == counts.new
     }
 
     /// Whether a new instance has been pending for `NO_ROOM_AFTER` past any backoff, while all placed new instances serve.
-    fn has_no_room(&mut self, app: &AppId, content: &AppVersion) -> bool {
+    fn has_no_room(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
         let state = self.state;
-        if !content.spec.upgrade.is_blue_green() {
+        if !app_version.spec.upgrade.is_blue_green() {
             return false;
         }
         let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
@@ -176,7 +176,7 @@ impl StepPlanner<'_> {
     }
 
     /// Stops and starts instances within the bounds. Returns whether any are created or are stopping.
-    fn replace_batch(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+    fn replace_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let state = self.state;
         let app_instances = AppInstances::of(state, app);
         let old = app_instances.counted.iter().copied().filter(|row| state.is_outdated(row));
@@ -193,12 +193,12 @@ impl StepPlanner<'_> {
             new: counts.new,
             new_ready: counts.new_ready,
         };
-        let target = content.spec.instances;
-        let bounds = Bounds::of(target, &content.spec.upgrade);
+        let target = app_version.spec.instances;
+        let bounds = Bounds::of(target, &app_version.spec.upgrade);
         // With `everyAgent`, the old instance must stop before its replacement starts on the same agent.
-        let bounds = if content.spec.is_on_every_agent() { bounds.for_restart() } else { bounds };
+        let bounds = if app_version.spec.is_on_every_agent() { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
-        let to_stop = select_replaced(state, content, &old, batch.stop, state.capacity_of(app));
+        let to_stop = select_replaced(state, app_version, &old, batch.stop, state.capacity_of(app));
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
         let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
         self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
@@ -214,13 +214,13 @@ impl StepPlanner<'_> {
 
     /// Restarts instances with persistent volumes, which keep their agents and get the new version when they have stopped.
     /// Returns whether any instances are created or are stopping.
-    fn restart_batch(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+    fn restart_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let state = self.state;
         let app_instances = AppInstances::of(state, app);
-        let bounds = Bounds::of(content.spec.instances, &content.spec.upgrade).for_restart();
+        let bounds = Bounds::of(app_version.spec.instances, &app_version.spec.upgrade).for_restart();
         let surplus =
             app_instances.counted.len().saturating_sub(usize::try_from(bounds.target).unwrap_or(usize::MAX));
-        let surplus = victims(state, &app_instances.counted, surplus, &[], &content.spec);
+        let surplus = victims(state, &app_instances.counted, surplus, &[], &app_version.spec);
         if !surplus.is_empty() {
             self.decommission(app, surplus, Some(bounds.min_healthy), "scaled down");
             return true;
@@ -237,7 +237,7 @@ impl StepPlanner<'_> {
             new_ready: counts.new_ready,
         };
         let batch = next_batch(batch_counts, bounds);
-        let to_restart = select_replaced(state, content, &old, batch.stop, state.capacity_of(app));
+        let to_restart = select_replaced(state, app_version, &old, batch.stop, state.capacity_of(app));
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {
@@ -252,19 +252,19 @@ impl StepPlanner<'_> {
         batch.stop + batch.start > 0 || !stopping.is_empty()
     }
 
-    fn replace(&mut self, app: &AppId, content: &AppVersion, counts: RolloutCounts) -> bool {
+    fn replace(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let state = self.state;
-        let is_waiting = if content.spec.is_resident() {
-            self.restart_batch(app, content, counts)
+        let is_waiting = if app_version.spec.is_resident() {
+            self.restart_batch(app, app_version, counts)
         } else {
-            self.replace_batch(app, content, counts)
+            self.replace_batch(app, app_version, counts)
         };
-        let target = content.spec.instances;
+        let target = app_version.spec.instances;
         let app_instances = AppInstances::of(state, app);
         let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
             app_instances.counted.iter().partition(|row| state.is_outdated(row));
         let surplus = usize::try_from(counts.new.saturating_sub(target)).unwrap_or(usize::MAX);
-        let surplus = victims(state, &new, surplus, &[], &content.spec);
+        let surplus = victims(state, &new, surplus, &[], &app_version.spec);
         let has_surplus = !surplus.is_empty();
         self.decommission(app, surplus, Some(target), "scaled down");
         let has_inactive = app_instances.inactive.iter().any(|row| state.is_outdated(row));
@@ -273,11 +273,11 @@ impl StepPlanner<'_> {
 }
 
 /// Number of new instances that must be ready before they get all requests.
-fn required_ready(deployment: &DeploymentRow, content: &AppVersion, counts: RolloutCounts) -> u32 {
-    let target = content.spec.instances;
+fn required_ready(deployment: &DeploymentRow, app_version: &AppVersion, counts: RolloutCounts) -> u32 {
+    let target = app_version.spec.instances;
     match counts.old_serving {
         0 => 1,
-        _ if !content.spec.upgrade.is_blue_green() => counts.new.max(1),
+        _ if !app_version.spec.upgrade.is_blue_green() => counts.new.max(1),
         // A rollback needs only as many ready instances as the failed version still has serving.
         serving if deployment.is_rollback => target.min(serving),
         _ => target,
@@ -288,11 +288,11 @@ fn required_ready(deployment: &DeploymentRow, content: &AppVersion, counts: Roll
 fn next_phase(
     deployment: &DeploymentRow,
     rollout: &Rollout,
-    content: &AppVersion,
+    app_version: &AppVersion,
     counts: RolloutCounts,
 ) -> AdvanceRollout {
-    let options = content.spec.upgrade.options;
-    let config = content.last_config_change;
+    let options = app_version.spec.upgrade.options;
+    let config = app_version.last_config_change;
     let can_wait = !deployment.is_rollback && counts.old_serving > 0;
     let (to, traffic) = match rollout.phase {
         RolloutPhase::Starting if can_wait && options.canary.is_some() => {
@@ -300,8 +300,8 @@ fn next_phase(
             (RolloutPhase::Canary, Traffic { canary, ..rollout.traffic.clone() })
         }
         RolloutPhase::Starting | RolloutPhase::Canary => {
-            if !content.spec.upgrade.is_blue_green() {
-                return replace_in_batches(deployment, rollout, content);
+            if !app_version.spec.upgrade.is_blue_green() {
+                return replace_in_batches(deployment, rollout, app_version);
             }
             let bakes = can_wait && options.bake.is_some_and(|bake| !bake.is_zero());
             let phase = if bakes { RolloutPhase::Baking } else { RolloutPhase::Replacing };
@@ -309,30 +309,34 @@ fn next_phase(
         }
         RolloutPhase::Baking | RolloutPhase::Replacing => (RolloutPhase::Replacing, rollout.traffic.clone()),
     };
-    advance_to(deployment, rollout, content, to, traffic)
+    advance_to(deployment, rollout, app_version, to, traffic)
 }
 
 /// New instances get requests beside the old ones.
-fn replace_in_batches(deployment: &DeploymentRow, rollout: &Rollout, content: &AppVersion) -> AdvanceRollout {
+fn replace_in_batches(
+    deployment: &DeploymentRow,
+    rollout: &Rollout,
+    app_version: &AppVersion,
+) -> AdvanceRollout {
     let mut configs = rollout.traffic.configs.clone();
-    configs.insert(content.last_config_change);
-    advance_to(deployment, rollout, content, RolloutPhase::Replacing, Traffic { configs, canary: None })
+    configs.insert(app_version.last_config_change);
+    advance_to(deployment, rollout, app_version, RolloutPhase::Replacing, Traffic { configs, canary: None })
 }
 
 fn advance_to(
     deployment: &DeploymentRow,
     rollout: &Rollout,
-    content: &AppVersion,
+    app_version: &AppVersion,
     to: RolloutPhase,
     traffic: Traffic,
 ) -> AdvanceRollout {
     AdvanceRollout {
         deployment: deployment.id.clone(),
-        app: content.app.clone(),
+        app: app_version.app.clone(),
         from: rollout.phase,
         to,
         traffic,
-        keep_serving: content.spec.instances,
+        keep_serving: app_version.spec.instances,
         note: None,
     }
 }

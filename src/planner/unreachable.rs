@@ -45,7 +45,7 @@ impl UnreachableInstances {
     ) {
         let Some(task) = row.task.as_ref().filter(|_| is_unreachable(row)) else { return };
         let Some(since) = task.unreachable_since else { return };
-        let strategy = state.app_version_of(row).map(|content| content.spec.unreachable_strategy());
+        let strategy = state.app_version_of(row).map(|app_version| app_version.spec.unreachable_strategy());
         let strategy = strategy.unwrap_or_default();
         let UnreachableStrategy::After { inactive, expunge } = strategy else { return };
         if !task.inactive && self.is_due(since, inactive.min(expunge), now) && state.is_kept_by_upgrade(row) {
@@ -73,7 +73,7 @@ impl UnreachableInstances {
         let Some(first) = app_instances.reconnected.first() else { return };
         // The replacement needs the same agent, so the returned instance has to stop first.
         let blocks_replacement =
-            state.current(&first.app).is_some_and(|content| content.spec.is_on_every_agent());
+            state.current(&first.app).is_some_and(|app_version| app_version.spec.is_on_every_agent());
         let keep_serving = Some(if blocks_replacement { 0 } else { target });
         let target = usize::try_from(target).unwrap_or(usize::MAX);
         let mut surplus = Vec::new();

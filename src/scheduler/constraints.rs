@@ -42,19 +42,19 @@ pub(super) enum Predicate {
 
 impl ConstraintSet {
     /// Counts the app's instances in `state`.
-    pub(super) fn of(state: &ClusterState, content: &AppVersion) -> Self {
-        let spec = &content.spec;
+    pub(super) fn of(state: &ClusterState, app_version: &AppVersion) -> Self {
+        let spec = &app_version.spec;
         if spec.constraints.is_empty() {
             return Self::default();
         }
-        // Take the desired count from the current version: `content` may be older than the last scaling.
-        let current = state.current(&content.app).unwrap_or(content);
+        // Take the desired count from the current version: `app_version` may be older than the last scaling.
+        let current = state.current(&app_version.app).unwrap_or(app_version);
         let instances = u64::from(current.spec.instances);
         let mut set = Self(
             spec.constraints.iter().map(|constraint| CompiledConstraint::of(constraint, instances)).collect(),
         );
-        let rows = state.app_instances(&content.app);
-        let mut tasks: Vec<&TaskRow> = rows.filter_map(|row| counted_task_for(row, content)).collect();
+        let rows = state.app_instances(&app_version.app);
+        let mut tasks: Vec<&TaskRow> = rows.filter_map(|row| counted_task_for(row, app_version)).collect();
         tasks.sort_by_key(|task| (task.staged_at, &task.id));
         for agent in tasks.into_iter().filter_map(|task| state.agents.get(&task.agent)) {
             set.add_instance(&agent.info);
@@ -66,7 +66,7 @@ impl ConstraintSet {
     pub(super) fn add_placements(
         &mut self,
         state: &ClusterState,
-        content: &AppVersion,
+        app_version: &AppVersion,
         placements: &[Placement],
     ) {
         if self.0.is_empty() {
@@ -74,8 +74,9 @@ impl ConstraintSet {
         }
         for placement in placements {
             let row = state.instances.get(&placement.instance);
-            let is_own =
-                row.is_some_and(|row| row.app == content.app && row.version >= content.last_config_change);
+            let is_own = row.is_some_and(|row| {
+                row.app == app_version.app && row.version >= app_version.last_config_change
+            });
             if let Some(agent) = state.agents.get(&placement.agent).filter(|_| is_own) {
                 self.add_instance(&agent.info);
             }
@@ -188,8 +189,8 @@ pub(super) fn counted_task(row: &InstanceRow) -> Option<&TaskRow> {
 
 /// [`counted_task`] for the constraints of one version, which do not count instances that an upgrade to this
 /// version replaces.
-pub(super) fn counted_task_for<'a>(row: &'a InstanceRow, content: &AppVersion) -> Option<&'a TaskRow> {
-    counted_task(row).filter(|_| row.version >= content.last_config_change)
+pub(super) fn counted_task_for<'a>(row: &'a InstanceRow, app_version: &AppVersion) -> Option<&'a TaskRow> {
+    counted_task(row).filter(|_| row.version >= app_version.last_config_change)
 }
 
 impl CompiledConstraint {

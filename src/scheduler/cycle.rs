@@ -75,9 +75,9 @@ fn count_rejections(view: &SchedulingView<'_>, report: &mut CycleReport) {
         report.placements.iter().for_each(|placement| free_capacity.take(placement));
     }
     for key in &report.blocked {
-        let Some(content) = view.state.versions.get(key) else { continue };
-        let mut requirements = Requirements::of(view.state, content);
-        requirements.add_placements(view.state, content, &report.placements);
+        let Some(app_version) = view.state.versions.get(key) else { continue };
+        let mut requirements = Requirements::of(view.state, app_version);
+        requirements.add_placements(view.state, app_version, &report.placements);
         let pending = report.pending.entry(key.0.clone()).or_default();
         for reason in free_capacity
             .agents

@@ -100,11 +100,11 @@ pub fn explain(
     let pending = pending_of(state, app, now);
     // The current version counts, even if instances are pending with an earlier one. A run of a job has only the version of
     // its pending instance.
-    let content = state.current(app).or_else(|| pending.first().map(|group| group.content))?;
-    let requirements = Requirements::of(state, content);
+    let app_version = state.current(app).or_else(|| pending.first().map(|group| group.app_version))?;
+    let requirements = Requirements::of(state, app_version);
     let longest_pending = pending.first().and_then(|group| group.instances.first());
     let returning = longest_pending.and_then(|row| row.returning_task());
-    let check = AgentCheck::new(state, content, &requirements, ineligible_agents, returning);
+    let check = AgentCheck::new(state, app_version, &requirements, ineligible_agents, returning);
     let (mut eligible, mut ineligible): (Vec<&AgentRow>, Vec<InfeasibleAgent>) = (Vec::new(), Vec::new());
     for agent in state.agents.values() {
         let unmet = check.unmet(agent);
@@ -140,17 +140,24 @@ pub fn explain(
             let mut candidates = ineligible.clone();
             // Suggest changes only for agents on which the app has to run.
             if requirements.one_per_agent {
-                let agents = agents_for(state, &content.spec);
+                let agents = agents_for(state, &app_version.spec);
                 candidates.retain(|agent| agents.contains(&agent.info.id));
             }
-            suggestions::suggestions(state, content, &requirements, &candidates, &live, another_agent_helps)
+            suggestions::suggestions(
+                state,
+                app_version,
+                &requirements,
+                &candidates,
+                &live,
+                another_agent_helps,
+            )
         } else {
             Vec::new()
         },
         notes: instances::notes(state, app, &live),
         placed_left_out: (instances.running + instances.starting).saturating_sub(placed.len()),
         placed,
-        next_agent: placement::next_agent(state, content, &eligible, strategy),
+        next_agent: placement::next_agent(state, app_version, &eligible, strategy),
         ineligible,
     })
 }

@@ -10,7 +10,7 @@ use crate::state::{ClusterState, InstanceRow};
 pub struct PendingGroup<'a> {
     pub app: &'a AppId,
     pub version: SpecVersion,
-    pub content: &'a AppVersion,
+    pub app_version: &'a AppVersion,
     /// The longest pending first, then by id.
     pub instances: Vec<&'a InstanceRow>,
     /// End of the backoff after failures, if it is in the future.
@@ -54,10 +54,10 @@ pub struct PendingCounts {
 
 /// Counts the pending instances of an app. The cost depends only on its instances.
 pub fn count_pending(state: &ClusterState, app: &AppId) -> PendingCounts {
-    let Some(content) = state.current(app) else { return PendingCounts::default() };
+    let Some(app_version) = state.current(app) else { return PendingCounts::default() };
     let pending = state.app_instances(app).filter(|row| row.is_pending()).count();
     let live = state.app_instances(app).filter(|row| row.is_counted() && row.is_live()).count();
-    let desired = usize::try_from(content.spec.instances).unwrap_or(usize::MAX);
+    let desired = usize::try_from(app_version.spec.instances).unwrap_or(usize::MAX);
     let missing = pending.min(desired.saturating_sub(live));
     PendingCounts { missing, replacements: pending - missing }
 }
@@ -76,10 +76,10 @@ fn grouped<'a>(
         .filter_map(|((app, version), mut instances)| {
             state.version_to_launch(app)?;
             let delay = state.launch_delay(app, version);
-            let content = instances.first().and_then(|row| state.app_version_of(row))?;
+            let app_version = instances.first().and_then(|row| state.app_version_of(row))?;
             instances.sort_by_key(|row| (row.pending_since, &row.id));
             let backing_off_until = delay.map(|delay| delay.until()).filter(|until| *until > now);
-            Some(PendingGroup { app, version, content, instances, backing_off_until })
+            Some(PendingGroup { app, version, app_version, instances, backing_off_until })
         })
         .collect();
     queue.sort_by(|a, b| a.head().cmp(&b.head()));

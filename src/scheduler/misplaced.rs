@@ -21,12 +21,13 @@ pub fn share(totals: &Resources, taken: &Resources) -> u64 {
 /// Instances of an app that violate its constraints, with the violation, the youngest first. Each instance is
 /// checked as if it had been placed last. Without the returned instances all constraints hold.
 pub fn misplaced(state: &ClusterState, app: &AppId) -> Vec<(InstanceId, String)> {
-    let Some(content) = state.current(app).filter(|content| !content.spec.constraints.is_empty()) else {
+    let Some(app_version) = state.current(app).filter(|app_version| !app_version.spec.constraints.is_empty())
+    else {
         return Vec::new();
     };
-    let mut constraints = ConstraintSet::of(state, content);
+    let mut constraints = ConstraintSet::of(state, app_version);
     let is_counted =
-        |row: &&InstanceRow| row.goal == Goal::Running && counted_task_for(row, content).is_some();
+        |row: &&InstanceRow| row.goal == Goal::Running && counted_task_for(row, app_version).is_some();
     let reachable = state
         .app_instances(app)
         .filter(is_counted)

@@ -47,7 +47,7 @@ pub fn funnel(
     ineligible_agents: &IneligibleAgents,
     unused_max: usize,
 ) -> Option<Funnel> {
-    let requirements = Requirements::of(state, pending_content(state, app)?);
+    let requirements = Requirements::of(state, pending_app_version(state, app)?);
     let cluster = FreeCapacity::of(&SchedulingView::without(state, ineligible_agents));
     let mut unused = Vec::new();
     let mut declined: BTreeMap<Reason, u32> = BTreeMap::new();
@@ -71,7 +71,7 @@ pub fn funnel(
 }
 
 /// The definition of a pending instance, or else the current one.
-fn pending_content<'a>(state: &'a ClusterState, app: &'a AppId) -> Option<&'a AppVersion> {
+fn pending_app_version<'a>(state: &'a ClusterState, app: &'a AppId) -> Option<&'a AppVersion> {
     let pending = state.app_instances(app).find(|row| row.is_pending());
     pending.and_then(|row| state.app_version_of(row)).or_else(|| state.current(app))
 }

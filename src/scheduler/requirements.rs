@@ -45,11 +45,11 @@ impl Requirements {
             && ports::fit(&self.ports, &available.ports)
     }
 
-    pub(super) fn of(state: &ClusterState, content: &AppVersion) -> Self {
+    pub(super) fn of(state: &ClusterState, app_version: &AppVersion) -> Self {
         Self {
-            constraints: ConstraintSet::of(state, content),
-            occupied: occupied_agents(state, content),
-            ..Self::of_spec(&content.spec)
+            constraints: ConstraintSet::of(state, app_version),
+            occupied: occupied_agents(state, app_version),
+            ..Self::of_spec(&app_version.spec)
         }
     }
 
@@ -57,13 +57,13 @@ impl Requirements {
     pub(super) fn add_placements(
         &mut self,
         state: &ClusterState,
-        content: &AppVersion,
+        app_version: &AppVersion,
         placements: &[Placement],
     ) {
-        self.constraints.add_placements(state, content, placements);
+        self.constraints.add_placements(state, app_version, placements);
         if self.one_per_agent {
             let is_own = |placement: &&Placement| {
-                state.instances.get(&placement.instance).is_some_and(|row| row.app == content.app)
+                state.instances.get(&placement.instance).is_some_and(|row| row.app == app_version.app)
             };
             self.occupied.extend(placements.iter().filter(is_own).map(|placement| placement.agent.clone()));
         }
@@ -86,9 +86,9 @@ impl Requirements {
     }
 }
 
-fn occupied_agents(state: &ClusterState, content: &AppVersion) -> BTreeSet<AgentId> {
-    let one_per_agent = content.spec.is_on_every_agent();
+fn occupied_agents(state: &ClusterState, app_version: &AppVersion) -> BTreeSet<AgentId> {
+    let one_per_agent = app_version.spec.is_on_every_agent();
     let is_occupying = |row: &&InstanceRow| row.is_relocating() || (one_per_agent && row.is_live());
-    let rows = state.app_instances(&content.app).filter(is_occupying);
+    let rows = state.app_instances(&app_version.app).filter(is_occupying);
     rows.filter_map(|row| Some(row.task.as_ref()?.agent.clone())).collect()
 }

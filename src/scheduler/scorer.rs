@@ -80,14 +80,14 @@ impl Scorer {
     /// [`Scorer::of`] with the instances in `state` and `placements` counted, except `ignored_instance`.
     pub(super) fn in_state(
         state: &ClusterState,
-        content: &AppVersion,
+        app_version: &AppVersion,
         default_strategy: Strategy,
         placements: &[Placement],
         ignored_instance: Option<&InstanceRow>,
     ) -> Option<Self> {
-        let mut scorer = Self::of(&content.spec, default_strategy)?;
+        let mut scorer = Self::of(&app_version.spec, default_strategy)?;
         let mut apps: BTreeSet<AppId> = scorer.affinity_apps().cloned().collect();
-        apps.insert(content.app.clone());
+        apps.insert(app_version.app.clone());
         let placed = placements.iter().filter_map(|placement| {
             let row = state.instances.get(&placement.instance)?;
             apps.contains(&row.app).then_some((&row.app, state.agents.get(&placement.agent)?))
@@ -101,7 +101,7 @@ impl Scorer {
             let recorded = live.filter_map(|task| state.agents.get(&task.agent));
             let new = placed.iter().filter(|(of, _)| *of == app).map(|(_, agent)| *agent);
             for agent in recorded.chain(new) {
-                if *app == content.app {
+                if *app == app_version.app {
                     scorer.record_own(&agent.info, 1);
                 } else {
                     scorer.record_other(app, &agent.info);

@@ -225,13 +225,13 @@ fn relocation_obstacle(
     now: Timestamp,
     strategy: Strategy,
 ) -> Option<String> {
-    if state.current(app).is_some_and(|content| content.spec.is_resident()) {
+    if state.current(app).is_some_and(|app_version| app_version.spec.is_resident()) {
         return Some(
             "persistent volumes stay on the agent; a deadline for the drain stops such instances".to_owned(),
         );
     }
     let explanation = || explain(state, app, ineligible_agents, now, strategy);
-    if state.current(app).is_some_and(|content| content.spec.is_on_every_agent()) {
+    if state.current(app).is_some_and(|app_version| app_version.spec.is_on_every_agent()) {
         return None; // Its instance is not moved; it stops once the other apps have left.
     }
     if let Some(deployment) = state.app_deployments(app).next() {

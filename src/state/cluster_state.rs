@@ -206,12 +206,12 @@ impl ClusterState {
 
     /// Number of health checks of an instance.
     pub fn health_check_count(&self, instance: &InstanceRow) -> usize {
-        self.app_version_of(instance).map_or(0, |content| content.spec.health_checks.len())
+        self.app_version_of(instance).map_or(0, |app_version| app_version.spec.health_checks.len())
     }
 
     /// Whether proxies forward requests to an instance when it is ready.
     pub fn has_routed_ports(&self, instance: &InstanceRow) -> bool {
-        self.app_version_of(instance).is_some_and(|content| !content.spec.routed_ports().is_empty())
+        self.app_version_of(instance).is_some_and(|app_version| !app_version.spec.routed_ports().is_empty())
     }
 
     /// The address on which a running task without health checks must accept connections to become ready. `None` once the
@@ -231,7 +231,7 @@ impl ClusterState {
 
     /// The `last_config_change` of the version that an instance runs. Identifies its configuration.
     pub fn config_of(&self, instance: &InstanceRow) -> Option<SpecVersion> {
-        self.app_version_of(instance).map(|content| content.last_config_change)
+        self.app_version_of(instance).map(|app_version| app_version.last_config_change)
     }
 
     /// Whether an instance gets requests when it is ready. During an upgrade, only some versions do.
@@ -281,7 +281,7 @@ impl ClusterState {
 
     /// Whether the version that an instance runs has persistent volumes.
     pub fn is_resident(&self, instance: &InstanceRow) -> bool {
-        self.app_version_of(instance).is_some_and(|content| content.spec.is_resident())
+        self.app_version_of(instance).is_some_and(|app_version| app_version.spec.is_resident())
     }
 
     /// True for a draining instance that can stay and runs the current configuration of its app, and for a detached instance
@@ -297,7 +297,7 @@ impl ClusterState {
         };
         instance.is_detached()
             && instance.task.as_ref().is_some_and(has_agent)
-            && self.current(&instance.app).is_some_and(|content| content.spec.is_resident())
+            && self.current(&instance.app).is_some_and(|app_version| app_version.spec.is_resident())
     }
 
     /// Whether the drain of a decommissioned instance can still be cancelled. Its agent must be reachable and not draining.
@@ -385,8 +385,9 @@ impl ClusterState {
 
     /// Whether the latest version is that of a pod. The app may have been removed.
     pub fn is_pod(&self, app: &AppId) -> bool {
-        let latest = self.current(app).or_else(|| self.app_versions(app).last().map(|(_, content)| content));
-        latest.is_some_and(|content| content.spec.pod.is_some())
+        let latest =
+            self.current(app).or_else(|| self.app_versions(app).last().map(|(_, app_version)| app_version));
+        latest.is_some_and(|app_version| app_version.spec.pod.is_some())
     }
 
     /// Stored versions of an app, oldest first. Omits versions of an earlier app with the same id.
@@ -394,7 +395,7 @@ impl ClusterState {
         let created = self.apps.get(app).and_then(|row| row.created).unwrap_or_default();
         let rows = self.versions.range_from(&(app.clone(), created));
         let own = rows.take_while(move |((owner, _), _)| owner == app);
-        own.map(|((_, version), content)| (*version, &**content))
+        own.map(|((_, version), app_version)| (*version, &**app_version))
     }
 }
 

@@ -95,8 +95,8 @@ fn check_runs(state: &ClusterState, broken: &mut Vec<String>) {
 }
 
 fn check_references(state: &ClusterState, broken: &mut Vec<String>) {
-    for ((app, version), content) in state.versions.iter() {
-        let mut files = content.spec.file_keys().map(|(_, file)| file);
+    for ((app, version), app_version) in state.versions.iter() {
+        let mut files = app_version.spec.file_keys().map(|(_, file)| file);
         if let Some(file) = files.find(|file| state.kv.file(file).is_none()) {
             broken.push(format!("{app} lacks the value of key {} in version {version}", file.key));
         }

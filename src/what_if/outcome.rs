@@ -115,7 +115,7 @@ impl Outcome {
             reasons += usize::from(needs_reason);
             outcome.apps.push(AppOutcome {
                 app: app.clone(),
-                desired: after.current(app).map_or(0, |content| content.spec.instances),
+                desired: after.current(app).map_or(0, |app_version| app_version.spec.instances),
                 running_before: old.len(),
                 running_after: new.len(),
                 pending_before: pending(before, app),

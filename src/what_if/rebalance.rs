@@ -190,7 +190,7 @@ fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Reloca
 /// preferences, or if another app prefers to run near it.
 fn can_move_for_load(simulation: &Simulation, app: &AppId) -> bool {
     let state = simulation.state();
-    let Some(spec) = state.current(app).map(|content| &content.spec) else { return false };
+    let Some(spec) = state.current(app).map(|app_version| &app_version.spec) else { return false };
     let has_preferences = spec
         .placement
         .as_ref()

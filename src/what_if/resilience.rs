@@ -150,7 +150,7 @@ fn loss_commands(
 
 /// Whether the instance is replaced when its agent is lost.
 fn is_replaced(state: &ClusterState, row: &InstanceRow) -> bool {
-    let Some(spec) = state.app_version_of(row).map(|content| &content.spec) else { return false };
+    let Some(spec) = state.app_version_of(row).map(|app_version| &app_version.spec) else { return false };
     let strategy = spec.unreachable_strategy();
     row.is_counted()
         && !spec.is_on_every_agent()

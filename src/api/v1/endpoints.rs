@@ -103,7 +103,7 @@ fn service_json(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&Cl
 /// Sentences about service ports that another app has or on which proxies do not listen, and about instances that cannot
 /// stop because a proxy may still send them requests. A standby reports only the port conflicts.
 pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
-    let ports = state.current(app).map(|content| content.spec.routed_ports()).unwrap_or_default();
+    let ports = state.current(app).map(|app_version| app_version.spec.routed_ports()).unwrap_or_default();
     let table = RoutingTable::of_app(state, app);
     let conflicts = table.conflicts().filter(|conflict| conflict.app == app).map(|conflict| {
         let PortConflict { service_port, used_by, .. } = conflict;

@@ -73,7 +73,7 @@ fn status(
     let deploying: BTreeSet<AppId> =
         state.deployments.values().flat_map(|row| row.plan.affected_apps()).collect();
     for (id, _) in state.apps.iter() {
-        let instances = u64::from(state.current(id).map_or(0, |content| content.spec.instances));
+        let instances = u64::from(state.current(id).map_or(0, |app_version| app_version.spec.instances));
         let rows = state.app_instances(id).filter(|row| row.is_counted());
         let ready = rows.filter(|row| row.is_serving(state.health_check_count(row))).count();
         // During an upgrade there may be more than desired.

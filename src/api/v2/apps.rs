@@ -90,7 +90,7 @@ pub(super) fn visible_task_json(
     task: &TaskRow,
     context: TaskContext,
 ) -> Value {
-    let spec = state.app_version_of(instance).map(|content| &content.spec);
+    let spec = state.app_version_of(instance).map(|app_version| &app_version.spec);
     let mut json = task_json(instance, task, spec, context);
     if task.started_at.is_some()
         && let Some(shown) = json.get_mut("ipAddresses")
@@ -245,8 +245,8 @@ pub(super) async fn version(
     let at = parse_version(version)?;
     let view = context.read(query.is_stale()).await?;
     let app = &find_app(&view, id)?.app;
-    let content = view.versions.get(&(app.clone(), SpecVersion(at)));
-    let content =
-        content.ok_or_else(|| ApiError::missing(format!("App '{app}' does not exist in version {at}")))?;
-    Ok(Json(Value::Object(app_json(app, content))).into_response())
+    let app_version = view.versions.get(&(app.clone(), SpecVersion(at)));
+    let app_version = app_version
+        .ok_or_else(|| ApiError::missing(format!("App '{app}' does not exist in version {at}")))?;
+    Ok(Json(Value::Object(app_json(app, app_version))).into_response())
 }

@@ -133,8 +133,8 @@ fn earlier_text(
         return None;
     }
     let text = |(app, version): (&AppId, &SpecVersion)| {
-        let content = state.versions.get(&(app.clone(), *version)).filter(|it| it.spec.pod.is_none())?;
-        Some((app.clone(), Value::Object(app_json(app, content)).to_string()))
+        let app_version = state.versions.get(&(app.clone(), *version)).filter(|it| it.spec.pod.is_none())?;
+        Some((app.clone(), Value::Object(app_json(app, app_version)).to_string()))
     };
     let texts: Vec<(AppId, String)> = apps.iter().filter_map(text).collect();
     let mut text = Vec::new();

@@ -96,10 +96,10 @@ pub(in crate::api) async fn get(
         Some(part) => {
             let version = part.strip_prefix("versions/").ok_or_else(ApiError::unknown_uri)?;
             let (pod, at) = (find(&view, &id)?, parse_version(version)?);
-            let content = view.versions.get(&(pod.app.clone(), SpecVersion(at)));
+            let app_version = view.versions.get(&(pod.app.clone(), SpecVersion(at)));
             let message = format!("Pod '{}' does not exist in version {at}", pod.app);
-            let content = content.filter(|content| content.spec.pod.is_some());
-            pod_json(content.ok_or_else(|| ApiError::missing(message))?)
+            let app_version = app_version.filter(|app_version| app_version.spec.pod.is_some());
+            pod_json(app_version.ok_or_else(|| ApiError::missing(message))?)
         }
     };
     Ok(Json(body).into_response())

@@ -55,12 +55,12 @@ fn queue_item(
     now: Timestamp,
     with_offers: bool,
 ) -> Option<Value> {
-    let content = state.current(app)?;
+    let app_version = state.current(app)?;
     let unused_max = if with_offers { UNUSED_OFFERS_MAX } else { 0 };
     let backoff_until = groups.iter().filter_map(|group| group.backing_off_until).max();
-    let is_pod = content.spec.pod.is_some();
+    let is_pod = app_version.spec.pod.is_some();
     Some(item_json(&QueueItem {
-        app: if is_pod { pod_json(content) } else { Value::Object(app_json(app, content)) },
+        app: if is_pod { pod_json(app_version) } else { Value::Object(app_json(app, app_version)) },
         is_pod,
         count: groups.iter().map(|group| group.instances.len()).sum(),
         since: groups.iter().map(PendingGroup::since).min()?,

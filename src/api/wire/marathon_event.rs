@@ -78,19 +78,19 @@ fn app(event: &AppEvent, at: Timestamp, state: &ClusterState) -> Vec<MarathonEve
         events.extend(last.unwrap_or_default().iter().map(removed));
         return events;
     }
-    let Some(content) = state.versions.get(&(event.app.clone(), event.version)) else { return events };
+    let Some(app_version) = state.versions.get(&(event.app.clone(), event.version)) else { return events };
     if let Some(origin) = &event.origin
         && let Some(uri) = origin.app_uri.as_ref().filter(|_| !is_pod)
     {
         let fields = [
             ("clientIp", json!(origin.client_ip)),
             ("uri", json!(uri)),
-            ("appDefinition", Value::Object(app_json(&event.app, content))),
+            ("appDefinition", Value::Object(app_json(&event.app, app_version))),
         ];
         events.push(MarathonEvent::new("api_post_event", at, &fields));
     }
     if matches!(event.change, AppEventKind::Created | AppEventKind::Updated) {
-        events.extend(checks(content).iter().map(|check| {
+        events.extend(checks(app_version).iter().map(|check| {
             let version = json!(event.version.to_string());
             let fields =
                 [("appId", app.clone()), ("version", version), ("healthCheck", health_check_json(check))];

@@ -89,7 +89,7 @@ fn app_json(state: &ClusterState, deployment: &DeploymentRow, action: &Action, n
 
 fn version_json(
     state: &ClusterState,
-    content: Option<&AppVersion>,
+    app_version: Option<&AppVersion>,
     rows: &[&InstanceRow],
     share: f64,
 ) -> Value {
@@ -98,9 +98,9 @@ fn version_json(
         Some(json!({ "id": row.id.as_str(), "state": state.instance_state(row)?.as_str() }))
     });
     json!({
-        "version": content.map(|it| it.last_scaling.max(it.last_config_change).to_string()),
-        "image": content.and_then(|it| it.spec.image()),
-        "desired": content.map(|it| it.spec.instances),
+        "version": app_version.map(|it| it.last_scaling.max(it.last_config_change).to_string()),
+        "image": app_version.and_then(|it| it.spec.image()),
+        "desired": app_version.map(|it| it.spec.instances),
         "running": rows.iter().filter(is_running).count(),
         "ready": rows.iter().filter(|row| row.is_ready()).count(),
         "share": share,

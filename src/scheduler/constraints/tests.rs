@@ -206,9 +206,9 @@ fn requires_all_constraints_to_match() {
 /// Whether an instance is counted: then UNIQUE rejects the only agent.
 #[track_caller]
 fn check_counted(test_cluster: &TestCluster, app: &crate::testkit::AppBuilder, expected: bool) {
-    let content = test_cluster.state.current(&app.id()).unwrap();
+    let app_version = test_cluster.state.current(&app.id()).unwrap();
     let agent = &test_cluster.state.agents.values().next().unwrap().info;
-    assert_eq!(!ConstraintSet::of(&test_cluster.state, content).allows(agent), expected);
+    assert_eq!(!ConstraintSet::of(&test_cluster.state, app_version).allows(agent), expected);
 }
 
 #[test]

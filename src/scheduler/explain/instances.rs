@@ -29,7 +29,7 @@ impl InstanceCounts {
         let running = reachable().filter(|row| has_started(row)).count();
         let pending = count_pending(state, app);
         Self {
-            desired: state.current(app).map_or(0, |content| content.spec.instances),
+            desired: state.current(app).map_or(0, |app_version| app_version.spec.instances),
             pending: pending.missing,
             replacements: pending.replacements,
             running,

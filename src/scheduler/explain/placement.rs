@@ -52,9 +52,9 @@ pub(super) fn placed_tasks(
     let on_agent = instances_by_agent(state, app);
     let reachable = live.iter().filter(|row| is_reachable(row)).take(PLACED_MAX);
     let placed = reachable.filter_map(|row| {
-        let (task, content) = (row.task.as_ref()?, state.app_version_of(row)?);
+        let (task, app_version) = (row.task.as_ref()?, state.app_version_of(row)?);
         let agent = state.agents.get(&task.agent)?;
-        let mut scorer = Scorer::in_state(state, content, strategy, &[], Some(row));
+        let mut scorer = Scorer::in_state(state, app_version, strategy, &[], Some(row));
         let others = on_agent.get(&task.agent).copied().unwrap_or(0).saturating_sub(1);
         let load = share(&agent.info.totals, &agent.used.minus(&task.resources));
         Some(PlacedTask {
@@ -68,12 +68,12 @@ pub(super) fn placed_tasks(
 /// The eligible agent that the scheduler would choose for one more instance.
 pub(super) fn next_agent(
     state: &ClusterState,
-    content: &AppVersion,
+    app_version: &AppVersion,
     eligible: &[&AgentRow],
     strategy: Strategy,
 ) -> Option<AgentScore> {
-    let on_agent = instances_by_agent(state, &content.app);
-    let mut scorer = Scorer::in_state(state, content, strategy, &[], None);
+    let on_agent = instances_by_agent(state, &app_version.app);
+    let mut scorer = Scorer::in_state(state, app_version, strategy, &[], None);
     let instances_on = |agent: &AgentRow| on_agent.get(&agent.info.id).copied().unwrap_or(0);
     let best = eligible.iter().min_by_key(|agent| {
         let (instances, load) = (instances_on(agent), load(agent));

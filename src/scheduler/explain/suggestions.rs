@@ -16,13 +16,13 @@ use crate::state::{ClusterState, InstanceRow, TaskRow};
 /// Considers only agents with a single unmet requirement, so that each suggestion is sufficient by itself.
 pub(super) fn suggestions(
     state: &ClusterState,
-    content: &AppVersion,
+    app_version: &AppVersion,
     requirements: &Requirements,
     ineligible: &[InfeasibleAgent],
     live: &[&InstanceRow],
     another_agent_helps: bool,
 ) -> Vec<String> {
-    let app = App { state, content, live };
+    let app = App { state, app_version, live };
     let close: Vec<InfeasibleAgent> =
         ineligible.iter().filter(|agent| agent.unmet.len() == 1).cloned().collect();
     let stop_first = app.stop_outdated_first(ineligible);
@@ -36,14 +36,14 @@ pub(super) fn suggestions(
     let mut found: Vec<(usize, String)> = groups.filter_map(|group| app.suggestion(&group)).collect();
     found.extend(stop_first.clone());
     found.sort_by_key(|(agents, _)| Reverse(*agents));
-    let add_agent = another_agent_helps.then(|| add_agent(&content.spec, requirements));
+    let add_agent = another_agent_helps.then(|| add_agent(&app_version.spec, requirements));
     found.into_iter().map(|(_, text)| text).chain(add_agent).collect()
 }
 
 struct App<'a> {
     state: &'a ClusterState,
     /// The version of the pending instances.
-    content: &'a AppVersion,
+    app_version: &'a AppVersion,
     live: &'a [&'a InstanceRow],
 }
 
@@ -58,8 +58,8 @@ impl App<'_> {
     fn lower_health_capacity(&self) -> Option<Millionths> {
         let is_serving = |row: &&&InstanceRow| row.is_serving(self.state.health_check_count(row));
         let serving = u32::try_from(self.live.iter().filter(is_serving).count()).unwrap_or(u32::MAX);
-        let instances = self.content.spec.instances;
-        let min_healthy = self.content.spec.upgrade.minimum_health_capacity.times_ceil(instances);
+        let instances = self.app_version.spec.instances;
+        let min_healthy = self.app_version.spec.upgrade.minimum_health_capacity.times_ceil(instances);
         let others = serving.checked_sub(1).filter(|others| min_healthy > *others)?;
         // Rounded down to two decimals.
         let percent = (u64::from(others) * 100).checked_div(instances.into())?;
@@ -74,7 +74,7 @@ impl App<'_> {
         };
         let agents = ineligible.iter().filter(fits_instead).count();
         let lower = self.lower_health_capacity().filter(|_| agents > 0)?.to_f64();
-        let current = self.content.spec.upgrade.minimum_health_capacity.to_f64();
+        let current = self.app_version.spec.upgrade.minimum_health_capacity.to_f64();
         let text = format!(
             "Lower minimumHealthCapacity from {current} to {lower}, so that an outdated instance stops first: {} would fit.",
             pluralize(agents, "agent", "agents")
@@ -126,7 +126,7 @@ impl App<'_> {
                 format!("{agents} {} {noun} would fit. Restore {them}, or wait.", first.name())
             }
             UnmetRequirement::Constraint { position, .. } => {
-                let constraint = self.content.spec.constraints.get(*position)?;
+                let constraint = self.app_version.spec.constraints.get(*position)?;
                 format!("Relax or remove the constraint {constraint}: {would_fit}.")
             }
             UnmetRequirement::Resource { .. } => return self.lower_resource(group),

@@ -472,17 +472,17 @@ prop_compose! {
 }
 
 /// The definition after a suggested change, and the number of agents that would fit then.
-fn apply(suggestion: &str, content: &AppVersion) -> Option<(AppVersion, usize)> {
-    let mut content = content.clone();
+fn apply(suggestion: &str, app_version: &AppVersion) -> Option<(AppVersion, usize)> {
+    let mut app_version = app_version.clone();
     let (change, effect) = suggestion.rsplit_once(": ")?;
     if let Some(constraint) = change.strip_prefix("Relax or remove the constraint ") {
-        content.spec.constraints.retain(|other| other.to_string() != constraint);
+        app_version.spec.constraints.retain(|other| other.to_string() != constraint);
     } else {
         let (kind, amounts) = change.strip_prefix("Lower ")?.split_once(" from ")?;
         let amount = Scalar::from_f64(amounts.split_once(" to ")?.1.parse().ok()?)?;
-        *(if kind == "cpus" { &mut content.spec.cpus } else { &mut content.spec.mem }) = amount;
+        *(if kind == "cpus" { &mut app_version.spec.cpus } else { &mut app_version.spec.mem }) = amount;
     }
-    Some((content, effect.split(' ').next()?.parse().ok()?))
+    Some((app_version, effect.split(' ').next()?.parse().ok()?))
 }
 
 proptest! {
@@ -505,17 +505,17 @@ proptest! {
         let explanation = explain_app(&cluster, &app);
         let total = cluster.state.agents.len();
         prop_assert_eq!(explanation.reasons.iter().map(|reason| reason.agents).sum::<usize>() + explanation.eligible, total);
-        let eligible = |content: &AppVersion| {
-            let requirements = Requirements::of(&cluster.state, content);
+        let eligible = |app_version: &AppVersion| {
+            let requirements = Requirements::of(&cluster.state, app_version);
             let capacity = FreeCapacity::of(&SchedulingView::of(&cluster.state, BTreeSet::new()));
             capacity.agents.iter().filter(|agent| feasibility::check(&requirements, agent).is_ok()).count()
         };
-        let content = cluster.state.current(&app.id()).unwrap();
-        prop_assert_eq!(eligible(content), explanation.eligible);
+        let app_version = cluster.state.current(&app.id()).unwrap();
+        prop_assert_eq!(eligible(app_version), explanation.eligible);
         prop_assert!(explanation.instances.pending == 0 || explanation.eligible == 0);
         for suggestion in &explanation.suggestions {
-            if let Some((content, agents)) = apply(suggestion, content) {
-                prop_assert_eq!(eligible(&content), agents, "{}", suggestion);
+            if let Some((app_version, agents)) = apply(suggestion, app_version) {
+                prop_assert_eq!(eligible(&app_version), agents, "{}", suggestion);
             }
         }
         // The next instance runs on the predicted agent.

@@ -57,7 +57,7 @@ pub enum UnmetRequirement {
 /// Checks agents for one more instance of an app.
 pub(super) struct AgentCheck<'a> {
     state: &'a ClusterState,
-    content: &'a AppVersion,
+    app_version: &'a AppVersion,
     requirements: &'a Requirements,
     /// One set for each constraint, so that each is reported by itself.
     constraints: Vec<ConstraintSet>,
@@ -69,21 +69,21 @@ pub(super) struct AgentCheck<'a> {
 impl<'a> AgentCheck<'a> {
     pub(super) fn new(
         state: &'a ClusterState,
-        content: &'a AppVersion,
+        app_version: &'a AppVersion,
         requirements: &'a Requirements,
         ineligible_agents: &'a IneligibleAgents,
         returning: Option<&'a TaskRow>,
     ) -> Self {
         // Constraints were checked when the volumes were created.
-        let constraints = content.spec.constraints.iter().filter(|_| returning.is_none());
+        let constraints = app_version.spec.constraints.iter().filter(|_| returning.is_none());
         let constraints = constraints.map(|constraint| {
-            let mut content = content.clone();
-            content.spec.constraints = vec![constraint.clone()];
-            ConstraintSet::of(state, &content)
+            let mut app_version = app_version.clone();
+            app_version.spec.constraints = vec![constraint.clone()];
+            ConstraintSet::of(state, &app_version)
         });
         Self {
             state,
-            content,
+            app_version,
             requirements,
             constraints: constraints.collect(),
             ineligible_agents,
@@ -133,9 +133,9 @@ impl<'a> AgentCheck<'a> {
     }
 
     fn is_unique_host_taken(&self, constraint: usize, agent: &AgentId) -> bool {
-        let constraint = self.content.spec.constraints.get(constraint);
+        let constraint = self.app_version.spec.constraints.get(constraint);
         constraint.is_some_and(|it| it.operator == Operator::Unique && is_hostname(it.attribute_name()))
-            && self.state.live_instances_on(agent).any(|row| row.app == self.content.app)
+            && self.state.live_instances_on(agent).any(|row| row.app == self.app_version.app)
     }
 
     fn add_shortages(&self, capacity: &AgentCapacity<'_>, unmet: &mut Vec<UnmetRequirement>) {

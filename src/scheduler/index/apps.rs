@@ -77,16 +77,16 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    pub(super) fn new(state: &ClusterState, content: &AppVersion, strategy: Strategy) -> Self {
-        let constraints = ConstraintSet::of(state, content);
+    pub(super) fn new(state: &ClusterState, app_version: &AppVersion, strategy: Strategy) -> Self {
+        let constraints = ConstraintSet::of(state, app_version);
         Self {
-            requirements: Requirements { constraints, ..Requirements::of_spec(&content.spec) },
-            order: match Scorer::of(&content.spec, strategy) {
+            requirements: Requirements { constraints, ..Requirements::of_spec(&app_version.spec) },
+            order: match Scorer::of(&app_version.spec, strategy) {
                 None => Order::Spread,
                 Some(scorer) if !scorer.has_preferences() => Order::Packed,
                 Some(scorer) => Order::Scored(scorer),
             },
-            counts_from: content.last_config_change,
+            counts_from: app_version.last_config_change,
             search: None,
         }
     }

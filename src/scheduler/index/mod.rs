@@ -169,14 +169,16 @@ impl PlacementIndex {
     ) {
         for id in &self.returning {
             let Some(row) = state.instances.get(id) else { continue };
-            let Some((task, content)) = row.returning_task().zip(state.app_version_of(row)) else { continue };
+            let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
+                continue;
+            };
             let delay = state.launch_delay(&row.app, row.version).map(|delay| delay.until());
             if let Some(until) = delay.filter(|until| *until > now) {
                 report.check_at(until);
                 report.add_pending(&row.app, 1).backing_off_until = Some(until);
                 continue;
             }
-            let requirements = Requirements::of_spec(&content.spec);
+            let requirements = Requirements::of_spec(&app_version.spec);
             let placement = if report.placements.len() < max {
                 self.agents.place_returning(&requirements, id, task)
             } else {

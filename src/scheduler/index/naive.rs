@@ -30,7 +30,7 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
                 break;
             }
             let Some(placement) =
-                place_one(view, &free_capacity, queued.content, instance, &report.placements)
+                place_one(view, &free_capacity, queued.app_version, instance, &report.placements)
             else {
                 report.blocked.push((queued.app.clone(), queued.version));
                 break;
@@ -39,8 +39,8 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
             report.placements.push(placement);
             left -= 1;
         }
-        let spec = &queued.content.spec;
-        if spec.constraints.is_empty() && Requirements::of(view.state, queued.content).ports.is_empty() {
+        let spec = &queued.app_version.spec;
+        if spec.constraints.is_empty() && Requirements::of(view.state, queued.app_version).ports.is_empty() {
             group_by_agent(&mut report.placements[before..]);
         }
         if left > 0 {
@@ -55,24 +55,24 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
 fn place_one(
     view: &SchedulingView<'_>,
     free_capacity: &FreeCapacity<'_>,
-    content: &AppVersion,
+    app_version: &AppVersion,
     instance: &InstanceRow,
     placements: &[Placement],
 ) -> Option<Placement> {
     let state = view.state;
-    let mut requirements = Requirements::of(state, content);
-    requirements.add_placements(state, content, placements);
+    let mut requirements = Requirements::of(state, app_version);
+    requirements.add_placements(state, app_version, placements);
     let instances_on = |agent: &AgentId| {
-        let rows = state.app_instances(&content.app).filter_map(|row| row.task.as_ref());
+        let rows = state.app_instances(&app_version.app).filter_map(|row| row.task.as_ref());
         let recorded = rows.filter(|task| task.is_live() && task.agent == *agent).count();
         let is_own = |placed: &&Placement| {
-            placed.agent == *agent && state.instances.get(&placed.instance).unwrap().app == content.app
+            placed.agent == *agent && state.instances.get(&placed.instance).unwrap().app == app_version.app
         };
         u32::try_from(recorded + placements.iter().filter(is_own).count()).unwrap()
     };
     let eligible =
         free_capacity.agents.iter().filter(|capacity| feasibility::check(&requirements, capacity).is_ok());
-    let mut scorer = Scorer::in_state(state, content, view.strategy, placements, None);
+    let mut scorer = Scorer::in_state(state, app_version, view.strategy, placements, None);
     let best = eligible.min_by_key(|capacity| {
         let info = &capacity.agent.info;
         let tie_breaker = rank::tie_breaker(&info.id);

@@ -283,8 +283,8 @@ proptest! {
             }
             DECISIONS.fetch_add(report.placements.len(), Ordering::Relaxed);
             let has_preferences = |placement: &&Placement| {
-                let content = test_cluster.state.app_version_of(test_cluster.row(&placement.instance)).unwrap();
-                Scorer::of(&content.spec, strategy).is_some()
+                let app_version = test_cluster.state.app_version_of(test_cluster.row(&placement.instance)).unwrap();
+                Scorer::of(&app_version.spec, strategy).is_some()
             };
             PREFERRED.fetch_add(report.placements.iter().filter(has_preferences).count(), Ordering::Relaxed);
             launch(&mut test_cluster, report, recorded);

@@ -211,15 +211,15 @@ impl PlacementIndex {
                 group.demand = None;
             }
             let needs_demand = app.version.is_some() && !group.pending.is_empty();
-            let content = needs_demand.then(|| state.versions.get(&(id.clone(), *version))).flatten();
-            if let Some(content) = content.filter(|_| group.demand.is_none()) {
-                let constraints = &content.spec.constraints;
+            let app_version = needs_demand.then(|| state.versions.get(&(id.clone(), *version))).flatten();
+            if let Some(app_version) = app_version.filter(|_| group.demand.is_none()) {
+                let constraints = &app_version.spec.constraints;
                 constraints
                     .iter()
                     .for_each(|constraint| self.agents.add_attribute(constraint.attribute_name()));
-                group.demand = Some(Demand::new(state, content, self.strategy));
+                group.demand = Some(Demand::new(state, app_version, self.strategy));
             }
-            let first = group.pending.first_key_value().filter(|_| content.is_some());
+            let first = group.pending.first_key_value().filter(|_| app_version.is_some());
             let queued = first.map(|(key, _)| (key.clone(), group.pending.len()));
             if let Some(((since, instance), count)) = std::mem::replace(&mut group.queued, queued.clone()) {
                 self.queue.remove(&(since, instance, id.clone(), *version));

@@ -132,8 +132,8 @@ fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<Deployment
         return Err(Refusal::Locked(conflicts));
     }
     check_ports(state, start)?;
-    let contents = start.changes.iter().filter_map(|change| change.content.as_ref());
-    match contents.filter_map(|content| state.kv.missing_file(&content.spec)).next() {
+    let app_versions = start.changes.iter().filter_map(|change| change.content.as_ref());
+    match app_versions.filter_map(|app_version| state.kv.missing_file(&app_version.spec)).next() {
         Some(key) => Err(Refusal::KeyChanged(key.to_owned())),
         None => Ok(conflicts),
     }
@@ -172,14 +172,14 @@ fn record_change(
     record.event(Event::App(Arc::new(event)));
     let known = state.apps.get(&app).map(|row| (**row).clone());
     let before = known.as_ref().map(|row| row.version);
-    let ports = |content: &AppVersion| content.spec.service_ports();
+    let ports = |app_version: &AppVersion| app_version.spec.service_ports();
     let old_ports = state.current(&app).map(ports).unwrap_or_default();
     let new_ports = change.content.as_deref().map(ports).unwrap_or_default();
     state.service_ports.replace(&app, &old_ports, &new_ports);
-    let after = change.content.as_ref().map(|content| {
-        let config_changed = content.last_config_change == version;
-        state.kv.store_files(&content.spec);
-        state.versions.insert((app.clone(), version), (**content).clone());
+    let after = change.content.as_ref().map(|app_version| {
+        let config_changed = app_version.last_config_change == version;
+        state.kv.store_files(&app_version.spec);
+        state.versions.insert((app.clone(), version), (**app_version).clone());
         let mut row = known.unwrap_or(AppRow {
             id: app.clone(),
             version,
@@ -277,11 +277,11 @@ pub(super) fn set_instances(
     record: &mut Recorder,
 ) {
     let found = state.apps.get(app).map(|row| row.version);
-    let content = state.versions.get_mut(&(app.clone(), version)).filter(|_| found == Some(version));
-    let Some(content) = content else {
+    let app_version = state.versions.get_mut(&(app.clone(), version)).filter(|_| found == Some(version));
+    let Some(app_version) = app_version else {
         return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
     };
-    let from = std::mem::replace(&mut content.spec.instances, instances);
+    let from = std::mem::replace(&mut app_version.spec.instances, instances);
     if from != instances {
         let (change, user) = (AppEventKind::Scaled { from, to: instances }, record.user.clone());
         let event = AppEvent { app: app.clone(), change, version, user, origin: None, failure: None };

@@ -20,7 +20,7 @@ pub(super) fn create(
         return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
     };
     if state.is_paused(app) {
-        let desired = state.current(app).map_or(0, |content| content.spec.instances);
+        let desired = state.current(app).map_or(0, |app_version| app_version.spec.instances);
         let counted = state.app_instances(app).filter(|row| row.is_counted()).count();
         let new = ids.iter().filter(|id| !state.instances.contains(*id)).count();
         if new > usize::try_from(desired).unwrap_or(usize::MAX).saturating_sub(counted) {
@@ -118,8 +118,8 @@ fn has_app(state: &ClusterState, row: &InstanceRow) -> bool {
 
 /// Hides an instance that has ended and keeps its volumes, so that a later scale-up can use them.
 fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
-    let content = state.instances.get(id).and_then(|row| state.app_version_of(row));
-    let disk = content.map_or(Scalar::ZERO, |content| content.spec.volume_size());
+    let app_version = state.instances.get(id).and_then(|row| state.app_version_of(row));
+    let disk = app_version.map_or(Scalar::ZERO, |app_version| app_version.spec.volume_size());
     let Some(row) = state.instances.get_mut(id) else { return };
     (row.goal, row.expunged, row.relocation_reason) = (Goal::Decommissioned, true, None);
     if let Some(task) = &mut row.task
@@ -169,7 +169,7 @@ pub(super) fn remove_detached(state: &mut ClusterState, app: &AppId, record: &mu
 /// in place. Returns whether any instance changed.
 pub(super) fn upgrade_pending(state: &mut ClusterState, app: &AppId) -> bool {
     let Some(version) = state.apps.get(app).map(|row| row.version) else { return false };
-    if !state.current(app).is_some_and(|content| content.spec.is_resident()) {
+    if !state.current(app).is_some_and(|app_version| app_version.spec.is_resident()) {
         return false;
     }
     let is_outdated = |row: &&InstanceRow| row.is_pending() && row.version != version && has_app(state, row);

@@ -238,18 +238,20 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
         }
     }
     failures::record_failure(state, &row, task);
-    let content = state.app_version_of(&row).cloned();
+    let app_version = state.app_version_of(&row).cloned();
     let can_run = state.agents.get(&task.agent).is_some_and(|agent| agent.conditions.is_empty());
     let has_failed = !state.is_outdated(&row)
-        && content.as_ref().is_some_and(|content| can_run && is_own_failure(&row, task, content, now));
+        && app_version
+            .as_ref()
+            .is_some_and(|app_version| can_run && is_own_failure(&row, task, app_version, now));
     if let Some(app) = state.apps.get_mut(&row.app) {
         record_failure(app, &row, task);
         if let Some(rollout) = app.rollout.as_mut().filter(|_| has_failed) {
             rollout.failures = rollout.failures.saturating_add(1);
         }
     }
-    if let Some(content) = content {
-        increase_delay(state, &row, task, &content);
+    if let Some(app_version) = app_version {
+        increase_delay(state, &row, task, &app_version);
     }
     if row.goal == Goal::Decommissioned || row.expunged {
         return remove(state, id, record);
@@ -268,8 +270,8 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
 }
 
 /// Whether a task ended because of the app, and not of its agent or a stop request.
-fn is_own_failure(row: &InstanceRow, task: &TaskRow, content: &AppVersion, now: Timestamp) -> bool {
-    let min_ready = content.spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
+fn is_own_failure(row: &InstanceRow, task: &TaskRow, app_version: &AppVersion, now: Timestamp) -> bool {
+    let min_ready = app_version.spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
     let is_own = match task.status.state {
         TaskState::Killed => failures::is_unhealthy_kill(task),
         _ if task.is_stopping() => false,
@@ -296,12 +298,12 @@ fn record_failure(app: &mut AppRow, row: &InstanceRow, task: &TaskRow) {
 }
 
 /// Delays the next launch if the task ended without a stop request.
-fn increase_delay(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow, content: &AppVersion) {
+fn increase_delay(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow, app_version: &AppVersion) {
     let was_desired = row.goal == Goal::Running && !task.is_stopping();
     if !was_desired || !task.status.state.delays_launch() || !state.apps.contains(&row.app) {
         return;
     }
-    let (now, backoff) = (state.now, content.spec.backoff);
+    let (now, backoff) = (state.now, app_version.spec.backoff);
     let known = state.launch_delay(&row.app, row.version);
     let recent = known.filter(|delay| now <= delay.reference.plus(backoff.max));
     let pause = recent.map_or(backoff.initial, |delay| backoff.factor.times_duration(delay.pause));

@@ -74,7 +74,7 @@ pub(super) fn write(check: &ReadinessCheck) -> Value {
 
 /// `readinessCheckResults` of an app: the results of its new instances. Empty unless a deployment is running.
 pub fn readiness_results_json(state: &ClusterState, app: &AppId) -> Vec<Value> {
-    let check = state.current(app).and_then(|content| content.spec.readiness_checks.first());
+    let check = state.current(app).and_then(|app_version| app_version.spec.readiness_checks.first());
     let Some(check) = check.filter(|_| state.app_deployments(app).next().is_some()) else {
         return Vec::new();
     };
