@@ -56,7 +56,7 @@ pub(super) fn a_fence(term: u64, index: u64) -> Fence {
     Fence { cluster: ClusterId::new("c"), epoch: 1, term, index }
 }
 
-fn a_checked_launch(task: &str, protocol: HealthProtocol, failures_max: u32) -> TaskLaunch {
+fn a_launch_with_health_check(task: &str, protocol: HealthProtocol, failures_max: u32) -> TaskLaunch {
     let check = HealthCheck {
         protocol,
         path: None,
@@ -525,7 +525,7 @@ fn excludes_own_task_ports_from_occupied_ports() {
 
 #[test]
 fn keeps_tasks_and_latest_status_while_disconnected() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 0));
+    let mut agent = TestAgent::with_running_task(a_launch_with_health_check("a", HealthProtocol::Http, 0));
     agent.check(Input::Disconnected, &[]);
     for _ in 0..50 {
         agent.check(probed(None), &["save a Running"]);

@@ -19,7 +19,7 @@ pub(crate) struct ProbeResult {
     pub(crate) failure: Option<String>,
     /// Beginning of the HTTP response's body, if the check failed with one.
     pub(crate) response: Option<String>,
-    /// From an early probe, whose failures do not count.
+    /// Whether this is one of the extra probes right after the start of the task. Their failures do not count.
     pub(crate) is_early: bool,
 }
 
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn replaces_one_failure_after_limit_for_marathon_checks() {
+    fn replaces_once_failures_exceed_limit_for_marathon_checks() {
         check(HealthProtocol::Http, 3, 0, "---", None);
         check(HealthProtocol::Http, 3, 0, "----", Some(4));
         check(HealthProtocol::Tcp, 1, 0, "-+--", Some(4));

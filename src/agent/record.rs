@@ -85,8 +85,8 @@ impl TaskRecord {
         Some(Self { launch, handle, ..self.clone() })
     }
 
-    /// What a health check runs in: the container that defines it, or the task.
-    pub fn checked_handle(&self, check: u32) -> TaskHandle {
+    /// The handle that health check number `check` runs in: that of the pod container that defines it, or else the task's.
+    pub fn health_check_target(&self, check: u32) -> TaskHandle {
         let container = self.launch.container_of_check(check);
         let record = container.and_then(|container| self.of_container(&container.task()));
         record.as_ref().unwrap_or(self).handle_or_id_only()
@@ -100,7 +100,7 @@ impl TaskRecord {
         self.status.state.is_terminal()
     }
 
-    /// Before the start, returns a handle with only the task's id, which is enough for drivers to find the task.
+    /// The task's handle. Before the task has started, the handle has only its id, which is enough for drivers to find it.
     pub fn handle_or_id_only(&self) -> TaskHandle {
         self.handle.clone().unwrap_or_else(|| TaskHandle::of_launch(&self.launch))
     }

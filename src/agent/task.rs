@@ -275,7 +275,7 @@ impl Task {
             let checks = health_evaluation::executed_checks(launch).into_iter();
             batch.act(Effect::StartHealthChecks {
                 task: self.record.task().clone(),
-                checks: checks.map(|check| (self.record.checked_handle(check.index), check)).collect(),
+                checks: checks.map(|check| (self.record.health_check_target(check.index), check)).collect(),
                 readiness_check: launch
                     .readiness_check
                     .clone()

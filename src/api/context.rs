@@ -121,7 +121,7 @@ pub trait Members: Send + Sync + 'static {
     fn list(&self) -> BoxFuture<'_, Vec<Member>>;
 
     /// Replaces the master `old` with `new`. Returns when `new` is a voter.
-    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<Replaced, ReplaceError>>;
+    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>>;
 
     /// Why this master has no usable copy of the state: it is not a member, or has not received the state
     /// yet. A complete sentence.
@@ -136,7 +136,7 @@ pub trait Members: Send + Sync + 'static {
 pub struct Member {
     pub master: Master,
     /// Whether it is a voter.
-    pub votes: bool,
+    pub is_voter: bool,
     /// Whether it answers this master.
     pub is_reachable: bool,
     /// Log entries that it has not received yet. Only the leader knows.
@@ -144,10 +144,10 @@ pub struct Member {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replaced {
-    Now,
-    /// By an earlier request.
-    Before,
+pub enum ReplaceOutcome {
+    Replaced,
+    /// An earlier request has already replaced the member.
+    AlreadyReplaced,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

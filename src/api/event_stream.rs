@@ -48,14 +48,14 @@ pub(super) struct Subscription {
     /// Continues after this event; `None` starts with the next one.
     pub(super) after: Option<EventId>,
     /// Sent first.
-    pub(super) greeting: String,
+    pub(super) initial_events: String,
     /// Readers with equal filters get equal responses.
     pub(super) filter: String,
     pub(super) encode: Encode,
 }
 
 /// Whether the client explicitly asks for server-sent events.
-pub(super) fn is_requested(headers: &HeaderMap) -> bool {
+pub(super) fn accepts_event_stream(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut kinds = values.flat_map(|value| value.split(',')).filter_map(|kind| kind.split(';').next());
     kinds.any(|kind| kind.trim().eq_ignore_ascii_case(EVENT_STREAM))
@@ -89,7 +89,7 @@ pub(super) async fn respond(
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
     };
-    let Subscription { after, greeting, filter, encode } = subscription;
+    let Subscription { after, initial_events, filter, encode } = subscription;
     let view = context.read(/* stale */ true).await?;
     let reader = Reader {
         store: Arc::clone(context.store()),
@@ -103,10 +103,10 @@ pub(super) async fn respond(
         has_ended: false,
         _open: open,
     };
-    let greeting = stream::iter((!greeting.is_empty()).then(|| Bytes::from(greeting)));
+    let initial_events = stream::iter((!initial_events.is_empty()).then(|| Bytes::from(initial_events)));
     let parts = stream::unfold(reader, async |mut reader| Some((reader.next().await?, reader)));
     let headers = [(header::CONTENT_TYPE, "text/event-stream;charset=utf-8")];
-    Ok((headers, Body::from_stream(greeting.chain(parts).map(Ok::<_, Infallible>))).into_response())
+    Ok((headers, Body::from_stream(initial_events.chain(parts).map(Ok::<_, Infallible>))).into_response())
 }
 
 impl Reader {

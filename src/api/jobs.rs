@@ -12,8 +12,8 @@ use super::error::ApiError;
 use super::extract::{JSON, Query, read_body};
 use super::wire::decode::{AppError, BodyError, parse_body};
 use super::wire::job::{
-    Embeds, Explainer, decode_job, decode_schedule, job_explanation_json, job_json, queue_json, run_json,
-    run_list_json, schedule_json, started_run_json, stopped_run_json,
+    Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json, queue_json,
+    run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
 use super::write_request::request_key;
 use crate::domain::{AppId, JobId, RunId, Violation};
@@ -264,8 +264,9 @@ impl JobRequest {
             return Err(JobError::UnknownJob(id).into());
         }
         let run = self.query.get("run").map(RunId::new);
-        let work =
-            self.explaining(&view, move |view, explainer| run_list_json(view, &id, run.as_ref(), explainer));
+        let work = self.explaining(&view, move |view, explain_context| {
+            run_list_json(view, &id, run.as_ref(), explain_context)
+        });
         Ok(Json(work.await).into_response())
     }
 
@@ -274,8 +275,8 @@ impl JobRequest {
         let (id, view) = (job_id(id)?, self.view().await?);
         let job = view.jobs.get(&id).cloned().ok_or(JobError::UnknownJob(id))?;
         let run = self.query.get("run").map(RunId::new);
-        let work = self.explaining(&view, move |view, explainer| {
-            job_explanation_json(view, &job, run.as_ref(), explainer)
+        let work = self.explaining(&view, move |view, explain_context| {
+            job_explanation_json(view, &job, run.as_ref(), explain_context)
         });
         Ok(Json(work.await).into_response())
     }
@@ -284,12 +285,14 @@ impl JobRequest {
     async fn explaining(
         &self,
         view: &View,
-        work: impl FnOnce(&View, &Explainer<'_>) -> Value + Send + 'static,
+        work: impl FnOnce(&View, &ExplainContext<'_>) -> Value + Send + 'static,
     ) -> Value {
         let (view, now) = (View::clone(view), self.context.now());
         let (ineligible_agents, strategy) = (self.context.ineligible_agents(&view), self.context.strategy);
-        blocking(move || work(&view, &Explainer { ineligible_agents: &ineligible_agents, strategy, now }))
-            .await
+        blocking(move || {
+            work(&view, &ExplainContext { ineligible_agents: &ineligible_agents, strategy, now })
+        })
+        .await
     }
 
     /// Metronome's metrics in Marathon's JSON format.

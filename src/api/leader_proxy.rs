@@ -244,7 +244,7 @@ fn is_local_route(request: &Request) -> bool {
         || path.starts_with("/metrics/")
         || path == "/v2/openapi.json"
         || path.trim_end_matches('/') == "/v2/events"
-        || (path == "/v1/events" && event_stream::is_requested(request.headers()));
+        || (path == "/v1/events" && event_stream::accepts_event_stream(request.headers()));
     is_own || consul::is_read(request) || (is_read(request) && Query::of(request.uri()).is_stale())
 }
 

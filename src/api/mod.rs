@@ -49,7 +49,7 @@ use crate::service::ServiceError;
 
 pub use consul::HeldRequests;
 pub use context::{
-    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, Replaced, StepDown,
+    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
 };
 pub use credentials::{Credentials, CredentialsError, require_credentials, with_default_user};
 pub use error::ApiError;

@@ -21,7 +21,7 @@ use super::leader_proxy::is_read;
 /// Memory for the responses that clients are reading. A single response may be larger.
 const TOTAL_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Smaller responses do not count. The number of connections limits their total.
+/// Responses up to this size do not count toward the limit. The connection limit bounds their total size.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 
 /// Time that a client always has to read a response.
@@ -32,7 +32,7 @@ static LARGE_RESPONSES: Mutex<LargeResponses> = Mutex::new(LargeResponses::new()
 struct LargeResponses {
     bytes: usize,
     last_number: u64,
-    /// In the order of their start.
+    /// By sequence number, oldest first.
     responses: BTreeMap<u64, LargeResponse>,
 }
 
@@ -92,7 +92,8 @@ impl Drop for CountedBytes {
     }
 }
 
-/// Counts responses that are complete in memory. Streamed ones share their memory or need little.
+/// Middleware that applies the limit to fully buffered responses. Streamed responses are exempt, because they share
+/// their buffers or need little memory.
 pub(super) async fn limit(request: Request, next: Next) -> Response {
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let is_read = is_read(&request);
@@ -103,7 +104,7 @@ pub(super) async fn limit(request: Request, next: Next) -> Response {
     };
     let Some(number) = large_responses().add(size, connection, Instant::now()) else {
         if !is_read {
-            // The client must learn what has changed.
+            // The write has already happened, so the client gets its response despite the limit.
             return response;
         }
         let message = "Too many clients are reading large responses. Try again.";

@@ -23,7 +23,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::context::{Context, ReplaceError, Replaced};
+use super::context::{Context, ReplaceError, ReplaceOutcome};
 use super::error::ApiError;
 use super::extract::{JsonBytes, Query};
 use super::write_request::change_response;
@@ -145,11 +145,12 @@ fn resources_json(resources: &Resources) -> Value {
     })
 }
 
-/// `GET /v1/members`: the masters of the cluster, as the leader sees them. Without a leader every master responds itself.
+/// `GET /v1/members`: the masters of the cluster, as the leader sees them. If there is no leader, a master responds with
+/// its own view.
 pub(super) async fn members(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     allow_only(&query, &[])?;
     let leadership = context.leadership();
-    // An elected master without a majority is not the leader.
+    // This master does not report itself as the leader if it was elected but has lost contact with the majority.
     let leader = leadership.leader.map(|leader| leader.node);
     let leader = leader.filter(|node| leadership.is_leader || *node != context.local_master.node);
     let members: Vec<Value> = context
@@ -163,7 +164,7 @@ pub(super) async fn members(State(context): State<Context>, query: Query) -> Res
                 "id": member.master.node.to_string(),
                 "http": member.master.http,
                 "cluster": member.master.cluster,
-                "isVoter": member.votes,
+                "isVoter": member.is_voter,
                 "isLeader": member.is_reachable && Some(member.master.node) == leader,
                 "isReachable": member.is_reachable,
                 "entriesBehind": member.entries_behind,
@@ -195,7 +196,7 @@ fn decode_replacement(bytes: &[u8]) -> Result<(u64, u64), ApiError> {
     let mut violations = Vec::new();
     let mut id = |name: &str| {
         let found = fields.get(name);
-        // Also a string, because many JSON writers keep only 53 bits of a number.
+        // Accepts a string, too, because many JSON writers keep only 53 bits of a number.
         let id = found.and_then(|value| value.as_u64().or_else(|| value.as_str()?.parse().ok()));
         if id.is_none() {
             let missing = if found.is_none() { "is missing, " } else { "" };
@@ -232,8 +233,8 @@ pub(super) async fn replace_member(
     allow_only(&query, &[])?;
     let (old, new) = decode_replacement(&bytes)?;
     let message = match context.members.replace(old, new).await? {
-        Replaced::Now => format!("replaced master {old} with {new}"),
-        Replaced::Before => format!("master {new} has already replaced {old}"),
+        ReplaceOutcome::Replaced => format!("replaced master {old} with {new}"),
+        ReplaceOutcome::AlreadyReplaced => format!("master {new} has already replaced {old}"),
     };
     Ok(Json(json!({ "message": message })).into_response())
 }

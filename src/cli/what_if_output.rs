@@ -96,10 +96,10 @@ pub(super) fn format_what_if(response: &Value, lost: &[String]) -> String {
         if problems.is_empty() {
             continue;
         }
-        let as_now = if count(app, "newlyUnplaced") == 0 { ", as now" } else { "" };
+        let unchanged = if count(app, "newlyUnplaced") == 0 { " (same as before the change)" } else { "" };
         let reason = app.get("reason").and_then(Value::as_str).map(|reason| format!("; {reason}"));
         let reason = reason.unwrap_or_default();
-        lines.push(format!("{}: {}{as_now}{reason}", text(app, "app"), problems.join(", ")));
+        lines.push(format!("{}: {}{unchanged}{reason}", text(app, "app"), problems.join(", ")));
     }
     let deployments: Vec<&str> =
         list(response, "runningDeployments").filter_map(Value::as_str).take(DEPLOYMENTS_MAX).collect();
@@ -113,8 +113,8 @@ pub(super) fn format_what_if(response: &Value, lost: &[String]) -> String {
         let agents = plural(count(free, "agents"), "agent");
         format!("{} CPUs and {} MiB of memory on {agents}", amount("cpus"), amount("mem"))
     };
-    lines.push(format!("Free now:  {}", free("freeBefore")));
-    lines.push(format!("Free then: {}", free("freeAfter")));
+    lines.push(format!("Free before: {}", free("freeBefore")));
+    lines.push(format!("Free after:  {}", free("freeAfter")));
     lines.join("\n") + "\n"
 }
 
@@ -138,7 +138,7 @@ fn change(change: &Value, lost: &[String]) -> String {
         (Some(from), Some(to)) if from == to => format!("replace {what} on {}", host(to)),
         (Some(from), Some(to)) => format!("move {what} from {} to {}", host(from), host(to)),
         (Some(from), None) if lost.iter().any(|name| is_named(from, name)) => {
-            format!("lose {what} with {}", host(from))
+            format!("lose {what} on {}", host(from))
         }
         (Some(from), None) => format!("stop {what} on {}", host(from)),
         (None, to) => format!("start {what} on {}", host(to.unwrap_or(&Value::Null))),
@@ -235,16 +235,16 @@ mod tests {
             format_what_if(&response, &["a1".to_owned()]),
             "/web: 1 of 9 instances would be pending, 2 instances could not be moved, 1 instance could not be updated; \
              no agent fits\n\
-             /oom: 1 of 1 instance would be pending, as now\n\
+             /oom: 1 of 1 instance would be pending (same as before the change)\n\
              Assumes that running deployments succeed: d1\n\
              Changes:\n\
              \u{20} move 1 instance of /web from a1 to a2\n\
              \u{20} replace 2 instances of /db on a1\n\
              \u{20} start 3 instances of /db on a2\n\
-             \u{20} lose 1 instance of /x with a1\n\
+             \u{20} lose 1 instance of /x on a1\n\
              \u{20} and 7 more\n\
-             Free now:  4.5 CPUs and 64 MiB of memory on 2 agents\n\
-             Free then: 0 CPUs and 1 MiB of memory on 1 agent\n"
+             Free before: 4.5 CPUs and 64 MiB of memory on 2 agents\n\
+             Free after:  0 CPUs and 1 MiB of memory on 1 agent\n"
         );
         assert!(placement_problem(&response).unwrap().contains("would leave instances pending"));
     }

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use crate::agent::HostDns;
-use crate::api::{self, ReplaceError, Replaced};
+use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::AgentEligibility;
 use crate::dispatcher::{MasterAddresses, Proxies};
 use crate::domain::AgentId;
@@ -27,16 +27,16 @@ impl api::Members for Members {
                 .0
                 .members()
                 .into_iter()
-                .map(|member| (member.node, member.at, member.votes, member.entries_behind));
+                .map(|member| (member.node, member.at, member.is_voter, member.entries_behind));
             let non_members = self.0.non_members().into_iter().map(|(node, at)| (node, at, false, None));
             let all: Vec<_> = members.chain(non_members).collect();
             let addresses: Vec<_> =
                 all.iter().map(|(node, at, ..)| (*node, at.cluster_address.clone())).collect();
             let reachable = self.0.reachable(&addresses).await;
             let member =
-                |(node, at, votes, entries_behind): (u64, MasterNode, bool, Option<u64>)| api::Member {
+                |(node, at, is_voter, entries_behind): (u64, MasterNode, bool, Option<u64>)| api::Member {
                     master: Master { node, http: at.http, cluster: at.cluster_address },
-                    votes,
+                    is_voter,
                     is_reachable: reachable.contains(&node),
                     entries_behind,
                 };
@@ -44,7 +44,7 @@ impl api::Members for Members {
         })
     }
 
-    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<Replaced, ReplaceError>> {
+    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>> {
         Box::pin(async move {
             let replaced = self.0.replace_member(old, new).await.map_err(|error| {
                 let message = format!("Cannot replace the master: {error}.");
@@ -63,8 +63,8 @@ impl api::Members for Members {
                 }
             })?;
             Ok(match replaced {
-                raft::Replaced::Now => Replaced::Now,
-                raft::Replaced::Before => Replaced::Before,
+                raft::ReplaceOutcome::Replaced => ReplaceOutcome::Replaced,
+                raft::ReplaceOutcome::AlreadyReplaced => ReplaceOutcome::AlreadyReplaced,
             })
         })
     }

@@ -45,16 +45,16 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) allow: &'a Allow,
     pub(super) secrets_dir: Option<&'a Path>,
     pub(super) publish_on: IpAddr,
-    /// Name server for containers, before those of this machine.
+    /// Name server that containers query before those of this machine.
     pub(super) name_server: Option<IpAddr>,
-    /// Bytes for the output of tasks that have ended.
+    /// Disk space in bytes for the output of tasks that have ended.
     pub(super) log_budget: u64,
 }
 
 pub(super) struct Runtimes {
     pub(super) driver: Arc<dyn TaskDriver>,
     pub(super) has_docker: bool,
-    /// Why Docker is not available. `None` if it is available or excluded.
+    /// Why Docker is not available. `None` if it is available, or disabled by `--runtime process`.
     pub(super) why_no_docker: Option<String>,
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn connect(options: &RuntimeOptions<'_>) -> Result<Runtimes, Ex
     let (containers, why_no_docker) = match containers(options).await? {
         Containers::Available(driver) => (Some(driver), None),
         Containers::Unavailable(reason) => (None, Some(reason)),
-        Containers::Excluded => (None, None),
+        Containers::Disabled => (None, None),
     };
     let has_docker = containers.is_some();
     let (tasks, cache) = (tasks_dir(options.data_dir), options.data_dir.join("artifacts"));
@@ -98,14 +98,14 @@ enum Containers {
     Available(Arc<dyn TaskDriver>),
     /// Holds the reason.
     Unavailable(String),
-    /// By `--runtime process`.
-    Excluded,
+    /// Disabled by `--runtime process`.
+    Disabled,
 }
 
 async fn containers(options: &RuntimeOptions<'_>) -> Result<Containers, ExitError> {
     let marker = options.data_dir.join(DOCKER_MARKER);
     if options.runtime == Runtime::Process {
-        return Ok(Containers::Excluded);
+        return Ok(Containers::Disabled);
     }
     let socket = options.docker_socket.to_string_lossy();
     let reason = match DockerDriver::connect(&socket, docker_settings(options)).await {

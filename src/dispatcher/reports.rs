@@ -6,8 +6,10 @@ use crate::state::{ClusterState, Command};
 
 pub(super) enum PendingReport {
     Statuses(Vec<StatusUpdate>),
+    /// Ports that other processes on the agent's host use.
     HeldPorts(PortRanges),
     Conditions(AgentConditions),
+    /// Diagnostics about a failed task.
     Evidence(TaskId, Evidence),
 }
 

@@ -29,7 +29,7 @@ pub struct AgentInfo {
     /// Whether the agent can run containers.
     #[serde(default)]
     pub has_docker: bool,
-    /// Whether a traffic proxy runs beside the agent. Stops of instances wait until it has applied the change.
+    /// Whether a traffic proxy runs on the agent's host. An instance stops only after such proxies have stopped routing to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_proxy: bool,
     /// Version of platformd.

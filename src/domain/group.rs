@@ -43,7 +43,7 @@ impl GroupDefinition {
     }
 }
 
-/// Whether `path` is the path of something in a group or its subgroups.
+/// Whether `path` is below `group`, at any depth.
 pub fn is_in_group(path: &str, group: &str) -> bool {
     let rest = path.strip_prefix(group.trim_end_matches('/'));
     rest.is_some_and(|rest| rest.len() > 1 && rest.starts_with('/'))

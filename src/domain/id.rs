@@ -206,7 +206,7 @@ impl AppId {
     }
 
     /// Whether this is a run of a job instead of an app.
-    pub fn is_run(&self) -> bool {
+    pub fn is_job_run(&self) -> bool {
         self.0.bytes().any(|byte| byte.is_ascii_uppercase())
     }
 
@@ -388,8 +388,8 @@ mod tests {
         assert_ne!(run, RunId::at(at, u128::MAX));
         let owner = AppId::of_run(&job, &run);
         assert_eq!(owner.as_str(), "/shop/db/backup/20260105131259AAAAA");
-        assert!(owner.is_run() && AppId::parse(owner.as_str()).is_err());
-        assert!(!AppId::parse("/shop/db").unwrap().is_run());
+        assert!(owner.is_job_run() && AppId::parse(owner.as_str()).is_err());
+        assert!(!AppId::parse("/shop/db").unwrap().is_job_run());
     }
 
     #[test]

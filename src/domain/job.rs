@@ -11,7 +11,7 @@ use super::{JobId, RunSpec, Timestamp};
 pub struct JobDefinition {
     /// The JSON object that the API returns, without `id` and `schedules`.
     pub document: String,
-    /// Its number of instances is 1.
+    /// What each run starts. `spec.instances` is always 1.
     pub spec: RunSpec,
     #[serde(default)]
     pub restart: RestartPolicy,

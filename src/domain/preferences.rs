@@ -83,7 +83,7 @@ pub enum ValueMatch {
 
 impl AttributePreference {
     /// The equivalent constraint, which matching agents satisfy.
-    pub fn rule(&self) -> Constraint {
+    pub fn to_constraint(&self) -> Constraint {
         let (operator, operand) = match &self.value_match {
             ValueMatch::Value(value) => (Operator::Is, value),
             ValueMatch::Pattern(pattern) => (Operator::Like, pattern),
@@ -127,7 +127,7 @@ pub struct Affinity {
     /// Instances are near each other if their agents have the same value of this attribute; `hostname` means
     /// the same agent.
     pub attribute: String,
-    /// -100 to 100, but not 0. Negative weights keep away.
+    /// -100 to 100, but not 0. Negative weights place instances away from the other app.
     pub weight: i32,
 }
 

@@ -79,7 +79,7 @@ fn app(id: &AppId, spec: &RunSpec) -> Violations {
 }
 
 /// Rejects an update that changes the persistent volumes of an app.
-pub fn spec_change(old: &RunSpec, new: &RunSpec) -> Option<Violation> {
+pub fn forbidden_change(old: &RunSpec, new: &RunSpec) -> Option<Violation> {
     let message =
         "Persistent volumes can not be changed! Create another app, or delete this one and its data first";
     let is_allowed = !old.is_resident() || old.persistent_volumes().eq(new.persistent_volumes());

@@ -1,6 +1,6 @@
 //! Carries out the current step of a deployment.
 //!
-//! Decisions depend only on the present instances, so that a new leader continues where the old one stopped.
+//! Decisions depend only on the current instances, so that a new leader continues where the old one stopped.
 
 use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
 use super::kill_selection::victims;

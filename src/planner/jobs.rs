@@ -111,7 +111,7 @@ impl JobPlanner {
         runs.extend(state.runs.keys_changed_since(&self.runs));
         let instances = state.instances.changes_since(&self.instances);
         let owners = instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app));
-        runs.extend(owners.filter(|owner| owner.is_run()).cloned());
+        runs.extend(owners.filter(|owner| owner.is_job_run()).cloned());
         for owner in runs {
             let timeout =
                 state.runs.get(&owner).and_then(|run| check_run(state, run, now, &mut plan.intents));
@@ -133,7 +133,7 @@ impl JobPlanner {
         self.due.set(id, next);
     }
 
-    /// Updates `dependents` to the present dependencies of a job.
+    /// Updates `dependents` to the current dependencies of a job.
     fn index_dependencies(&mut self, state: &ClusterState, id: &JobId) {
         let dependencies = |jobs: &Table<JobId, JobRow>| {
             jobs.get(id).map_or_else(Vec::new, |row| row.definition.dependencies.clone())

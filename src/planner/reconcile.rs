@@ -98,7 +98,7 @@ fn reconcile_rows(
     let mut unreachable = UnreachableInstances::default();
     let mut unhealthy = UnhealthyInstances::default();
     let mut intents = Vec::new();
-    for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_run()) {
+    for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_job_run()) {
         let app_instances = AppInstances::group(rows.into_iter());
         let mut target = state.current(app).map_or(0, |app_version| app_version.spec.instances);
         let agents = every_agent::wanted_agents(state, app);

@@ -57,7 +57,7 @@ impl<'a> SpreadGroups<'a> {
             let Some((size, _, group_key)) = largest.pop() else { break };
             let Some(left) = members.get_mut(&group_key) else { continue };
             // Sizes only decrease, also when an instance is taken from another group with a common value. An
-            // outdated entry is pushed again with the present size.
+            // outdated entry is pushed again with the current size.
             if self.size(&group_key) == size
                 && let Some(row) = left.pop_front().and_then(|at| rows.get(at))
             {

@@ -48,7 +48,7 @@ impl Balancer {
             return Some(preferred);
         }
         let untried = self.groups.iter().flat_map(|group| &group.upstreams).filter(|it| is_untried(it));
-        untried.min_by_key(|upstream| (upstream.is_avoided(), upstream.open()))
+        untried.min_by_key(|upstream| (upstream.is_avoided(), upstream.open_requests()))
     }
 
     fn choose_group(&self) -> Option<&Group> {
@@ -66,11 +66,11 @@ impl Group {
         let count = self.upstreams.len() as u64;
         let at = |index: u64| self.upstreams.get(usize::try_from(index % count.max(1)).ok()?);
         let first = at(turn)?;
-        if count == 1 || first.open() == 0 {
+        if count == 1 || first.open_requests() == 0 {
             return Some(first);
         }
         let other = at(turn + 1 + scale(turn.wrapping_mul(SPREAD), count - 1))?;
-        Some(if other.open() < first.open() { other } else { first })
+        Some(if other.open_requests() < first.open_requests() { other } else { first })
     }
 }
 

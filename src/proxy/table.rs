@@ -165,7 +165,7 @@ impl RoutingTable {
 
     /// The current state, for the agent.
     pub fn report(&mut self) -> RoutesApplied {
-        self.draining.retain(|upstream| upstream.open() > 0);
+        self.draining.retain(|upstream| upstream.open_requests() > 0);
         let is_active = |upstream: &Upstream| {
             let port = self.ports.get(&upstream.service_port);
             port.is_some_and(|port| port.upstreams.contains_key(&upstream.endpoint.task))
@@ -188,7 +188,7 @@ impl RoutingTable {
         self.ports.values().for_each(|port| durations.add(&port.service.response_times.histogram()));
         let services = self.ports.iter().take(PORTS_WITH_METRICS_MAX).map(|(service_port, port)| {
             let draining = self.draining.iter().filter(|upstream| upstream.service_port == *service_port);
-            let open = port.upstreams.values().chain(draining).map(|upstream| upstream.open());
+            let open = port.upstreams.values().chain(draining).map(|upstream| upstream.open_requests());
             ServiceTraffic {
                 service_port: *service_port,
                 results: port.service.counts.results(),

@@ -26,14 +26,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a failed connect, other instances are preferred for this time.
 const AVOID_TIME: Duration = Duration::from_secs(2);
 /// Common servers close idle connections after 2 s or more. The proxy closes them earlier, because a request that
-/// meets the server's close may be lost.
+/// is sent while the server closes the connection may be lost.
 const IDLE_TIME_MAX: Duration = Duration::from_millis(1500);
 /// Per instance and worker.
 const IDLE_CONNECTIONS_MAX: usize = 1_000;
-/// How long the addresses of a host name are used.
-const RESOLVED_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long the resolved addresses of a host name are cached.
+const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
 
-/// Reference for times in atomics.
+/// Times are stored in atomics as milliseconds since this instant.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 pub struct Upstream {
@@ -77,7 +77,7 @@ impl Upstream {
     }
 
     /// Number of open requests, or of connections in TCP mode.
-    pub fn open(&self) -> usize {
+    pub fn open_requests(&self) -> usize {
         self.open.load(Ordering::SeqCst)
     }
 
@@ -91,7 +91,7 @@ impl Upstream {
         (!self.is_draining.load(Ordering::SeqCst)).then_some(request)
     }
 
-    /// Refuses new requests and closes idle connections. Call it after the new table is published.
+    /// Refuses new requests and closes idle connections. Call it after the new routing table is published.
     pub fn drain(&self) {
         self.is_draining.store(true, Ordering::SeqCst);
         for idle in &self.idle {
@@ -161,7 +161,7 @@ impl Upstream {
     async fn resolve(&self) -> io::Result<Arc<[SocketAddr]>> {
         let previous = lock(&self.resolved).clone();
         if let Some(previous) = &previous
-            && previous.at.elapsed() < RESOLVED_TIME_MAX
+            && previous.at.elapsed() < DNS_CACHE_TIME
         {
             return Ok(Arc::clone(&previous.addresses));
         }

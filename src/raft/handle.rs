@@ -24,7 +24,7 @@ use super::peer_discovery::{self, PeerDiscovery};
 use super::server::Server;
 use super::settings::{RaftSettings, StartError};
 use super::snapshots::Snapshots;
-use super::state_machine::{Published, StateMachine};
+use super::state_machine::{PublishedState, StateMachine};
 use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
@@ -67,7 +67,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
 
     let snapshot_error = |source| StartError::Snapshot { dir: dir.snapshots.clone(), source };
     let snapshots = Snapshots::open(&dir.snapshots, Arc::clone(&counters)).map_err(snapshot_error)?;
-    let published = Arc::new(Published::default());
+    let published = Arc::new(PublishedState::default());
     let state_machine =
         StateMachine::open(snapshots.clone(), Arc::clone(&published)).map_err(snapshot_error)?;
     let (log, log_closed) =

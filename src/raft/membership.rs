@@ -42,7 +42,7 @@ pub struct Member {
     pub node: u64,
     pub at: MasterNode,
     /// False for learners.
-    pub votes: bool,
+    pub is_voter: bool,
     /// May be outdated if this master is not the leader.
     pub is_leader: bool,
     /// Log entries that it has not received yet. Only the leader knows.
@@ -85,10 +85,10 @@ pub struct Membership {
 
 /// Outcome of [`Membership::replace_member`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replaced {
-    Now,
+pub enum ReplaceOutcome {
+    Replaced,
     /// An earlier request has already replaced the member.
-    Before,
+    AlreadyReplaced,
 }
 
 impl Membership {
@@ -104,10 +104,10 @@ impl Membership {
             let replicated = metrics.replication.as_ref()?.get(&node)?.as_ref().map_or(0, |last| last.index);
             Some(metrics.last_log_index.unwrap_or(0).saturating_sub(replicated))
         };
-        let member = |node: u64, recorded: MasterNode, votes: bool| Member {
+        let member = |node: u64, recorded: MasterNode, is_voter: bool| Member {
             node,
             at: self.address_book.get(node).unwrap_or(recorded),
-            votes,
+            is_voter,
             is_leader: leader == Some(node),
             entries_behind: entries_behind(node),
         };
@@ -147,12 +147,12 @@ impl Membership {
     ///
     /// # Errors
     /// After [`MembershipError::TimedOut`] the change may still complete. It is safe to retry.
-    pub async fn replace_member(&self, old: u64, new: u64) -> Result<Replaced, MembershipError> {
+    pub async fn replace_member(&self, old: u64, new: u64) -> Result<ReplaceOutcome, MembershipError> {
         let _lock = self.lock_changes().await?;
         self.check_is_leader()?;
         let mut voters = self.voters();
         if voters.contains(&new) && !voters.contains(&old) {
-            return Ok(Replaced::Before);
+            return Ok(ReplaceOutcome::AlreadyReplaced);
         }
         self.check_removable(old)?;
         self.add_learner(new).await?;
@@ -162,7 +162,7 @@ impl Membership {
         }
         self.set_voters(voters).await?;
         self.wait_until_ready(new).await;
-        Ok(Replaced::Now)
+        Ok(ReplaceOutcome::Replaced)
     }
 
     /// Adds `new` as a voter.

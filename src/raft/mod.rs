@@ -39,7 +39,7 @@ mod sim_tests;
 mod tests;
 
 pub use handle::{RaftHandle, start};
-pub use membership::{Member, Membership, MembershipError, Replaced};
+pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};
 pub use membership_status::MembershipStatus;
 pub use settings::{RaftSettings, RaftTiming, StartError};
 pub use stats::{FSYNC_BUCKETS_US, RaftStats};

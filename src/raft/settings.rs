@@ -53,7 +53,7 @@ pub struct RaftSettings {
     pub snapshot_every: u64,
     /// Log entries that stay in the log although a snapshot contains them, so that slow followers can
     /// catch up without a snapshot.
-    pub keep_behind_snapshot: u64,
+    pub trailing_log_entries: u64,
     pub segment_bytes: u64,
 }
 
@@ -72,7 +72,7 @@ impl RaftSettings {
             security: Security::off(),
             timing: RaftTiming::default(),
             snapshot_every: 50_000,
-            keep_behind_snapshot: 10_000,
+            trailing_log_entries: 10_000,
             segment_bytes: SEGMENT_BYTES,
         };
         let timing = if settings.is_single_master() { RaftTiming::SINGLE_MASTER } else { settings.timing };
@@ -96,10 +96,10 @@ impl RaftSettings {
             enable_leader_restore: Some(false),
             max_payload_entries: 1024,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            max_in_snapshot_log_to_keep: self.keep_behind_snapshot,
+            max_in_snapshot_log_to_keep: self.trailing_log_entries,
             // A follower that needs purged entries gets a snapshot.
-            replication_lag_threshold: self.keep_behind_snapshot.max(1),
-            purge_batch_size: self.keep_behind_snapshot.clamp(1, 4096),
+            replication_lag_threshold: self.trailing_log_entries.max(1),
+            purge_batch_size: self.trailing_log_entries.clamp(1, 4096),
             backoff: "50ms 100ms ...500ms".into(),
             // Enough for a snapshot of a million tasks over one gigabit.
             install_snapshot_timeout: 60_000,

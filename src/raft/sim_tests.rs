@@ -50,7 +50,7 @@ async fn run_master(host: u64, observed: Arc<Observed>) -> turmoil::Result {
     let mut settings =
         RaftSettings::new(PathBuf::from("/data"), masters, format!("m{host}:5050"), format!("m{host}:8080"));
     settings.snapshot_every = 40;
-    settings.keep_behind_snapshot = 10;
+    settings.trailing_log_entries = 10;
     settings.segment_bytes = 16 << 10;
     let raft = start(settings, Arc::new(SystemClock)).await?;
     spawn(serve_peers(raft.clone()));

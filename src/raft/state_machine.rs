@@ -28,12 +28,12 @@ const CHANGES_PER_YIELD_MAX: usize = 512;
 
 /// The latest state for readers, and its log index.
 #[derive(Default)]
-pub(crate) struct Published {
+pub(crate) struct PublishedState {
     view: ArcSwap<ClusterState>,
     applied: watch::Sender<u64>,
 }
 
-impl Published {
+impl PublishedState {
     pub(crate) fn view(&self) -> View {
         self.view.load_full()
     }
@@ -53,7 +53,7 @@ pub(crate) struct StateMachine {
     state: ClusterState,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     snapshots: Snapshots,
 }
 
@@ -63,7 +63,7 @@ impl StateMachine {
     /// # Errors
     /// The snapshot cannot be read. An older snapshot cannot replace it, because the log entries after that one
     /// may be purged.
-    pub(crate) fn open(snapshots: Snapshots, published: Arc<Published>) -> io::Result<Self> {
+    pub(crate) fn open(snapshots: Snapshots, published: Arc<PublishedState>) -> io::Result<Self> {
         let mut machine = Self {
             state: ClusterState::default(),
             last_applied: None,

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::state_machine::Published;
+use super::state_machine::PublishedState;
 use super::types::{CommittedLeaderId, Proposal, Raft, TypeConfig};
 use crate::domain::Timestamp;
 use crate::env::{Clock, injected_bugs};
@@ -34,7 +34,7 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct RaftStateStore {
     raft: Raft,
     clock: Arc<dyn Clock>,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     leadership: watch::Receiver<Leadership>,
     in_flight: Semaphore,
 }
@@ -43,7 +43,7 @@ impl RaftStateStore {
     pub(super) fn new(
         raft: Raft,
         clock: Arc<dyn Clock>,
-        published: Arc<Published>,
+        published: Arc<PublishedState>,
         leadership: watch::Receiver<Leadership>,
     ) -> Self {
         Self { raft, clock, published, leadership, in_flight: Semaphore::new(PROPOSALS_IN_FLIGHT_MAX) }

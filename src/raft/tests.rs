@@ -14,7 +14,7 @@ use super::data_dir;
 use super::log_store::LogStore;
 use super::records::{LogIdRecord, VoteRecord};
 use super::snapshots::Snapshots;
-use super::state_machine::{Published, StateMachine};
+use super::state_machine::{PublishedState, StateMachine};
 use super::stats::Counters;
 use super::types::{Entry, LogId, Payload, Proposal, TypeConfig, Vote};
 use super::wal::recover::LogError;
@@ -31,7 +31,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuil
         fs::create_dir_all(&log).unwrap();
         fs::create_dir_all(&files).unwrap();
         let snapshots = Snapshots::open(&files, Arc::clone(&counters)).unwrap();
-        let machine = StateMachine::open(snapshots, Arc::new(Published::default())).unwrap();
+        let machine = StateMachine::open(snapshots, Arc::new(PublishedState::default())).unwrap();
         let (log, _) = LogStore::open(&log, SEGMENT_BYTES, counters, None).unwrap();
         Ok((dir, log, machine))
     }

@@ -26,15 +26,16 @@ pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &Age
         && !requirements.fits(&capacity.available_to(&requirements.accepted))
 }
 
-/// Whether the agent runs containers if needed, constraints hold, and the agent is not in `requirements.occupied`.
+/// Whether the agent can run containers if the app needs them, is not in `requirements.occupied`, and satisfies the
+/// app's constraints.
 fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     let info = &capacity.agent.info;
-    (!requirements.needs_containers || capacity.agent.takes_containers())
+    (!requirements.needs_containers || capacity.agent.can_run_containers())
         && !requirements.occupied.contains(&info.id)
         && requirements.constraints.allows(info)
 }
 
-/// Message for a connected agent with a condition.
+/// Explains that an agent is connected, but cannot start tasks because of a condition such as disk pressure.
 pub(super) fn cannot_start(condition: &str) -> String {
     format!("agent cannot start tasks: {condition}")
 }

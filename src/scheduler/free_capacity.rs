@@ -19,26 +19,26 @@ pub(super) struct AgentCapacity<'a> {
 }
 
 impl<'a> AgentCapacity<'a> {
-    /// Returns `None` for an unreachable agent; see [`AgentCapacity::of_any`].
+    /// Returns `None` for an unreachable agent; see [`AgentCapacity::of_any_availability`].
     pub(super) fn of(
         agent: &'a AgentRow,
         is_excluded: bool,
-        available_of_row: impl Fn(&AgentRow) -> Resources,
+        free_resources: impl Fn(&AgentRow) -> Resources,
     ) -> Option<Self> {
         (agent.availability == AgentAvailability::Registered)
-            .then(|| Self::of_any(agent, is_excluded, available_of_row))
+            .then(|| Self::of_any_availability(agent, is_excluded, free_resources))
     }
 
-    /// Accepts unreachable agents, too. `available_of_row` is [`AgentRow::available`], or the much cheaper
-    /// [`AgentRow::available_amounts`] if ports do not matter.
-    pub(super) fn of_any(
+    /// Like [`AgentCapacity::of`], but also for an unreachable agent. Pass [`AgentRow::available`] as `free_resources`,
+    /// or the much cheaper [`AgentRow::available_amounts`] if ports do not matter.
+    pub(super) fn of_any_availability(
         agent: &'a AgentRow,
         is_excluded: bool,
-        available_of_row: impl Fn(&AgentRow) -> Resources,
+        free_resources: impl Fn(&AgentRow) -> Resources,
     ) -> Self {
         Self {
             agent,
-            available: available_of_row(agent),
+            available: free_resources(agent),
             pools: agent.pools(),
             is_excluded: is_excluded || agent.conditions.disk_pressure.is_some(),
         }

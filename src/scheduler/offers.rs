@@ -50,7 +50,7 @@ pub(super) fn offer_of(index: u64, capacity: &AgentCapacity<'_>) -> Offer {
         available,
         reserved,
         attributes: info.attributes.clone(),
-        has_docker: capacity.agent.takes_containers(),
+        has_docker: capacity.agent.can_run_containers(),
     }
 }
 

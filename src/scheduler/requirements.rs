@@ -21,8 +21,7 @@ pub(super) struct Requirements {
     /// Whether an agent runs at most one instance of the app, of any version.
     pub(super) one_per_agent: bool,
     /// Agents that get no new instance of the app: an instance is being relocated from them, or they run an
-    /// instance and `one_per_agent` is
-    /// set.
+    /// instance and `one_per_agent` is set.
     pub(super) occupied: BTreeSet<AgentId>,
 }
 

@@ -65,7 +65,7 @@ impl Scorer {
             return None;
         }
         let compile = |preference: AttributePreference| {
-            let predicate = Predicate::of(&preference.rule(), 0);
+            let predicate = Predicate::of(&preference.to_constraint(), 0);
             (preference, predicate)
         };
         Some(Self {

@@ -40,7 +40,8 @@ impl ClusterService {
         Ok(Some(started))
     }
 
-    /// Ends the waiting phase of a deployment's upgrades: new instances get all requests, or the old ones stop.
+    /// Promotes the upgrades of a deployment that wait for it. Depending on their phase, this switches all traffic to the
+    /// new instances or stops the old ones.
     ///
     /// # Errors
     /// `NotFound` if the deployment is not running, and `CannotPromote` if it is not waiting for promotion, is

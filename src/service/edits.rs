@@ -131,7 +131,7 @@ pub(super) fn plan(
             return Err(ServiceError::Violations(vec![too_many_patterns()]));
         }
         let mut violations = validate::run_spec(app, &spec);
-        violations.extend(current.and_then(|current| validate::spec_change(&current.spec, &spec)));
+        violations.extend(current.and_then(|current| validate::forbidden_change(&current.spec, &spec)));
         if !violations.is_empty() {
             return Err(invalid(app, violations, edits.errors_name_app));
         }

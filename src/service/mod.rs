@@ -100,7 +100,7 @@ pub struct ClusterService {
     changes: Arc<ChangeQueue>,
     /// One permit for each simulation that may run.
     simulations: Arc<tokio::sync::Semaphore>,
-    /// The latest complete report, and the agents that were ineligible.
+    /// The latest complete resilience report, with the agents that were ineligible when it was computed.
     resilience_report: Mutex<Option<(BTreeSet<AgentId>, Arc<ResilienceReport>)>>,
     /// Placement strategy of apps that do not set one.
     strategy: Strategy,

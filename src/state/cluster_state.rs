@@ -293,7 +293,7 @@ impl ClusterState {
     fn can_attach(&self, instance: &InstanceRow) -> bool {
         let has_agent = |task: &TaskRow| {
             let agent = self.agents.get(&task.agent);
-            agent.is_some_and(|agent| agent.takes_tasks()) && !self.drains.contains(&task.agent)
+            agent.is_some_and(|agent| agent.can_run_tasks()) && !self.drains.contains(&task.agent)
         };
         instance.is_detached()
             && instance.task.as_ref().is_some_and(has_agent)
@@ -363,7 +363,7 @@ impl ClusterState {
     pub fn is_outdated(&self, instance: &InstanceRow) -> bool {
         match self.current(&instance.app) {
             Some(current) => instance.version < current.last_config_change,
-            None => !instance.app.is_run(),
+            None => !instance.app.is_job_run(),
         }
     }
 

@@ -33,11 +33,11 @@ fn check_usage(state: &ClusterState, broken: &mut Vec<String>) {
     for (id, agent) in state.agents.iter() {
         let (sum, reserved_part) = sums.remove(id).unwrap_or_default();
         if sum != agent.used {
-            broken.push(format!("agent {id} has {:?} in use, its tasks {sum:?}", agent.used));
+            broken.push(format!("agent {id} has {:?} in use, but its tasks sum to {sum:?}", agent.used));
         }
         if reserved_part != agent.reserved_part {
             let recorded = &agent.reserved_part;
-            broken.push(format!("agent {id} has reserved {recorded:?} in use, its tasks {reserved_part:?}"));
+            broken.push(format!("agent {id} has {recorded:?} of its reservations in use, but its tasks sum to {reserved_part:?}"));
         }
     }
     broken.extend(sums.keys().map(|id| format!("tasks on unknown agent {id}")));
@@ -66,7 +66,8 @@ fn check_indexes(state: &ClusterState, broken: &mut Vec<String>) {
     }
 }
 
-/// Every run that has not ended has an instance, and its job counts it. No scheduled time has two runs for one host.
+/// Every active run has an instance and is included in its job's count of active runs. A job has at most one run per
+/// scheduled time and host.
 fn check_runs(state: &ClusterState, broken: &mut Vec<String>) {
     for run in state.runs.values() {
         let desired = state.app_instances(&run.owner).filter(|row| row.goal == Goal::Running).count();

@@ -71,11 +71,11 @@ impl AgentRow {
     }
 
     /// Whether the agent is reachable and can start tasks. Does not include draining.
-    pub fn takes_tasks(&self) -> bool {
+    pub fn can_run_tasks(&self) -> bool {
         self.availability == AgentAvailability::Registered && self.conditions.disk_pressure.is_none()
     }
 
-    pub fn takes_containers(&self) -> bool {
+    pub fn can_run_containers(&self) -> bool {
         self.info.has_docker && self.conditions.runtime_unavailable.is_none()
     }
 

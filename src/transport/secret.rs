@@ -21,7 +21,7 @@ const SECRETS_MAX: usize = 2;
 const AGENT_PREFIX: &str = "platformd-agent-1:";
 const CLUSTER_PREFIX: &str = "platformd-cluster-1:";
 
-/// Callers add the flag and the path of the file before the message.
+/// Callers prefix the message with the command-line flag and the path of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error(transparent)]

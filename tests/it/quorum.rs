@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use platformd::env::SystemClock;
-use platformd::raft::{self, MembershipError, MembershipStatus, RaftHandle, RaftSettings, Replaced};
+use platformd::raft::{self, MembershipError, MembershipStatus, RaftHandle, RaftSettings, ReplaceOutcome};
 use platformd::state::{Command, digest};
 use platformd::store::{Leadership, ProposeError, ReadError, StateStore};
 use platformd::testkit::an_agent;
@@ -364,7 +364,7 @@ async fn wiped_master_joins_only_after_member_replacement() {
     let data_dirs = DataDirs::new();
     let small_log = |settings: &mut RaftSettings| {
         settings.snapshot_every = 20;
-        settings.keep_behind_snapshot = 5;
+        settings.trailing_log_entries = 5;
         settings.segment_bytes = 8192;
     };
     let mut masters = data_dirs.start_with(small_log).await;
@@ -412,15 +412,15 @@ async fn wiped_master_joins_only_after_member_replacement() {
     let follower = masters[(at + 1) % 2].raft.membership();
     assert_eq!(follower.replace_member(old, new).await, Err(MembershipError::NotLeader));
 
-    assert_eq!(members.replace_member(old, new).await, Ok(Replaced::Now));
-    assert_eq!(members.replace_member(old, new).await, Ok(Replaced::Before));
+    assert_eq!(members.replace_member(old, new).await, Ok(ReplaceOutcome::Replaced));
+    assert_eq!(members.replace_member(old, new).await, Ok(ReplaceOutcome::AlreadyReplaced));
     masters.push(wiped);
     eventually("the new master has the state", || {
         wiped_membership.membership_status() == MembershipStatus::Member
     })
     .await;
     let now: Vec<u64> =
-        members.members().iter().filter(|member| member.votes).map(|member| member.node).collect();
+        members.members().iter().filter(|member| member.is_voter).map(|member| member.node).collect();
     assert_eq!(now.len(), 3);
     assert!(now.contains(&new) && !now.contains(&old), "{now:?}");
     expect_same_state(&masters, 70).await;
@@ -465,7 +465,7 @@ async fn restores_state_from_snapshot_and_purged_log() {
     let data_dirs = DataDirs::new();
     let small_log = |settings: &mut RaftSettings| {
         settings.snapshot_every = 10;
-        settings.keep_behind_snapshot = 2;
+        settings.trailing_log_entries = 2;
         settings.segment_bytes = 4096;
     };
     let masters = data_dirs.start_with(small_log).await;

@@ -220,7 +220,7 @@ pub fn add_master(
         SeededRng::scope(host_seed(seed, n as u64, &boots), async move {
             let raft = RaftSettings {
                 snapshot_every: 100,
-                keep_behind_snapshot: 20,
+                trailing_log_entries: 20,
                 segment_bytes: 64 << 10,
                 ..RaftSettings::new("/data".into(), listed, format!("{name}:5050"), format!("{name}:8080"))
             };

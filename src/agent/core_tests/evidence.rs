@@ -34,7 +34,7 @@ fn keeps_evidence_until_registered() {
 
 #[test]
 fn collects_evidence_of_stopped_task_only_if_it_is_unhealthy() {
-    let launch = a_checked_launch("a", HealthProtocol::Http, 0);
+    let launch = a_launch_with_health_check("a", HealthProtocol::Http, 0);
     for (failure, expected) in [(None, &[][..]), (Some("500"), &["collect evidence a"])] {
         let mut agent = TestAgent::with_running_task(launch.clone());
         agent.input(probed(failure));

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn reports_health_only_when_it_changes() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 0));
+    let mut agent = TestAgent::with_running_task(a_launch_with_health_check("a", HealthProtocol::Http, 0));
     agent.check(probed(None), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
     agent.check(probed(None), &[]);
     agent.check(probed(Some("no")), &["save a Running", "send a.3 Running"]);
@@ -13,7 +13,7 @@ fn reports_health_only_when_it_changes() {
 
 #[test]
 fn leaves_replacement_of_unhealthy_task_to_leader() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Command, 1));
+    let mut agent = TestAgent::with_running_task(a_launch_with_health_check("a", HealthProtocol::Command, 1));
     agent.input(probed(None));
     agent.check(probed(Some("exit 1")), &["save a Running", "send a.3 Running"]);
     assert!(agent.saved.last().unwrap().status.health[0].must_replace);
@@ -23,7 +23,7 @@ fn leaves_replacement_of_unhealthy_task_to_leader() {
 
 #[test]
 fn keeps_health_results_after_restart() {
-    let mut agent = TestAgent::with_running_task(a_checked_launch("a", HealthProtocol::Http, 3));
+    let mut agent = TestAgent::with_running_task(a_launch_with_health_check("a", HealthProtocol::Http, 3));
     agent.input(probed(None));
     agent.input(probed(Some("500")));
     let saved = agent.saved.last().unwrap().clone();

@@ -49,7 +49,7 @@ fn task_without_tcp_ports_is_ready_after_min_ready() {
 
 #[test]
 fn checked_task_is_ready_while_all_checks_pass() {
-    let mut launch = a_checked_launch("a", HealthProtocol::Http, 0);
+    let mut launch = a_launch_with_health_check("a", HealthProtocol::Http, 0);
     let mut second = launch.health_checks[0].clone();
     second.index = 1;
     launch.health_checks.push(second);
@@ -93,7 +93,7 @@ fn task_with_readiness_check_is_ready_once_it_has_passed() {
     assert!(is_ready(&agent));
     agent.check(checked(ReadinessResult::default()), &[]);
 
-    let launch = TaskLaunch { readiness_check, ..a_checked_launch("a", HealthProtocol::Http, 0) };
+    let launch = TaskLaunch { readiness_check, ..a_launch_with_health_check("a", HealthProtocol::Http, 0) };
     let mut agent = TestAgent::with_running_task(launch);
     for (input, expected) in
         [(probed(None), false), (checked(passed), true), (probed(Some("500")), false), (probed(None), true)]

@@ -9,7 +9,7 @@ fn last_saved(agent: &TestAgent) -> TaskRecord {
 #[test]
 fn resumes_running_tasks_and_unfinished_starts_after_restart() {
     let mut agent = TestAgent::new();
-    let run = agent.run(a_checked_launch("a", HealthProtocol::Http, 3));
+    let run = agent.run(a_launch_with_health_check("a", HealthProtocol::Http, 3));
     agent.input(run);
     agent.input(started("a"));
     let a = last_saved(&agent);

@@ -66,8 +66,8 @@ pub trait TaskDriver: Send + Sync + 'static {
         std::future::ready(Ok(())).boxed()
     }
 
-    /// Starts the task, unless an earlier call has already started it. After `cancellation`, may return
-    /// [`DriverError::Unavailable`]. Its `had_no_effect` says whether anything was created.
+    /// Starts the task, unless an earlier call has already started it. Once `cancellation` is cancelled, may return
+    /// [`DriverError::Unavailable`], whose `had_no_effect` is true if nothing was created.
     fn start<'a>(
         &'a self,
         launch: &'a TaskLaunch,
@@ -80,7 +80,7 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// Sends TERM to the task, and KILL after `grace`. Returns before the task ends. Succeeds if it has already ended.
     fn stop<'a>(&'a self, handle: &'a TaskHandle, grace: Duration) -> BoxFuture<'a, Result<(), DriverError>>;
 
-    /// Writes the key values in `launch` to the task's files, and sends HUP to its main process.
+    /// Rewrites the task's files that come from the key-value store with the values in `launch`, and sends HUP to its main process.
     fn reload<'a>(
         &'a self,
         _handle: &'a TaskHandle,
@@ -106,12 +106,12 @@ pub trait TaskDriver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::Missing)).boxed()
     }
 
-    /// Measures a running task. `None` if that is not possible.
+    /// Measures the resource usage of a running task. `None` if that is not possible.
     fn usage<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, Option<Usage>> {
         std::future::ready(None).boxed()
     }
 
-    /// Starts a command of a client beside the running task: in its container, or in its sandbox.
+    /// Starts a client's `exec` command in the container or the sandbox of the running task.
     fn run_command<'a>(
         &'a self,
         _handle: &'a TaskHandle,
@@ -138,7 +138,7 @@ pub trait TaskDriver: Send + Sync + 'static {
     }
 }
 
-/// What a task uses.
+/// Resource usage of a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Since the start of the task.
@@ -259,7 +259,7 @@ pub enum DriverError {
     /// The task, or its output, does not exist.
     #[error("task does not exist")]
     Missing,
-    /// The runtime has ended the task, and not the task itself. Contains the reason.
+    /// The task did not exit by itself; the runtime ended it. Contains the reason.
     #[error("task has ended: {0}")]
     Interrupted(&'static str),
     /// Any other error. It may be temporary, but a failed start is not retried.

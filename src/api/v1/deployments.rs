@@ -46,7 +46,7 @@ pub(in crate::api) async fn show(
     Ok(Json(body).into_response())
 }
 
-/// `POST /v1/deployments/{id}/promote`: ends the wait of a canary, or of old instances that are kept for a while.
+/// `POST /v1/deployments/{id}/promote`: promotes a canary, or stops the old instances that a blue-green upgrade still keeps.
 pub(in crate::api) async fn promote(
     State(context): State<Context>,
     Path(id): Path<String>,
@@ -54,7 +54,7 @@ pub(in crate::api) async fn promote(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &[])?;
     context.service.promote(&DeploymentId::new(&*id)).await?;
-    changed(&context, &id)
+    respond_with_deployment(&context, &id)
 }
 
 /// `POST /v1/deployments/{id}/pause`: stops the upgrade until it is resumed.
@@ -65,7 +65,7 @@ pub(in crate::api) async fn pause(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &[])?;
     context.service.set_paused(&DeploymentId::new(&*id), true).await?;
-    changed(&context, &id)
+    respond_with_deployment(&context, &id)
 }
 
 /// `POST /v1/deployments/{id}/resume`
@@ -76,10 +76,10 @@ pub(in crate::api) async fn resume(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &[])?;
     context.service.set_paused(&DeploymentId::new(&*id), false).await?;
-    changed(&context, &id)
+    respond_with_deployment(&context, &id)
 }
 
-fn changed(context: &Context, id: &str) -> Result<Response, ApiError> {
+fn respond_with_deployment(context: &Context, id: &str) -> Result<Response, ApiError> {
     let view = context.store().snapshot();
     let now = context.now().max(view.now);
     let body = deployment_json(&view, &DeploymentId::new(id), now).ok_or_else(|| missing(id))?;
@@ -90,15 +90,15 @@ fn changed(context: &Context, id: &str) -> Result<Response, ApiError> {
 fn deployment_json(state: &ClusterState, id: &DeploymentId, now: Timestamp) -> Option<Map<String, Value>> {
     let failures = state.failures.get(id);
     let ended = || state.ended_deployments.values().find(|ended| ended.deployment.id == *id);
-    let known = match state.deployments.get(id) {
+    let detailed = match state.deployments.get(id) {
         Some(row) => Some(running_json(state, row, now)),
         None => ended().map(|ended| ended_json(ended)),
     };
-    let forgotten = || {
+    let from_failures = || {
         let version = failures?.version.to_string();
         Some(json!({ "id": id.as_str(), "version": version, "status": "ended" }))
     };
-    let mut fields = into_map(known.or_else(forgotten)?);
+    let mut fields = into_map(detailed.or_else(from_failures)?);
     fields.extend(failures_json(state, failures.map(|failures| &**failures)));
     Some(fields)
 }

@@ -92,15 +92,15 @@ pub(in crate::api) async fn list_or_stream(
     let query = Query::of(&request.uri);
     allow_only(&query, &["app", "kind", "since", "limit", "stale"])?;
     let mut filter = Filter::parse(&query)?;
-    if !event_stream::is_requested(&request.headers) {
+    if !event_stream::accepts_event_stream(&request.headers) {
         return list(&context, &query, &filter).await;
     }
     let last = request.headers.get("last-event-id").and_then(|value| value.to_str().ok());
     let mut after = last.and_then(|text| text.parse().ok()).or_else(|| filter.cursor());
-    let mut greeting = String::new();
+    let mut initial_events = String::new();
     let complete_after = EventId::end_of(context.read(/* stale */ true).await?.history.complete_after());
     if let Some(after) = after.as_mut().filter(|after| after.index < complete_after.index) {
-        greeting = missing_events(&context, *after, complete_after);
+        initial_events = missing_events(&context, *after, complete_after);
         *after = complete_after;
     }
     filter.since = filter.since.filter(|since| matches!(since, Since::Time(_)));
@@ -112,7 +112,7 @@ pub(in crate::api) async fn list_or_stream(
             let _ = write!(text, "id: {}\ndata: {event}\n\n", past.id);
         }
     };
-    let subscription = Subscription { after, greeting, filter: name, encode: Box::new(encode) };
+    let subscription = Subscription { after, initial_events, filter: name, encode: Box::new(encode) };
     event_stream::respond(&context, &request, subscription).await
 }
 

@@ -117,7 +117,7 @@ pub(in crate::api) async fn show(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &["app", "stale"])?;
     let view = context.read(query.is_stale()).await?;
-    let agents = view.agents.values().filter(|row| row.takes_tasks()).map(|row| Arc::clone(&row.info));
+    let agents = view.agents.values().filter(|row| row.can_run_tasks()).map(|row| Arc::clone(&row.info));
     let only = query.get("app");
     let path = only.map_or_else(
         || "/v1/usage".to_owned(),

@@ -8,12 +8,12 @@ use axum::response::{IntoResponse, Response};
 
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::event_stream::{self, Subscription, client_ip, is_requested};
+use crate::api::event_stream::{self, Subscription, accepts_event_stream, client_ip};
 use crate::api::extract::Query;
 use crate::api::wire::marathon_event::{MarathonEvent, marathon_events};
 use crate::state::{ClusterState, PastEvent};
 
-/// Marathon's response to clients that do not ask for a stream is a page of its servlet container.
+/// Response to clients that do not accept an event stream. It is HTML, like the error page that Marathon returns.
 const NOT_ALLOWED: &str = "<html><head><title>Error 405</title></head><body><h2>HTTP ERROR 405</h2>\
                            <p>Send the header 'Accept: text/event-stream'.</p></body></html>\n";
 
@@ -48,19 +48,19 @@ pub(in crate::api) async fn stream(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (request, _) = request.into_parts();
-    if !is_requested(&request.headers) {
+    if !accepts_event_stream(&request.headers) {
         let headers = [("content-type", "text/html;charset=utf-8")];
         return Ok((StatusCode::METHOD_NOT_ALLOWED, headers, NOT_ALLOWED).into_response());
     }
     let query = Query::of(&request.uri);
     let types = query.all("event_type").map(str::to_owned).collect();
     let filter = Filter { types, has_light_plans: query.get("plan-format") == Some("light") };
-    let mut greeting = String::new();
-    filter.write(&MarathonEvent::stream_attached(context.now(), &client_ip(&request)), &mut greeting);
+    let mut initial_events = String::new();
+    filter.write(&MarathonEvent::stream_attached(context.now(), &client_ip(&request)), &mut initial_events);
     let name = format!("marathon {filter:?}");
     let encode = move |past: &PastEvent, state: &ClusterState, text: &mut String| {
         marathon_events(past, state).iter().for_each(|event| filter.write(event, text));
     };
-    let subscription = Subscription { after: None, greeting, filter: name, encode: Box::new(encode) };
+    let subscription = Subscription { after: None, initial_events, filter: name, encode: Box::new(encode) };
     event_stream::respond(&context, &request, subscription).await
 }

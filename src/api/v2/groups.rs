@@ -26,7 +26,7 @@ use crate::env::blocking;
 use crate::service::GroupEdit;
 use crate::state::ClusterState;
 
-/// `GET /v2/groups`, and everything below
+/// `GET /v2/groups` and all paths below it.
 pub(in crate::api) async fn get(
     State(context): State<Context>,
     path: GroupPath,
@@ -54,7 +54,7 @@ async fn show(
             return Err(ApiError::missing_group(id));
         }
         let version = state.groups_version();
-        // Everything besides apps and pods changes only with the version.
+        // The ETag covers apps and pods. The rest of the response changes only when `version` does.
         let pods = list.pods_in_group(id).filter(|_| embeds.pods);
         let pods: Vec<(AppId, String)> =
             pods.map(|pod| (pod.app.clone(), status_json(state, pod).to_string())).collect();
@@ -113,7 +113,7 @@ async fn show_version(
     let view = context.read(query.is_stale()).await?;
     let (embeds, warnings) = GroupEmbeds::of(query);
     let id = group.as_str().to_owned();
-    let text = blocking(move || earlier_text(&view, &id, SpecVersion(at), embeds)).await;
+    let text = blocking(move || group_json_at_version(&view, &id, SpecVersion(at), embeds)).await;
     let missing = || ApiError::missing(format!("Group '{}' does not exist in version {at}", group.as_str()));
     let mut response = ([(header::CONTENT_TYPE, JSON)], text.ok_or_else(missing)?).into_response();
     warn(&mut response, &warnings);
@@ -121,7 +121,7 @@ async fn show_version(
 }
 
 /// A group at an earlier version, without the status of its apps, and without pods.
-fn earlier_text(
+fn group_json_at_version(
     state: &ClusterState,
     group: &str,
     version: SpecVersion,

@@ -13,7 +13,7 @@ use crate::api::leader_proxy::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::domain::ClusterId;
 use crate::service::SERVICE_PORTS;
 
-/// Some clients adapt to the version.
+/// The Marathon version that platformd reports. Some clients choose their behaviour by it.
 const MARATHON_VERSION: &str = "1.11.24";
 
 /// `GET /v2/info`

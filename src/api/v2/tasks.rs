@@ -59,7 +59,7 @@ fn requested_states(query: &Query) -> (Vec<&'static str>, Vec<String>) {
 /// Live tasks of removed apps. They are shown because they still use resources.
 fn orphaned_tasks(state: &ClusterState) -> impl Iterator<Item = (&InstanceRow, &TaskRow)> {
     let is_orphaned =
-        |row: &&InstanceRow| !row.expunged && !row.app.is_run() && !state.apps.contains(&row.app);
+        |row: &&InstanceRow| !row.expunged && !row.app.is_job_run() && !state.apps.contains(&row.app);
     let rows = state.instances.values().map(|row| &**row).filter(is_orphaned);
     rows.filter_map(|row| Some((row, row.task.as_ref().filter(|task| task.is_live())?)))
 }

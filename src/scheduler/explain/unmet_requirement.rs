@@ -108,7 +108,7 @@ impl<'a> AgentCheck<'a> {
         let draining = drain_reason(self.state, &info.id).map(UnmetRequirement::Ineligible);
         unmet.extend(draining.filter(|draining| !unmet.contains(draining)));
         unmet.extend(conditions.disk_pressure.clone().map(UnmetRequirement::CannotStartTasks));
-        if self.requirements.needs_containers && !agent.takes_containers() {
+        if self.requirements.needs_containers && !agent.can_run_containers() {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
         }
@@ -128,7 +128,10 @@ impl<'a> AgentCheck<'a> {
         if let Some(task) = self.returning {
             released.to_mut().release(task);
         }
-        self.add_shortages(&AgentCapacity::of_any(&released, false, AgentRow::available), &mut unmet);
+        self.add_shortages(
+            &AgentCapacity::of_any_availability(&released, false, AgentRow::available),
+            &mut unmet,
+        );
         unmet
     }
 

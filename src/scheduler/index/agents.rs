@@ -47,7 +47,7 @@ pub(super) struct Agent {
 
 impl Agent {
     pub(super) fn is_eligible(&self) -> bool {
-        !self.is_excluded && self.row.as_ref().is_some_and(|row| row.takes_tasks())
+        !self.is_excluded && self.row.as_ref().is_some_and(|row| row.can_run_tasks())
     }
 
     pub(super) fn info(&self) -> Option<&AgentInfo> {
@@ -73,7 +73,7 @@ impl Agent {
 pub(super) struct Class {
     /// The agent for which the class was created. It may have left the class since.
     pub(super) example: Arc<AgentInfo>,
-    pub(super) takes_containers: bool,
+    pub(super) can_run_containers: bool,
     pub(super) tree: Tree,
     /// Agents by leaf.
     pub(super) members: Vec<u32>,
@@ -157,7 +157,8 @@ impl Agents {
         (agent.available, agent.pools) = (available, pools);
         let (old, new) = (old.as_deref(), row.map(|row| &**row));
         let attributes_changed = !has_same_attributes(old, new);
-        let containers_changed = old.map(AgentRow::takes_containers) != new.map(AgentRow::takes_containers);
+        let containers_changed =
+            old.map(AgentRow::can_run_containers) != new.map(AgentRow::can_run_containers);
         if attributes_changed {
             if let Some(old) = old.and_then(|old| self.by_hostname.get_mut(&old.info.hostname)) {
                 old.retain(|other| *other != number);
@@ -217,7 +218,7 @@ impl Agents {
         let mut released = AgentRow::clone(&row);
         released.release(task);
         (agent.available, agent.pools) = (released.available(), released.pools());
-        let can_run = !requirements.needs_containers || row.takes_containers();
+        let can_run = !requirements.needs_containers || row.can_run_containers();
         if !can_run || !agent.has_room(requirements) {
             self.record(number, Some(&row));
             return Returning::Blocked;
@@ -357,13 +358,13 @@ impl Agents {
         let Some(row) = &agent.row else { return };
         let dividing = self.attributes.iter().filter(|(_, divides)| **divides);
         let values = dividing.map(|(name, _)| attribute_value(name, &row.info).map(Cow::into_owned));
-        let key = (row.takes_containers(), values.collect());
+        let key = (row.can_run_containers(), values.collect());
         let next = self.classes.len();
         agent.class = *self.class_numbers.entry(key).or_insert(next);
         if agent.class == next {
             self.classes.push(Class {
                 example: Arc::clone(&row.info),
-                takes_containers: row.takes_containers(),
+                can_run_containers: row.can_run_containers(),
                 tree: Tree::default(),
                 members: Vec::new(),
                 vacant: Vec::new(),

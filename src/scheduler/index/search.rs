@@ -128,7 +128,7 @@ impl Search {
         };
         let mut bucket_of_shared_values = BTreeMap::new();
         for (number, class) in agents.classes.iter().enumerate() {
-            let can_run = class.takes_containers || !requirements.needs_containers;
+            let can_run = class.can_run_containers || !requirements.needs_containers;
             let values = || {
                 requirements.constraints.shared_values(&class.example, |name| agents.is_class_attribute(name))
             };
@@ -262,7 +262,7 @@ impl Search {
         self.add_agent(context, agent);
     }
 
-    /// Adds an agent with its present score, if it has room.
+    /// Adds an agent with its current score, if it has room.
     fn add_agent(&mut self, context: Context<'_>, agent: u32) {
         if let Some((bucket, candidate)) = self.candidate(context, agent) {
             self.buckets[bucket].heap.push(candidate);

@@ -17,14 +17,14 @@ use crate::state::{Command, Placement};
 use crate::testkit::{AgentBuilder, AppBuilder, TestCluster, an_agent, an_app};
 
 /// Random numbers for one step.
-type Dice = (u8, u8, u8, u8);
+type RandomBytes = (u8, u8, u8, u8);
 
 fn pick<T: Clone>(from: &[T], at: u8) -> Option<T> {
     from.get(usize::from(at).checked_rem(from.len())?).cloned()
 }
 
 /// An agent with random size, rack, Docker support, reservations and ports.
-fn some_agent((_, id, a, b): Dice) -> AgentBuilder {
+fn some_agent((_, id, a, b): RandomBytes) -> AgentBuilder {
     let agent = an_agent(&format!("a{}", id % 14))
         .cpus(f64::from(a % 7) / 2.0 + 0.5)
         .mem(f64::from(b % 5) * 300.0 + 64.0)
@@ -47,7 +47,7 @@ fn some_agent((_, id, a, b): Dice) -> AgentBuilder {
 
 /// Apps with up to two constraints, with ports and preferences. All operators occur, on attributes that divide
 /// agents into classes and on hostnames.
-fn some_app((_, id, a, b): Dice) -> AppBuilder {
+fn some_app((_, id, a, b): RandomBytes) -> AppBuilder {
     let app = match id % 9 {
         5 | 7 => an_app("/db/one").role("db"),
         6 | 8 => an_app("/ml/one").role("ml"),
@@ -109,19 +109,19 @@ fn some_app((_, id, a, b): Dice) -> AppBuilder {
 }
 
 /// Changes the cluster.
-fn change(test_cluster: &mut TestCluster, dice: Dice) {
-    let (kind, a, b, c) = dice;
+fn change(test_cluster: &mut TestCluster, bytes: RandomBytes) {
+    let (kind, a, b, c) = bytes;
     let rows: Vec<InstanceId> = test_cluster.state.instances.values().map(|row| row.id.clone()).collect();
     let live: Vec<InstanceId> =
         test_cluster.state.instances.values().filter(|row| row.is_live()).map(|row| row.id.clone()).collect();
     let agents: Vec<AgentId> = test_cluster.state.agents.iter().map(|(id, _)| id.clone()).collect();
     match kind % 17 {
-        0 | 1 => drop(test_cluster.record(vec![some_agent(dice).register()])),
+        0 | 1 => drop(test_cluster.record(vec![some_agent(bytes).register()])),
         2 => {
             let known = pick(&agents, a);
             known.into_iter().for_each(|agent| test_cluster.mark_unreachable(agent.as_str()));
         }
-        3 | 4 => test_cluster.put(&some_app(dice)),
+        3 | 4 => test_cluster.put(&some_app(bytes)),
         5..=8 => {
             let apps: Vec<AppId> = test_cluster.state.apps.iter().map(|(id, _)| id.clone()).collect();
             if let Some(app) = pick(&apps, a) {
@@ -179,7 +179,7 @@ fn change(test_cluster: &mut TestCluster, dice: Dice) {
             ];
             test_cluster.record(pick(&commands, u8::from(c % 3 == 0)).into_iter().collect());
         }
-        _ if c % 3 == 0 => drop(test_cluster.remove(&some_app(dice))),
+        _ if c % 3 == 0 => drop(test_cluster.remove(&some_app(bytes))),
         _ => test_cluster.advance_time(Duration::from_secs(u64::from(c))),
     }
 }
@@ -241,17 +241,17 @@ proptest! {
     /// as the exhaustive search, no agent is overcommitted, and the counts of the funnel add up.
     #[test]
     fn index_matches_exhaustive_placement_search(
-        agents in proptest::collection::vec(any::<Dice>(), 1..12),
-        steps in proptest::collection::vec((any::<Dice>(), 0u8..8, any::<u8>()), 1..60),
+        agents in proptest::collection::vec(any::<RandomBytes>(), 1..12),
+        steps in proptest::collection::vec((any::<RandomBytes>(), 0u8..8, any::<u8>()), 1..60),
     ) {
         let mut test_cluster = TestCluster::default();
         let agents_count = agents.len();
-        test_cluster.record(agents.into_iter().map(|dice| some_agent(dice).register()).collect());
+        test_cluster.record(agents.into_iter().map(|bytes| some_agent(bytes).register()).collect());
         let strategy = if agents_count % 6 == 5 { Strategy::Binpack } else { Strategy::Spread };
         let mut placement_index = PlacementIndex::new(strategy);
-        for (dice, recorded, excludes) in steps {
-            change(&mut test_cluster, dice);
-            if dice.2 % 3 == 0 {
+        for (bytes, recorded, excludes) in steps {
+            change(&mut test_cluster, bytes);
+            if bytes.2 % 3 == 0 {
                 continue; // Several changes between two cycles.
             }
             let is_out = |at: usize| excludes % 4 == 0 && at % 5 == usize::from(excludes / 4) % 5;

@@ -71,7 +71,7 @@ impl PlacementIndex {
         }
         self.agents.revert_assumed();
         if attributes_changed {
-            // Constraints count instances by the present attributes of their agents, so count all of them
+            // Constraints count instances by the current attributes of their agents, so count all of them
             // again.
             for (id, app) in &mut self.apps {
                 if app.drop_instance_counts() {

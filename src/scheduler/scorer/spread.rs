@@ -64,7 +64,7 @@ impl SpreadScorer {
         }
     }
 
-    /// The weight times the difference between the target and the present share of a value. An agent without
+    /// The weight times the difference between the target and the current share of a value. An agent without
     /// the attribute loses the whole weight.
     pub(super) fn points(&self, value: u32, instances: i64) -> i64 {
         let weight = i64::from(self.preference.weight);

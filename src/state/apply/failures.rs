@@ -7,7 +7,7 @@ use crate::domain::{AgentId, Evidence, Goal, TaskId, TaskState};
 use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, FailedTask, InstanceRow, TaskRow};
 
-/// Records the end of a task if the task itself is the cause. Tasks of earlier configurations do not count.
+/// Records a failure if the task exited without being asked to, or was killed as unhealthy. Ignores outdated instances.
 pub(super) fn record_failure(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
     let is_own_fault = match task.status.state {
         TaskState::Finished | TaskState::Failed | TaskState::Error => !task.is_stopping(),

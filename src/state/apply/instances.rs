@@ -60,7 +60,8 @@ pub(super) fn insert_pending(
     state.instances.insert(id.clone(), row);
 }
 
-/// `is_final`: draining instances must not return to service.
+/// Sets the goal of instances and stops their tasks. With `is_final`, an instance that drains before it stops cannot
+/// return to service.
 pub(super) fn set_goal(
     state: &mut ClusterState,
     ids: &[InstanceId],
@@ -93,8 +94,8 @@ pub(super) fn set_goal(
     }
 }
 
-/// Removes an instance, but not its volumes while its app exists. The caller checks that the instance is not desired and has
-/// no live task.
+/// Removes an instance. If it has volumes and its app still exists, only detaches it; see [`detach`]. The caller checks
+/// that the instance is not desired and has no live task.
 pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
     if state.instances.get(id).is_some_and(|row| row.has_volumes && has_app(state, row)) {
         return detach(state, id, record);
@@ -105,7 +106,7 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
             state.by_agent.remove(&task.agent, id);
         }
         record.instance_event(&row, InstanceChange::Removed);
-        if row.app.is_run() {
+        if row.app.is_job_run() {
             jobs::clean_up(state, &row, record);
         }
     }
@@ -132,7 +133,7 @@ fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
     record.instance_event(row, InstanceChange::Removed);
 }
 
-/// Gives up the volumes of instances, so that their removal is final.
+/// Releases the persistent volumes of instances, and removes the instances that were kept only for their volumes.
 pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Recorder) {
     for id in ids {
         let is_detached = state.instances.get(id).is_some_and(|row| row.is_detached());
@@ -157,7 +158,7 @@ fn forget_volumes(state: &mut ClusterState, id: &InstanceId) {
     }
 }
 
-/// Removes the volumes that instances of a removed app have left.
+/// Removes the instances of a removed app that were kept only for their volumes.
 pub(super) fn remove_detached(state: &mut ClusterState, app: &AppId, record: &mut Recorder) {
     let detached = state.app_instances(app).filter(|row| row.is_detached());
     for id in detached.map(|row| row.id.clone()).collect::<Vec<_>>() {
@@ -239,7 +240,7 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
             // Runs of jobs do not move: they would start again.
-            let is_desired = row.goal == Goal::Running && !row.expunged && !row.app.is_run();
+            let is_desired = row.goal == Goal::Running && !row.expunged && !row.app.is_job_run();
             let can_leave = row.relocation_reason.is_none() && !state.is_resident(row);
             row.is_live() && is_reachable && is_desired && can_leave
         };

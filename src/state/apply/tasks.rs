@@ -256,7 +256,7 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
     if row.goal == Goal::Decommissioned || row.expunged {
         return remove(state, id, record);
     }
-    if row.app.is_run() && !jobs::record_task_end(state, &row, record) {
+    if row.app.is_job_run() && !jobs::record_task_end(state, &row, record) {
         return remove(state, id, record);
     }
     if let Some(row) = state.instances.get_mut(id) {

@@ -9,7 +9,7 @@ use crate::domain::{DeploymentId, Preferences, Strategy};
 use crate::scheduler::IneligibleAgents;
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
-type Dice = (u8, u8, u8);
+type RandomBytes = (u8, u8, u8);
 
 const LIMITS: MoveLimits = MoveLimits { total: 10, per_app: 3 };
 
@@ -48,7 +48,7 @@ fn unbalanced(app: &AppBuilder) -> TestCluster {
 
 static MOVES: AtomicUsize = AtomicUsize::new(0);
 
-fn some_app(at: usize, (kind, a, b): Dice) -> AppBuilder {
+fn some_app(at: usize, (kind, a, b): RandomBytes) -> AppBuilder {
     let app = an_app(&format!("/app-{at}")).instances(u32::from(a % 7)).cpus(f64::from(b % 6) * 0.5 + 0.2);
     let app = if a % 4 == 0 { app.upgrade(f64::from(b % 3) / 2.0, f64::from(a % 2)) } else { app };
     match kind % 7 {
@@ -68,33 +68,33 @@ proptest! {
     /// instances than before, and the plans end.
     #[test]
     fn rebalances_to_convergence_without_reducing_capacity(
-        agents in proptest::collection::vec(any::<Dice>(), 1..4),
-        apps in proptest::collection::vec(any::<Dice>(), 1..6),
-        later in proptest::collection::vec(any::<Dice>(), 1..5),
+        agents in proptest::collection::vec(any::<RandomBytes>(), 1..4),
+        apps in proptest::collection::vec(any::<RandomBytes>(), 1..6),
+        later in proptest::collection::vec(any::<RandomBytes>(), 1..5),
     ) {
         let mut test_cluster = TestCluster::default();
-        let agent = |at: usize, (_, a, b): Dice| {
+        let agent = |at: usize, (_, a, b): RandomBytes| {
             an_agent(&format!("a{at}")).cpus(f64::from(a % 7) + 2.0).attribute("rack", &format!("r{}", b % 3))
         };
-        for (at, dice) in agents.iter().enumerate() {
-            test_cluster.record(vec![agent(at, *dice).register()]);
+        for (at, bytes) in agents.iter().enumerate() {
+            test_cluster.record(vec![agent(at, *bytes).register()]);
         }
-        for (at, dice) in apps.iter().enumerate() {
-            test_cluster.deploy(&some_app(at, *dice));
+        for (at, bytes) in apps.iter().enumerate() {
+            test_cluster.deploy(&some_app(at, *bytes));
             test_cluster.settle();
         }
-        for dice in later {
-            let at = usize::from(dice.0 % 7);
+        for bytes in later {
+            let at = usize::from(bytes.0 % 7);
             let known = test_cluster.state.agents.get(&AgentId::new(format!("a{at}"))).cloned();
             let info = match known {
                 // Only its attributes change.
                 Some(row) => {
                     let mut info = (*row.info).clone();
-                    info.attributes = agent(at, dice).info().attributes;
+                    info.attributes = agent(at, bytes).info().attributes;
                     info.incarnation.run += 1;
                     info
                 }
-                None => agent(at, dice).info(),
+                None => agent(at, bytes).info(),
             };
             let held_ports = crate::domain::PortRanges::default();
             test_cluster.record(vec![Command::RegisterAgent { info: Box::new(info), held_ports, identity_token: None }]);

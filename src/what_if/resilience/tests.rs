@@ -1,4 +1,4 @@
-//! Compares the report with a full simulation of every loss.
+//! Compares the resilience report with a full simulation of the loss of each agent.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::scheduler::IneligibleAgents;
 use crate::testkit::{TestCluster, an_agent, an_app};
 use crate::what_if::Simulation;
 
-type Dice = (u8, u8, u8);
+type RandomBytes = (u8, u8, u8);
 
 static REDUNDANT: AtomicUsize = AtomicUsize::new(0);
 static CRITICAL: AtomicUsize = AtomicUsize::new(0);
@@ -51,8 +51,8 @@ proptest! {
     /// For clusters without pending instances.
     #[test]
     fn report_matches_full_simulation(
-        agents in proptest::collection::vec(any::<Dice>(), 1..6),
-        apps in proptest::collection::vec(any::<Dice>(), 1..6),
+        agents in proptest::collection::vec(any::<RandomBytes>(), 1..6),
+        apps in proptest::collection::vec(any::<RandomBytes>(), 1..6),
     ) {
         let mut test_cluster = TestCluster::default();
         for (at, (_, a, b)) in agents.iter().enumerate() {
@@ -86,7 +86,7 @@ proptest! {
 }
 
 #[test]
-fn property_covers_redundant_and_required_agents() {
+fn property_covers_redundant_and_critical_agents() {
     report_matches_full_simulation();
     assert!(REDUNDANT.load(Ordering::Relaxed) > 50 && CRITICAL.load(Ordering::Relaxed) > 20);
 }

@@ -10,7 +10,7 @@ use crate::scheduler::IneligibleAgents;
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 use crate::what_if::Outcome;
 
-type Dice = (u8, u8, u8);
+type RandomBytes = (u8, u8, u8);
 
 /// Agent, attempt and number of ports of each task, without random ids.
 fn placements(state: &ClusterState) -> Vec<(AppId, AgentId, u32, u32)> {
@@ -26,7 +26,7 @@ fn placements(state: &ClusterState) -> Vec<(AppId, AgentId, u32, u32)> {
     placements
 }
 
-fn some_app((id, a, b): Dice) -> AppBuilder {
+fn some_app((id, a, b): RandomBytes) -> AppBuilder {
     let app = an_app(&format!("/app-{}", id % 4))
         .instances(u32::from(a % 9))
         .cpus(f64::from(b % 5) * 0.7)
@@ -53,7 +53,7 @@ fn settle(test_cluster: &mut TestCluster) {
 }
 
 /// A small cluster after all deployments have finished.
-fn some_cluster(agents: &[Dice], apps: &[Dice]) -> TestCluster {
+fn some_cluster(agents: &[RandomBytes], apps: &[RandomBytes]) -> TestCluster {
     let mut test_cluster = TestCluster::default();
     for (at, (_, a, b)) in agents.iter().enumerate() {
         let agent = an_agent(&format!("a{at}")).cpus(f64::from(a % 5) + 0.5).mem(f64::from(b % 4) * 900.0);
@@ -76,9 +76,9 @@ proptest! {
     /// Changes of apps, lost agents and new agents.
     #[test]
     fn simulation_matches_actual_outcome(
-        agents in proptest::collection::vec(any::<Dice>(), 1..6),
-        apps in proptest::collection::vec(any::<Dice>(), 0..5),
-        edits in proptest::collection::vec(any::<Dice>(), 1..4),
+        agents in proptest::collection::vec(any::<RandomBytes>(), 1..6),
+        apps in proptest::collection::vec(any::<RandomBytes>(), 0..5),
+        edits in proptest::collection::vec(any::<RandomBytes>(), 1..4),
     ) {
         let mut test_cluster = some_cluster(&agents, &apps);
         let before = test_cluster.state.clone();

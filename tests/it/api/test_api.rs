@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body_util::BodyExt;
 use platformd::api::{
-    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, Replaced, StepDown, router,
+    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown, router,
 };
 use platformd::domain::{
     AgentId, AgentInfo, AppId, Incarnation, InstanceId, PortRanges, Resources, Scalar, TaskId, TaskState,
@@ -112,22 +112,22 @@ impl Members for Fakes {
     fn list(&self) -> BoxFuture<'_, Vec<Member>> {
         let member = Member {
             master: master(1, "127.0.0.1:8080"),
-            votes: true,
+            is_voter: true,
             is_reachable: true,
             entries_behind: Some(0),
         };
         std::future::ready(vec![member]).boxed()
     }
 
-    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<Replaced, ReplaceError>> {
+    fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>> {
         assert_ne!(old, PANICS, "deliberate panic");
         let answer = match old {
             1 if new == UNREACHABLE => Err(ReplaceError::Conflict(format!("Master {new} is unreachable."))),
             1 => {
                 self.replaced.lock().unwrap().push((old, new));
-                Ok(Replaced::Now)
+                Ok(ReplaceOutcome::Replaced)
             }
-            _ if new == 1 => Ok(Replaced::Before),
+            _ if new == 1 => Ok(ReplaceOutcome::AlreadyReplaced),
             _ => Err(ReplaceError::NotAMember(format!("Master {old} is not a member."))),
         };
         std::future::ready(answer).boxed()

@@ -37,7 +37,7 @@ const READ_ONLY: [&str; 12] = [
 ];
 
 /// Whether a field is part of the definition, and not an id, a version or a status.
-pub(super) fn is_content(name: &str) -> bool {
+pub(super) fn is_definition_field(name: &str) -> bool {
     !["id", "version"].contains(&name) && !READ_ONLY.contains(&name)
 }
 

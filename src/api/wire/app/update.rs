@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::super::decode::{AppError, into_map};
 use super::super::reader::Problems;
-use super::definition::{decode_app, is_content, parse_version, read_app};
+use super::definition::{decode_app, is_definition_field, parse_version, read_app};
 use super::{encode, network};
 use crate::domain::{AppId, RunSpec, Timestamp, Violation};
 
@@ -13,7 +13,7 @@ use crate::domain::{AppId, RunSpec, Timestamp, Violation};
 pub struct AppUpdate {
     /// The id in the body.
     pub id: Option<AppId>,
-    /// Rolls back to this version; the body has no other content then.
+    /// Rolls back to this version; the body then has no other field except `id`.
     pub version: Option<Timestamp>,
     pub warnings: Vec<String>,
     body: Map<String, Value>,
@@ -31,10 +31,10 @@ pub fn decode_update(body: &Value) -> Result<AppUpdate, AppError> {
     let warnings = problems.into_warnings()?;
     let body: Map<String, Value> =
         into_map(body.clone()).into_iter().filter(|(_, value)| !value.is_null()).collect();
-    let has_content = body.keys().any(|name| is_content(name));
+    let has_definition_fields = body.keys().any(|name| is_definition_field(name));
     let version = match version {
         Some(Err(message)) => return Err(AppError::NotValid(vec![Violation::new("/version", message)])),
-        Some(Ok(_)) if has_content => {
+        Some(Ok(_)) if has_definition_fields => {
             let message = "The 'version' field may only be combined with the 'id' field.";
             return Err(AppError::NotValid(vec![Violation::new("/", message)]));
         }
@@ -68,12 +68,13 @@ impl AppUpdate {
     /// Everything that is wrong with the merged definition.
     pub fn merge(&self, current: &RunSpec) -> Result<RunSpec, AppError> {
         let mut body = self.body.clone();
-        body.retain(|name, _| is_content(name));
+        body.retain(|name, _| is_definition_field(name));
         if current.pod.is_some() {
             return scale_pod(&body, current);
         }
         let scales = body.get("instances").is_some_and(|count| *count != current.instances);
-        // A body with `placement` may be a definition that a client sends back, with a stale `instances`.
+        // A client that reads a definition and sends it back includes `placement`, and its `instances` may be stale.
+        // Such a body does not count as a request to scale.
         if scales
             && !body.contains_key("placement")
             && let Some(violation) = current.scaling_violation()
@@ -132,7 +133,7 @@ fn replace_artifacts(body: &mut Map<String, Value>, current: &mut Map<String, Va
     }
 }
 
-/// Older clients return `ports` beside or instead of `portDefinitions`. The field that differs from the
+/// Older clients send `ports` in addition to or instead of `portDefinitions`. The field that differs from the
 /// current ports is the one that the client changed.
 fn replace_ports(body: &mut Map<String, Value>, current: &mut Map<String, Value>, spec: &RunSpec) {
     let now: Vec<u64> = spec.service_ports().into_iter().map(u64::from).collect();

@@ -170,7 +170,7 @@ pub fn queue_json(state: &ClusterState) -> Value {
 }
 
 /// What [`run_list_json`] needs to explain why runs wait.
-pub struct Explainer<'a> {
+pub struct ExplainContext<'a> {
     pub ineligible_agents: &'a IneligibleAgents,
     pub strategy: crate::domain::Strategy,
     pub now: Timestamp,
@@ -181,12 +181,13 @@ pub fn run_list_json(
     state: &ClusterState,
     job: &JobId,
     only: Option<&RunId>,
-    explainer: &Explainer<'_>,
+    explain_context: &ExplainContext<'_>,
 ) -> Value {
     let is_wanted = |id: &RunId| only.is_none_or(|only| only == id);
     let active: Vec<&RunRow> = state.active_runs(job).filter(|run| is_wanted(&run.id)).collect();
     let listed = active.iter().rev().take(ACTIVE_LISTED_MAX).enumerate();
-    let active = listed.map(|(at, run)| active_json(state, run, (at < EXPLAINED_MAX).then_some(explainer)));
+    let active =
+        listed.map(|(at, run)| active_json(state, run, (at < EXPLAINED_MAX).then_some(explain_context)));
     let history = state.job_histories.get(job);
     let ended = history.iter().flat_map(|history| history.runs()).filter(|run| is_wanted(&run.id));
     let ended = ended.map(|run| {
@@ -200,13 +201,13 @@ pub fn run_list_json(
     json!({ "job": job.as_str(), "index": state.index, "runs": active.chain(ended).collect::<Vec<_>>() })
 }
 
-fn active_json(state: &ClusterState, run: &RunRow, explainer: Option<&Explainer<'_>>) -> Value {
+fn active_json(state: &ClusterState, run: &RunRow, explain_context: Option<&ExplainContext<'_>>) -> Value {
     let tasks = state.tasks_of_run(run);
     let is_waiting = state.instance_of_run(run).is_some_and(|row| !row.is_live());
     let status = if tasks.is_empty() { "STARTING" } else { "ACTIVE" };
     let mut map = details(&run.id, status, run.created_at, &run.cause, tasks.iter());
-    let reason = explainer.filter(|_| is_waiting).and_then(|explainer| {
-        let Explainer { ineligible_agents, strategy, now } = explainer;
+    let reason = explain_context.filter(|_| is_waiting).and_then(|explain_context| {
+        let ExplainContext { ineligible_agents, strategy, now } = explain_context;
         let retry = run.delay.map(|delay| delay.until()).filter(|until| until > now);
         let last = || run.tasks.back().map(|task| task.message.clone()).unwrap_or_default();
         let retry = retry.map(|until| format!("next attempt at {until}, after: {}", last()));

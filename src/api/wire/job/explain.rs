@@ -2,20 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::Explainer;
+use super::ExplainContext;
 use crate::api::wire::explain::explanation_json;
 use crate::domain::{JobId, RunId};
 use crate::scheduler::explain;
 use crate::state::{ClusterState, JobRow, RunRow};
 
-/// `GET /v1/jobs/{id}/explain`. Explains the run that waits longest, or the run `only`.
+/// `GET /v1/jobs/{id}/explain`. Explains the run `only` if it is given, or else the run that has waited longest.
 pub fn job_explanation_json(
     state: &ClusterState,
     job: &JobRow,
     only: Option<&RunId>,
-    explainer: &Explainer<'_>,
+    explain_context: &ExplainContext<'_>,
 ) -> Value {
-    let Explainer { ineligible_agents, strategy, now } = explainer;
+    let ExplainContext { ineligible_agents, strategy, now } = explain_context;
     let is_waiting = |run: &&RunRow| state.instance_of_run(run).is_some_and(|row| !row.is_live());
     let waiting: Vec<&RunRow> = state.active_runs(&job.id).filter(is_waiting).collect();
     let run = waiting.iter().find(|run| only.is_none_or(|only| run.id == *only));
@@ -31,14 +31,14 @@ pub fn job_explanation_json(
         "waitingRuns": waiting.len(),
         "run": run.map(|run| run.id.as_str()),
         "explanation": explanation,
-        "nextStart": next_start(state, job, explainer),
+        "nextStart": next_start(state, job, explain_context),
     })
 }
 
 /// When or why the next run starts.
-fn next_start(state: &ClusterState, job: &JobRow, explainer: &Explainer<'_>) -> String {
+fn next_start(state: &ClusterState, job: &JobRow, explain_context: &ExplainContext<'_>) -> String {
     if let Some(schedule) = job.schedules.first().map(|row| &row.schedule) {
-        return match schedule.next_after(explainer.now).filter(|_| schedule.enabled) {
+        return match schedule.next_after(explain_context.now).filter(|_| schedule.enabled) {
             Some(next) => format!("at {next}, by its schedule {:?}", schedule.cron),
             None => "on request only, because its schedule is disabled".to_owned(),
         };
@@ -48,7 +48,7 @@ fn next_start(state: &ClusterState, job: &JobRow, explainer: &Explainer<'_>) -> 
     }
     let missing: Vec<&str> = state.unfinished_dependencies(job).map(JobId::as_str).collect();
     if missing.is_empty() {
-        return "after the present run, when all dependencies have succeeded again".to_owned();
+        return "after the current run, when all dependencies have succeeded again".to_owned();
     }
     format!("after the next success of {}", missing.join(", "))
 }

@@ -7,7 +7,7 @@ mod run;
 
 pub use decode::{DecodedJob, decode_job, decode_schedule};
 pub use encode::{
-    Embeds, Explainer, job_json, queue_json, run_json, run_list_json, schedule_json, started_run_json,
+    Embeds, ExplainContext, job_json, queue_json, run_json, run_list_json, schedule_json, started_run_json,
     stopped_run_json,
 };
 pub use explain::job_explanation_json;

@@ -125,7 +125,7 @@ fn agent_conditions_block_new_tasks_and_containers() {
         let applied =
             test_cluster.record(vec![Command::SetAgentConditions { agent: agent.clone(), conditions }]);
         let row = test_cluster.state.agents.get(&agent).unwrap();
-        (applied.events.len(), row.takes_tasks(), row.takes_containers())
+        (applied.events.len(), row.can_run_tasks(), row.can_run_containers())
     };
     let message = || Some("full".to_owned());
     assert_eq!(set(AgentConditions::default()), (0, true, true));

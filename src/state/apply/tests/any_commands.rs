@@ -11,7 +11,7 @@ use crate::state::invariants::broken_invariants;
 use crate::state::{JobContent, PutJob, StartRun};
 
 /// Random numbers that determine one command: its kind and three parameters.
-type Dice = (u8, u8, u8, u8);
+type RandomBytes = (u8, u8, u8, u8);
 
 const AGENTS: [&str; 3] = ["a1", "a2", "a3"];
 const APPS: [&str; 2] = ["/web", "/team/db"];
@@ -53,7 +53,7 @@ fn put_job(state: &ClusterState, a: u8, b: u8, c: u8) -> Command {
 }
 
 /// A command that may or may not fit the state.
-fn command(state: &ClusterState, (kind, a, b, c): Dice) -> Option<Command> {
+fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command> {
     let agent = AgentId::new(pick(&AGENTS, a)?);
     let app = an_app(pick(&APPS, a)?).instances(u32::from(b % 4)).cmd(&format!("{}", c % 3)).any_ports(1);
     let app = if a % 2 == 1 { app.role("team") } else { app };
@@ -203,15 +203,15 @@ proptest! {
     /// One replica decodes every entry, and restarts from a snapshot after entry `restart`.
     #[test]
     fn replicas_stay_consistent_under_random_commands(
-        dice in proptest::collection::vec(any::<Dice>(), 1..120), restart in 0usize..120, step in 0i64..3_000,
+        bytes in proptest::collection::vec(any::<RandomBytes>(), 1..120), restart in 0usize..120, step in 0i64..3_000,
     ) {
         let mut state = ClusterState::default();
         let mut replica = ClusterState::default();
-        for (at, dice) in dice.into_iter().enumerate() {
-            let Some(command) = command(&state, dice) else { continue };
+        for (at, bytes) in bytes.into_iter().enumerate() {
+            let Some(command) = command(&state, bytes) else { continue };
             let index = state.index + 1;
             // The clock of a new leader may be behind.
-            let clock = i64::try_from(at).unwrap() * step - i64::from(dice.3) * 10;
+            let clock = i64::try_from(at).unwrap() * step - i64::from(bytes.3) * 10;
             let entry = LogEntry { at: Timestamp::from_millis(clock), commands: vec![command] };
             let applied = apply(&mut state, index, &entry);
             prop_assert_eq!(broken_invariants(&state), Vec::<String>::new(), "after {:?}", entry);
