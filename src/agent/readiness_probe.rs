@@ -16,7 +16,7 @@ const EARLY_TIME: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Bytes of a response that are shown by the API.
 const BODY_BYTES_MAX: usize = 4 << 10;
-/// What Marathon shows if there is no response.
+/// HTTP status that is reported if the task does not respond, as in Marathon.
 const NO_RESPONSE: u16 = 504;
 
 /// Sends requests to the task until one of them succeeds, and reports each result.

@@ -61,7 +61,7 @@ pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
         None if job.len() == SHORT_ID_CHARS && job.chars().all(|c| c.is_ascii_hexdigit()) => {
             format!("if this is an instance, 'platformd restart {job}' replaces it")
         }
-        None => "'platformd ps' lists all".to_owned(),
+        None => "'platformd ps' lists all apps".to_owned(),
     };
     ExitError::new(exit_code::FAILED, format!("app {app} not found; {advice}"))
 }

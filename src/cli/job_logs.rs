@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::http::{MasterClient, encode_segment, get_stream};
-use super::jobs::{POLL_INTERVAL, ask};
+use super::jobs::{POLL_INTERVAL, send_job_request};
 use super::logs::{eprint, print_rest, print_stream, query};
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
@@ -35,7 +35,7 @@ pub(super) async fn logs(
     range: &LogRange,
 ) -> Result<(), ExitError> {
     let only = run.map(|run| format!("?run={}", encode_segment(run))).unwrap_or_default();
-    let history = ask(master, Method::GET, job, &format!("/history{only}"), None).await?;
+    let history = send_job_request(master, Method::GET, job, &format!("/history{only}"), None).await?;
     let failed = |text: String| Err(ExitError::new(exit_code::FAILED, text));
     let Some(found) = rows(&history, "runs").next() else {
         return failed(match run {
@@ -83,7 +83,7 @@ pub(super) async fn follow(
     let mut attempts_left = ATTEMPTS_AFTER_END;
     let path = format!("/history?run={}", encode_segment(id));
     loop {
-        let history = match ask(master, Method::GET, job, &path, None).await {
+        let history = match send_job_request(master, Method::GET, job, &path, None).await {
             Ok(history) => history,
             // Masters may elect another leader meanwhile.
             Err(_) if failing_since.get_or_insert_with(Instant::now).elapsed() < MASTER_TIMEOUT => {

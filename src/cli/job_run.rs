@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::client::print;
 use super::http::{MasterClient, encode_segment, send_change};
 use super::job_logs::follow;
-use super::jobs::{ask, path, result_of};
+use super::jobs::{path, result_of, send_job_request};
 use super::logs::eprint;
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
@@ -42,9 +42,9 @@ async fn interrupted() {
 }
 
 /// The runs on all hosts that were created together with `started`, if the job runs on every agent.
-async fn pinned_runs(master: &MasterClient, job: &str, started: &Value) -> Result<Vec<Value>, ExitError> {
+async fn per_host_runs(master: &MasterClient, job: &str, started: &Value) -> Result<Vec<Value>, ExitError> {
     let created_at = |run: &Value| Timestamp::parse(str_at(run, "createdAt"));
-    let history = ask(master, Method::GET, job, "/history", None).await?;
+    let history = send_job_request(master, Method::GET, job, "/history", None).await?;
     let runs = rows(&history, "runs").filter(|run| run.get("host").is_some());
     Ok(runs.filter(|run| created_at(run) == created_at(started)).cloned().collect())
 }
@@ -60,7 +60,7 @@ async fn follow_all(master: &MasterClient, job: &str, started: &Value) -> Result
     let mut followed = BTreeSet::from([id.to_owned()]);
     // One response lists a limited number of runs.
     loop {
-        let mut runs = pinned_runs(master, job, started).await?;
+        let mut runs = per_host_runs(master, job, started).await?;
         runs.retain(|run| followed.insert(str_at(run, "id").to_owned()));
         if runs.is_empty() {
             return results.into_iter().reduce(Result::and).unwrap_or_else(|| outcome(&first));
@@ -71,7 +71,8 @@ async fn follow_all(master: &MasterClient, job: &str, started: &Value) -> Result
     }
 }
 
-/// Prints and returns the outcome of a pinned run; `None` if later runs with the same outcome replaced it in the history.
+/// Prints and returns the outcome of the run on one host. `None` if the history no longer has the run, because later runs
+/// with the same outcome displaced it.
 fn report(run: &Value) -> Option<Result<(), ExitError>> {
     let (host, result) = (run.get("host")?.as_str()?, outcome(run));
     eprint(&match result {
@@ -82,14 +83,14 @@ fn report(run: &Value) -> Option<Result<(), ExitError>> {
 }
 
 async fn stop_all(master: &MasterClient, job: &str, started: &Value) -> Result<(), ExitError> {
-    let mut runs = pinned_runs(master, job, started).await?;
+    let mut runs = per_host_runs(master, job, started).await?;
     if runs.is_empty() {
         runs.push(started.clone());
     }
     let mut result = Ok(());
     for run in runs.iter().filter(|run| str_at(run, "endedAt").is_empty()) {
         let path = format!("/runs/{}/actions/stop", encode_segment(str_at(run, "id")));
-        result = result.and(ask(master, Method::POST, job, &path, None).await.map(drop));
+        result = result.and(send_job_request(master, Method::POST, job, &path, None).await.map(drop));
     }
     result
 }

@@ -294,7 +294,7 @@ pub(super) fn path(job: &str, rest: &str) -> String {
 }
 
 /// Sends a request about a job.
-pub(super) async fn ask(
+pub(super) async fn send_job_request(
     master: &MasterClient,
     method: Method,
     job: &str,
@@ -338,7 +338,7 @@ async fn create(master: &MasterClient, job: &Value) -> Result<(), ExitError> {
 }
 
 async fn delete(master: &MasterClient, name: &str) -> Result<(), ExitError> {
-    ask(master, Method::DELETE, name, "?stopCurrentJobRuns=true", None).await.map(drop)
+    send_job_request(master, Method::DELETE, name, "?stopCurrentJobRuns=true", None).await.map(drop)
 }
 
 async fn list(master: &MasterClient, output: OutputFormat) -> Result<(), ExitError> {
@@ -382,7 +382,7 @@ fn last_run(job: &Value, now: Timestamp) -> String {
 }
 
 async fn history(master: &MasterClient, name: &str, output: OutputFormat) -> Result<(), ExitError> {
-    let history = ask(master, Method::GET, name, "/history", None).await?;
+    let history = send_job_request(master, Method::GET, name, "/history", None).await?;
     if output == OutputFormat::Json {
         return print(&format!("{history:#}\n"));
     }
@@ -449,15 +449,15 @@ async fn schedule_job(
         false => (Method::PUT, format!("/v0/scheduled-jobs/{}", encode_segment(name))),
     };
     send_request(master, method, &path, Some(job)).await?;
-    let schedules = ask(master, Method::GET, name, "/schedules", None).await?;
+    let schedules = send_job_request(master, Method::GET, name, "/schedules", None).await?;
     print(&format!("{name}: next run at {}\n", text(&schedules, "/0/nextRunAt").replace("+0000", "Z")))
 }
 
 async fn remove_schedule(master: &MasterClient, name: &str) -> Result<(), ExitError> {
-    let existing = ask(master, Method::GET, name, "/schedules", None).await?;
+    let existing = send_job_request(master, Method::GET, name, "/schedules", None).await?;
     for schedule in existing.as_array().into_iter().flatten() {
         let path = format!("/schedules/{}", encode_segment(str_at(schedule, "id")));
-        ask(master, Method::DELETE, name, &path, None).await?;
+        send_job_request(master, Method::DELETE, name, &path, None).await?;
     }
     print(&format!("{name}: runs on request only\n"))
 }
@@ -491,7 +491,7 @@ async fn stop(master: &MasterClient, name: &str, run: Option<String>) -> Result<
     let runs = match run {
         Some(run) => vec![run],
         None => {
-            let active = ask(master, Method::GET, name, "/runs", None).await?;
+            let active = send_job_request(master, Method::GET, name, "/runs", None).await?;
             active.as_array().into_iter().flatten().map(|run| text(run, "/id")).collect()
         }
     };
@@ -500,7 +500,7 @@ async fn stop(master: &MasterClient, name: &str, run: Option<String>) -> Result<
     }
     for run in runs {
         let path = format!("/runs/{}/actions/stop", encode_segment(&run));
-        ask(master, Method::POST, name, &path, None).await?;
+        send_job_request(master, Method::POST, name, &path, None).await?;
         print(&format!("{name}: run {run} stopped\n"))?;
     }
     Ok(())

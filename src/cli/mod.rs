@@ -223,7 +223,7 @@ enum Agents {
         /// Ids or host names of the agents
         #[arg(required = true, value_name = "AGENT")]
         agents: Vec<String>,
-        /// Also if they had tasks or persistent volumes: other agents replace the tasks, and volumes start empty
+        /// Remove agents even if they had tasks or persistent volumes; tasks restart elsewhere, with empty volumes
         #[arg(long)]
         force: bool,
     },
@@ -290,8 +290,8 @@ pub struct DrainFlags {
     /// Ids or host names of the agents
     #[arg(required = true, value_name = "AGENT")]
     pub agents: Vec<String>,
-    /// Stop tasks that are still there after this time, such as 30m or 1h, or 'never' [default: that of a running drain,
-    /// or never]
+    /// Stop tasks that are still there after this time, such as 30m or 1h, or 'never' [default: the deadline of a drain
+    /// in progress, or never]
     #[arg(long, value_name = "TIME", value_parser = drain::parse_deadline, allow_hyphen_values = true)]
     pub deadline: Option<drain::Deadline>,
     /// Show progress until no task is left on the agents
@@ -302,7 +302,7 @@ pub struct DrainFlags {
 /// Changes to simulate. Each flag may be repeated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct WhatIfFlags {
-    /// Lose the agent with this id or host name
+    /// Simulate the loss of the agent with this id or host name
     #[arg(long, value_name = "AGENT")]
     pub lose: Vec<String>,
     /// Drain the agent with this id or host name
@@ -371,13 +371,13 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
     {
         return Ok(Command::Shim { dir: PathBuf::from(dir) });
     }
-    other_tools::add_list(&mut arguments);
+    other_tools::add_default_list_subcommand(&mut arguments);
     let matches = command().try_get_matches_from(&arguments);
     let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
     let parsed =
         parsed.map_err(|error| other_tools::usage_error(arguments.get(1..).unwrap_or_default(), &error))?;
     let file = match parsed.command {
-        // Must start even if the file has become invalid.
+        // The proxy must start even if the file has become invalid.
         CliCommand::Proxy(_) => SettingsFile::default(),
         _ => SettingsFile::load(parsed.config.as_deref())?,
     };
@@ -579,7 +579,7 @@ mod tests {
         let ports = [PortFlag { service: Some(8080), port: 80 }, PortFlag { service: None, port: 443 }];
         assert_eq!((flags.instances, flags.port.as_slice()), (3, ports.as_slice()));
         assert!(parse_line("run nginx -p 80/tcp").unwrap_err().message.contains("such as 80 or 8080:80"));
-        // Without a hint to pass the flag as a value.
+        // The message omits clap's hint to pass the unknown flag as a value.
         let unknown = parse_line("scale web --replicas 3").unwrap_err();
         assert!(unknown.message.starts_with("Usage: platformd scale <APP> <INSTANCES>"), "{unknown}");
     }

@@ -56,7 +56,7 @@ const EQUIVALENTS: [(&str, &str); 42] = [
 const LISTS: [&str; 4] = ["agents", "members", "job", "kv"];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
-pub(super) fn add_list(arguments: &mut Vec<OsString>) {
+pub(super) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {
     let is_list = arguments.get(1).is_some_and(|command| LISTS.iter().any(|list| command == list));
     let is_flag =
         |next: &OsString| next.as_encoded_bytes().starts_with(b"-") && next != "--help" && next != "-h";

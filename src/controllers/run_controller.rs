@@ -20,7 +20,7 @@ const THROTTLE_FACTOR: u32 = 19;
 /// Shorter pauses are skipped, so that passes under about 5 ms are not throttled.
 const THROTTLE_MIN: Duration = Duration::from_millis(100);
 
-/// Limits the delay until a change is processed.
+/// Longest pause after a pass. It bounds how long a change waits to be processed.
 const THROTTLE_MAX: Duration = Duration::from_secs(2);
 
 enum Wake {
@@ -41,7 +41,7 @@ pub(super) async fn run_controller(
     loop {
         applied.borrow_and_update();
         wake.borrow_and_update();
-        let (started_at, proposing) = (Instant::now(), store.time_proposing());
+        let (started_at, time_proposing_before) = (Instant::now(), store.time_proposing());
         let result = tokio::select! {
             biased;
             () = ended.cancelled() => return,
@@ -59,12 +59,13 @@ pub(super) async fn run_controller(
                 Some(Instant::now())
             }
         };
-        let computed = started_at.elapsed().saturating_sub(store.time_proposing().saturating_sub(proposing));
+        let compute_time =
+            started_at.elapsed().saturating_sub(store.time_proposing().saturating_sub(time_proposing_before));
         let retries = failures.max(store.consecutive_noops());
         if retries > 0 && back_off(retries, &ended).await {
             return;
         }
-        if controller.scans_everything() && throttle(computed, &ended).await {
+        if controller.scans_everything() && throttle(compute_time, &ended).await {
             return;
         }
         match next_wake(&mut applied, &mut wake, next_check_at, &ended).await {
@@ -102,7 +103,7 @@ async fn back_off(retries: u32, ended: &CancellationToken) -> bool {
 }
 
 /// Returns whether the term ended during the wait.
-async fn throttle(computed: Duration, ended: &CancellationToken) -> bool {
-    let throttle = computed.saturating_mul(THROTTLE_FACTOR).min(THROTTLE_MAX);
+async fn throttle(compute_time: Duration, ended: &CancellationToken) -> bool {
+    let throttle = compute_time.saturating_mul(THROTTLE_FACTOR).min(THROTTLE_MAX);
     throttle >= THROTTLE_MIN && tokio::time::timeout(throttle, ended.cancelled()).await.is_ok()
 }

@@ -158,6 +158,11 @@ impl Cluster {
         self.advance_with(time, true).await;
     }
 
+    /// Advances all clocks in steps while agents report no changes of their tasks.
+    async fn advance_without_agent_updates(&mut self, time: Duration) {
+        self.advance_with(time, false).await;
+    }
+
     async fn advance_with(&mut self, time: Duration, apply_agent_updates: bool) {
         let mut left = time;
         while !left.is_zero() {

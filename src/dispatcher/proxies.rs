@@ -11,7 +11,7 @@ use crate::domain::{AgentId, TaskId};
 use crate::protocol::{ClosedPort, Fence, RoutesApplied};
 use crate::state::{AgentRow, ClusterState, Table};
 
-/// Maximum number of closed ports that are stored per agent.
+/// Maximum number of closed ports (service ports on which a proxy cannot listen) that are stored per agent.
 const CLOSED_PORTS_MAX: usize = 1_000;
 
 const REASON_CHARS_MAX: usize = 300;
@@ -30,13 +30,13 @@ struct Reports {
     applied: BTreeSet<(u64, AgentId)>,
     /// Number of awaited proxies with open requests to a task that left their table.
     busy: BTreeMap<TaskId, usize>,
-    /// The agents from which `Proxy::is_awaited` was determined.
+    /// The agents table as it was when `Proxy::is_awaited` was last updated.
     agents: Table<AgentId, AgentRow>,
 }
 
 #[derive(Default)]
 struct Proxy {
-    /// Whether stops of instances wait for it: its agent is recorded as reachable.
+    /// Whether a draining instance must wait for this proxy before it stops. True while the proxy's agent is reachable.
     is_awaited: bool,
     /// State index of its table; 0 before the first report.
     applied: u64,

@@ -39,7 +39,7 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failure to accept a connection or to read a packet.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Tasks that answer UDP queries.
+/// Number of Tokio tasks that answer UDP queries.
 const UDP_TASKS: usize = 2;
 
 /// Returns the current catalog.
@@ -101,7 +101,7 @@ impl RunningServer {
                 received = self.server.udp.recv_from(&mut buffer) => received,
                 () = shutdown.cancelled() => return,
             };
-            // For example the error of an earlier response that the client refused.
+            // A receive can fail, for example, with an ICMP error that an earlier response caused.
             let Ok((length, client)) = received else {
                 sleep(RETRY_DELAY).await;
                 continue;

@@ -231,7 +231,7 @@ fn check_ports(spec: &RunSpec, violations: &mut Violations) {
     let names = definitions.iter().filter_map(|definition| definition.name.as_deref());
     violations.require(are_distinct(names), "/portDefinitions", "Port names must be unique.");
     for (at, definition) in definitions.iter().enumerate() {
-        check_port_name(definition.name.as_deref(), &format!("/portDefinitions({at})/name"), violations);
+        check_dns_label(definition.name.as_deref(), &format!("/portDefinitions({at})/name"), violations);
     }
     let Some(container) = &spec.container else { return };
     let mappings = &container.port_mappings;
@@ -249,7 +249,7 @@ fn check_ports(spec: &RunSpec, violations: &mut Violations) {
         .collect();
     for (at, mapping) in mappings.iter().enumerate() {
         let path = format!("/container/portMappings({at})");
-        check_port_name(mapping.name.as_deref(), &format!("{path}/name"), violations);
+        check_dns_label(mapping.name.as_deref(), &format!("{path}/name"), violations);
         if !mapping.network_names.iter().all(|name| networks.contains(name.as_str())) {
             let known: Vec<&str> = networks.iter().copied().collect();
             violations.add(format!("{path}/networkNames"), format!("is not one of ({})", known.join(",")));
@@ -258,7 +258,7 @@ fn check_ports(spec: &RunSpec, violations: &mut Violations) {
 }
 
 /// `^[a-z0-9]([-a-z0-9]*[a-z0-9])?$`.
-fn check_port_name(name: Option<&str>, path: &str, violations: &mut Violations) {
+fn check_dns_label(name: Option<&str>, path: &str, violations: &mut Violations) {
     let Some(name) = name else { return };
     let is_good = !name.is_empty()
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')

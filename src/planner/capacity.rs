@@ -22,7 +22,7 @@ pub(super) struct Counts {
 pub(super) struct Bounds {
     /// Desired number of instances; above 0.
     pub(super) target: u32,
-    /// No healthy instance is stopped if fewer would be left.
+    /// Minimum number of healthy instances that must remain after a stop.
     pub(super) min_healthy: u32,
     /// No instance is created beyond this total.
     pub(super) max_instances: u32,
@@ -47,8 +47,8 @@ impl Bounds {
         self.max_instances > self.target || self.min_healthy >= self.target
     }
 
-    /// The bounds for relocations. Replacements start first, unless the app forbids more than its number of instances
-    /// but allows fewer; then old instances stop first, as in its upgrades.
+    /// The bounds for relocations. Replacements start first if the strategy [allows a surge](Self::allows_surge).
+    /// Otherwise old instances stop first, as in an upgrade.
     pub(super) fn for_relocation(self) -> Self {
         let min_healthy = if self.allows_surge() { self.target } else { self.min_healthy };
         Self { min_healthy, ..self }
@@ -72,7 +72,7 @@ impl Bounds {
 
 /// How many old instances to stop and new ones to start now.
 ///
-/// Keeps `min_healthy`, provided that the caller stops instances first that do not serve. A stopping
+/// Keeps `min_healthy`, provided that the caller first stops the instances that do not serve. A stopping
 /// instance counts towards `max_instances` until its task has ended.
 ///
 /// Unlike Marathon, stops one unhealthy old instance if unhealthy ones use up `max_instances`. Marathon

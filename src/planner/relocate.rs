@@ -31,7 +31,7 @@ pub(super) fn relocate(
         return None;
     }
     let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let serves = state.capacity_of(app);
+    let serves = state.counts_as_capacity(app);
     let counts = Counts {
         old: count(&relocating),
         old_healthy: to_u32(relocating.iter().filter(|row| is_considered_healthy(state, row)).count()),

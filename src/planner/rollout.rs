@@ -22,7 +22,8 @@ const REPLACED: &str = "replaced by a newer version";
 const NO_ROOM: &str =
     "the agents have no room for a second set of instances, so old ones are replaced in batches";
 
-/// Instances of an app that count towards its number, during an upgrade.
+/// Numbers of old and new instances of an app during an upgrade. Includes only those that count towards the desired
+/// number of instances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RolloutCounts {
     pub new: u32,
@@ -30,13 +31,13 @@ pub struct RolloutCounts {
     pub new_ready: u32,
     /// Old instances that serve requests.
     pub old_serving: u32,
-    /// When the next new instance becomes ready, if that depends on time alone.
+    /// When the next new instance becomes ready merely by having run for long enough.
     next_ready_at: Option<Timestamp>,
 }
 
 pub fn rollout_counts(state: &ClusterState, app: &AppId, now: Timestamp) -> RolloutCounts {
-    let serves = state.capacity_of(app);
-    let listens = state.app_instances(app).any(was_ready);
+    let serves = state.counts_as_capacity(app);
+    let app_listens = state.app_instances(app).any(was_ready);
     let mut counts = RolloutCounts::default();
     for row in state.app_instances(app).filter(|row| row.is_counted()) {
         if state.is_outdated(row) {
@@ -44,7 +45,7 @@ pub fn rollout_counts(state: &ClusterState, app: &AppId, now: Timestamp) -> Roll
             continue;
         }
         counts.new += 1;
-        match ready_at(state, row, listens) {
+        match ready_at(state, row, app_listens) {
             Some(at) if at <= now => counts.new_ready += 1,
             Some(at) => counts.next_ready_at = Some(counts.next_ready_at.map_or(at, |other| other.min(at))),
             None => {}
@@ -57,10 +58,10 @@ fn was_ready(row: &InstanceRow) -> bool {
     row.task.as_ref().is_some_and(|task| task.ready_at.is_some())
 }
 
-/// When an instance of the new version is ready. `None` if that does not depend on time alone.
+/// The time at which an instance of the new version became ready, or will. `None` if that time is not known yet.
 ///
 /// An app that never listens on its ports is never reported as ready. Its instances only have to run for some time.
-fn ready_at(state: &ClusterState, row: &InstanceRow, listens: bool) -> Option<Timestamp> {
+fn ready_at(state: &ClusterState, row: &InstanceRow, app_listens: bool) -> Option<Timestamp> {
     let task = row.task.as_ref().filter(|_| state.serves(row))?;
     if task.status.ready {
         return task.ready_at;
@@ -68,7 +69,7 @@ fn ready_at(state: &ClusterState, row: &InstanceRow, listens: bool) -> Option<Ti
     let spec = &state.app_version_of(row)?.spec;
     let min_ready = spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
     let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
-    (!listens && !has_checks).then(|| task.started_at.map(|at| at.plus(min_ready)))?
+    (!app_listens && !has_checks).then(|| task.started_at.map(|at| at.plus(min_ready)))?
 }
 
 impl StepPlanner<'_> {
@@ -96,8 +97,8 @@ impl StepPlanner<'_> {
             self.create(app, app_version.spec.instances.saturating_sub(counts.new));
         }
         let is_due = match rollout.phase {
-            RolloutPhase::Starting => self.has_started(app, app_version, counts),
-            // A set that has lost instances is completed first. If that takes too long, the upgrade fails.
+            RolloutPhase::Starting => self.advance_start_phase(app, app_version, counts),
+            // If new instances were lost, wait for their replacements. If that takes too long, the upgrade fails.
             _ if counts.new_ready < required_ready(self.deployment, app_version, counts) => false,
             phase => {
                 let options = app_version.spec.upgrade.options;
@@ -148,12 +149,11 @@ impl StepPlanner<'_> {
         self.decommission(app, unused, Some(app_version.spec.instances), REPLACED);
     }
 
-    /// Whether enough new instances are ready to get requests.
-    fn has_started(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
+    /// Starts the first batch of a rolling upgrade. Returns whether enough new instances are ready to get requests.
+    fn advance_start_phase(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         if app_version.spec.upgrade.is_blue_green() {
             return counts.new_ready >= required_ready(self.deployment, app_version, counts);
         }
-        // The first batch of a rolling upgrade.
         let is_waiting = self.replace_batch(app, app_version, RolloutCounts { new_ready: 0, ..counts });
         !is_waiting && counts.new > 0 && counts.new_ready == counts.new
     }
@@ -198,7 +198,7 @@ impl StepPlanner<'_> {
         // With `everyAgent`, the old instance must stop before its replacement starts on the same agent.
         let bounds = if app_version.spec.is_on_every_agent() { bounds.for_restart() } else { bounds };
         let batch = next_batch(batch_counts, bounds);
-        let to_stop = select_replaced(state, app_version, &old, batch.stop, state.capacity_of(app));
+        let to_stop = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
         let is_waiting = batch.stop + batch.start > 0 || !app_instances.stopping.is_empty();
         let obsolete = obsolete.into_iter().map(|row| row.id.clone()).collect();
         self.decommission(app, obsolete, Some(bounds.min_healthy), REPLACED);
@@ -237,7 +237,7 @@ impl StepPlanner<'_> {
             new_ready: counts.new_ready,
         };
         let batch = next_batch(batch_counts, bounds);
-        let to_restart = select_replaced(state, app_version, &old, batch.stop, state.capacity_of(app));
+        let to_restart = select_replaced(state, app_version, &old, batch.stop, state.counts_as_capacity(app));
         let tasks = to_restart.iter().filter_map(|id| state.instances.get(id)?.task.as_ref());
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
         if !tasks.is_empty() {
@@ -312,7 +312,7 @@ fn next_phase(
     advance_to(deployment, rollout, app_version, to, traffic)
 }
 
-/// New instances get requests beside the old ones.
+/// Advances to [`RolloutPhase::Replacing`], with requests going to both old and new instances.
 fn replace_in_batches(
     deployment: &DeploymentRow,
     rollout: &Rollout,

@@ -206,7 +206,7 @@ fn report(cluster: &mut TestCluster, id: &InstanceId, ready: bool) {
 /// Instances of `/web` that serve, and how many must.
 fn capacity(state: &ClusterState) -> (u32, u32) {
     let app = AppId::parse("/web").unwrap();
-    let serves = state.capacity_of(&app);
+    let serves = state.counts_as_capacity(&app);
     let serving = state.app_instances(&app).filter(|row| serves(row)).count();
     let min = state
         .current(&app)

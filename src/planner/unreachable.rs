@@ -66,9 +66,11 @@ impl UnreachableInstances {
         due <= now
     }
 
-    /// Restores a returned instance if fewer than `target` others serve; its replacement is then removed as
-    /// surplus. One that does not serve is restored only if the app has fewer than `target` instances, and one of an
-    /// earlier version only during an upgrade, which replaces it.
+    /// Restores or stops the instances whose agent has reconnected.
+    ///
+    /// * A serving instance is restored if fewer than `target` others serve. Its replacement is then removed as surplus.
+    /// * An instance that does not serve is restored only if the app has fewer than `target` instances.
+    /// * An outdated instance is restored only during an upgrade, which then replaces it.
     fn add_returned(&mut self, state: &ClusterState, app_instances: &AppInstances<'_>, target: u32) {
         let Some(first) = app_instances.reconnected.first() else { return };
         // The replacement needs the same agent, so the returned instance has to stop first.
@@ -79,12 +81,12 @@ impl UnreachableInstances {
         let mut surplus = Vec::new();
         let mut serving = app_instances.counted.iter().filter(|row| serves(state, row)).count();
         let mut counted = app_instances.counted.len();
-        let has_capacity = state.capacity_of(&first.app);
-        let mut capacity = app_instances.counted.iter().filter(|row| has_capacity(row)).count();
+        let counts_as_capacity = state.counts_as_capacity(&first.app);
+        let mut capacity = app_instances.counted.iter().filter(|row| counts_as_capacity(row)).count();
         for row in &app_instances.reconnected {
             let is_serving = serves(state, row);
-            // During an upgrade, others may serve but get no requests yet.
-            let is_capacity_needed = has_capacity(row) && capacity < target;
+            // During an upgrade, new instances may be able to serve but get no requests yet, so they are not capacity.
+            let is_capacity_needed = counts_as_capacity(row) && capacity < target;
             let is_needed =
                 is_capacity_needed || if is_serving { serving < target } else { counted < target };
             let is_upgrading = || state.apps.get(&row.app).is_some_and(|app| app.rollout.is_some());
@@ -100,7 +102,7 @@ impl UnreachableInstances {
                 continue;
             }
             serving += usize::from(is_serving);
-            capacity += usize::from(has_capacity(row));
+            capacity += usize::from(counts_as_capacity(row));
             counted += 1;
             self.restored.push(row.id.clone());
         }

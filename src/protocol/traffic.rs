@@ -1,4 +1,4 @@
-//! What a proxy reports to the agent of its host, and what masters learn of it.
+//! What a proxy reports to the agent of its host, and the part of it that agents pass on to masters.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct ProxyReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub services: Vec<ServiceTraffic>,
-    /// Times until instances responded, for all service ports that the proxy has had.
+    /// Response times of instances, over all current and removed service ports.
     pub durations: DurationHistogram,
 }
 
@@ -38,7 +38,7 @@ pub struct ServiceTraffic {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurationHistogram {
-    /// Upper bounds in microseconds, each with the number of values above the previous bound.
+    /// Pairs of an upper bound in microseconds and the number of values in that bucket. The counts are not cumulative.
     pub buckets: Vec<(u64, u64)>,
     /// Number of values above the last bound.
     pub beyond: u64,
@@ -48,8 +48,9 @@ pub struct DurationHistogram {
 /// Requests that one proxy has forwarded within the last seconds, by app. Agents send it to masters in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentTraffic {
-    /// Several agents on a host have the same proxy.
+    /// Identifies the proxy, because several agents on one host share it.
     pub proxy: String,
+    /// Length of the measured period.
     pub millis: u64,
     pub apps: Vec<AppTraffic>,
 }
@@ -67,7 +68,7 @@ pub struct AppTraffic {
 }
 
 impl DurationHistogram {
-    /// Both must have the same bounds, or no values.
+    /// Both histograms must have the same bucket bounds, unless one has no buckets.
     pub fn add(&mut self, other: &Self) {
         if self.buckets.is_empty() {
             self.buckets.clone_from(&other.buckets);
@@ -78,7 +79,7 @@ impl DurationHistogram {
         self.sum_micros += other.sum_micros;
     }
 
-    /// Estimates the time within which a share of the values lies. `None` without values.
+    /// Estimates a quantile, such as the 99th percentile for a `share` of 0.99. `None` if the histogram is empty.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let as_f64 = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
         let total: u64 = self.buckets.iter().map(|(_, count)| count).sum::<u64>() + self.beyond;

@@ -2,7 +2,7 @@
 //!
 //! A new proxy connects to the old proxy's handover socket. It gets the listeners and the routing table, and accepts
 //! connections from then on. The old proxy closes each of its connections after the next response. Until all of them have
-//! ended, it gets every table from the new proxy ([`Predecessor`]), which merges the reports of both.
+//! ended, it gets every table from the new proxy ([`PreviousProxy`]), which merges the reports of both.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -27,7 +27,7 @@ use crate::env;
 use crate::protocol::{ProxyReport, Routes, RoutesApplied};
 use crate::transport::Connection;
 
-/// For each step of a handover.
+/// Timeout for each step of a handover.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Descriptors per message. The kernel allows 253.
 const LISTENERS_PER_MESSAGE_MAX: usize = 64;
@@ -72,15 +72,15 @@ fn send_listeners(next: StdUnixStream, listeners: &[Arc<TcpListener>]) -> io::Re
 }
 
 /// What a proxy gets from the one that it replaces.
-pub struct Inheritance {
+pub struct Handover {
     pub listeners: Vec<TcpListener>,
     pub routes: Routes,
     connection: Connection,
 }
 
-impl Inheritance {
-    /// `None` if no proxy runs.
-    pub async fn claim(control_socket: &Path) -> io::Result<Option<Self>> {
+impl Handover {
+    /// Receives the listeners and the routing table of the running proxy. `None` if no proxy runs.
+    pub async fn receive(control_socket: &Path) -> io::Result<Option<Self>> {
         let Ok(previous) = UnixStream::connect(socket_path(control_socket)).await else { return Ok(None) };
         let previous = previous.into_std()?;
         let (previous, listeners) = env::blocking(move || receive_listeners(previous)).await?;
@@ -90,15 +90,15 @@ impl Inheritance {
         Ok(Some(Self { listeners, routes, connection }))
     }
 
-    /// Call it when this proxy accepts connections. Afterwards the previous one does not.
-    pub async fn confirm(mut self) -> io::Result<Predecessor> {
+    /// Tells the previous proxy to stop accepting connections. Call it once this proxy accepts them.
+    pub async fn confirm(mut self) -> io::Result<PreviousProxy> {
         timeout(STEP_TIMEOUT, self.connection.send(&self.routes)).await??;
         let report = timeout(STEP_TIMEOUT, self.connection.receive::<ProxyReport>()).await??;
         let report = report.ok_or(io::ErrorKind::UnexpectedEof)?.routes;
         let (routes, unsent) = mpsc::channel(ROUTES_MAX);
         let (reports, latest_report) = watch::channel(report);
         env::spawn(exchange(self.connection, unsent, reports));
-        Ok(Predecessor { routes, report: latest_report })
+        Ok(PreviousProxy { routes, report: latest_report })
     }
 }
 
@@ -127,13 +127,13 @@ fn receive_listeners(previous: StdUnixStream) -> io::Result<(StdUnixStream, Vec<
 }
 
 /// The previous proxy, while it has connections.
-pub struct Predecessor {
+pub struct PreviousProxy {
     routes: mpsc::Sender<Routes>,
     report: watch::Receiver<RoutesApplied>,
 }
 
-impl Predecessor {
-    /// Passes a table on.
+impl PreviousProxy {
+    /// Forwards a routing table to the previous proxy.
     pub async fn apply(&self, routes: Routes) {
         // Fails when the process has ended.
         let _ = self.routes.send(routes).await;
@@ -144,8 +144,8 @@ impl Predecessor {
         self.report.changed().await.is_ok()
     }
 
-    /// The report of both proxies.
-    pub fn join(&self, mut report: RoutesApplied) -> RoutesApplied {
+    /// Merges the latest report of the previous proxy into `report`, which is this proxy's.
+    pub fn merge_reports(&self, mut report: RoutesApplied) -> RoutesApplied {
         let previous = self.report.borrow();
         if let (Some(ours), Some(theirs)) = (&report.fence, &previous.fence)
             && !theirs.is_at_least(ours)

@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use self::handover::{Inheritance, Predecessor};
+use self::handover::{Handover, PreviousProxy};
 use self::table::RoutingTable;
 use self::workers::Workers;
 use crate::env;
@@ -84,7 +84,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     let connections_max = env::open_files::client_connections_max().min(CONNECTIONS_MAX);
     let workers = Workers::start(listen, connections_max).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers);
-    let mut predecessor = take_over(socket, &mut table).await.map_err(ProxyError::Handover)?;
+    let mut previous_proxy = take_over(socket, &mut table).await.map_err(ProxyError::Handover)?;
     let agents = control::bind(socket)?;
     let successors = control::bind(&handover::socket_path(socket))?;
     let socket_id = control::socket_id(socket);
@@ -95,7 +95,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     let mut cleanup = interval(CLEANUP_INTERVAL);
     cleanup.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut retry_at = Instant::now() + BIND_RETRY_INTERVAL;
-    tracing::info!(%listen, socket = %socket.display(), replaces = predecessor.is_some(), "proxy started");
+    tracing::info!(%listen, socket = %socket.display(), replaces = previous_proxy.is_some(), "proxy started");
 
     let mut stop = pin!(stop);
     loop {
@@ -103,22 +103,22 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
         tokio::select! {
             () = stop.as_mut() => break,
             Some(routes) = received.recv() => {
-                if let Some(predecessor) = &predecessor {
-                    predecessor.apply(routes.clone()).await;
+                if let Some(previous_proxy) = &previous_proxy {
+                    previous_proxy.apply(routes.clone()).await;
                 }
                 table.apply(routes).await;
                 // Each table gets a response, even if it changes nothing.
                 must_respond = true;
             }
             () = table.drained() => {}
-            is_running = changed(&mut predecessor) => {
+            is_running = changed(&mut previous_proxy) => {
                 if !is_running {
                     tracing::info!("the previous proxy has ended");
-                    predecessor = None;
+                    previous_proxy = None;
                 }
             }
             Ok((stream, _)) = successors.accept(), if successor.is_none() => {
-                let Some((listeners, inherited)) = table.inheritance() else { break };
+                let Some((listeners, inherited)) = table.handover_state() else { break };
                 match handover::hand_over(stream, listeners, inherited).await {
                     Ok(connection) => {
                         tracing::info!("another proxy has taken over");
@@ -135,7 +135,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
                     // The successor has ended, so no more routing tables arrive.
                     Some(successor) if successor.connection.is_finished() => break,
                     Some(successor) if successor.since.elapsed() > REPLACED_TIME_MAX => break,
-                    Some(_) if predecessor.is_none() && table.connections() == 0 => break,
+                    Some(_) if previous_proxy.is_none() && table.connections() == 0 => break,
                     None if !control::is_same_socket(socket, socket_id) => {
                         tracing::info!("the socket was removed, so no agent can find this proxy");
                         break;
@@ -151,8 +151,8 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
             }
         }
         let own = table.report();
-        let joint = match &predecessor {
-            Some(predecessor) => predecessor.join(own),
+        let joint = match &previous_proxy {
+            Some(previous_proxy) => previous_proxy.merge_reports(own),
             None => own,
         };
         reports.send_if_modified(|report| replace(&mut report.routes, joint) || must_respond);
@@ -181,16 +181,16 @@ struct Successor {
 }
 
 /// Takes the service ports over from a proxy that uses the same socket.
-async fn take_over(socket: &Path, table: &mut RoutingTable) -> io::Result<Option<Predecessor>> {
-    let Some(mut inheritance) = Inheritance::claim(socket).await? else { return Ok(None) };
-    table.inherit(std::mem::take(&mut inheritance.listeners), inheritance.routes.clone()).await;
-    inheritance.confirm().await.map(Some)
+async fn take_over(socket: &Path, table: &mut RoutingTable) -> io::Result<Option<PreviousProxy>> {
+    let Some(mut received) = Handover::receive(socket).await? else { return Ok(None) };
+    table.inherit(std::mem::take(&mut received.listeners), received.routes.clone()).await;
+    received.confirm().await.map(Some)
 }
 
 /// Waits until the previous proxy has reported. Returns `false` when it has ended.
-async fn changed(predecessor: &mut Option<Predecessor>) -> bool {
-    match predecessor {
-        Some(predecessor) => predecessor.changed().await,
+async fn changed(previous_proxy: &mut Option<PreviousProxy>) -> bool {
+    match previous_proxy {
+        Some(previous_proxy) => previous_proxy.changed().await,
         None => pending().await,
     }
 }

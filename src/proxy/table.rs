@@ -31,11 +31,11 @@ pub struct RoutingTable {
     ports: BTreeMap<u16, ServicePort>,
     /// Instances that left the table and had open requests when last checked.
     draining: Vec<Arc<Upstream>>,
-    /// Notified when an instance has no open requests any more.
+    /// Notified when a draining instance has no open requests any more.
     drained: Arc<Notify>,
     /// Parent of all [`Service::closed`].
     closed: CancellationToken,
-    /// Another proxy listens on the service ports.
+    /// Set once a newer proxy has taken over the service ports.
     is_replaced: Arc<AtomicBool>,
     /// Response times of service ports that were removed.
     earlier_durations: DurationHistogram,
@@ -51,7 +51,7 @@ enum PortState {
     Open(Listeners),
     Closed {
         reason: String,
-        /// Whether the process that uses the port has been searched.
+        /// Whether the proxy has already looked up which process uses the port.
         was_searched: bool,
     },
 }
@@ -70,7 +70,8 @@ impl RoutingTable {
         }
     }
 
-    /// Applies a table of the agent unless a newer one is in use. Ignores incremental changes before the first full table.
+    /// Applies a table that the agent sent, unless a newer one is in use. Ignores incremental changes before the first full
+    /// table.
     pub async fn apply(&mut self, routes: Routes) {
         let is_next = self.fence.as_ref().is_none_or(|fence| routes.fence.is_at_least(fence));
         let is_other_cluster = self.fence.as_ref().is_some_and(|fence| fence.cluster != routes.fence.cluster);
@@ -158,7 +159,7 @@ impl RoutingTable {
         self.draining.extend(upstreams.into_values());
     }
 
-    /// Completes when an instance has no open requests any more.
+    /// Completes when a draining instance has no open requests any more.
     pub async fn drained(&self) {
         self.drained.notified().await;
     }
@@ -212,8 +213,8 @@ impl RoutingTable {
         self.workers.inherit(Vec::new());
     }
 
-    /// What the next proxy inherits. `None` before the first table.
-    pub fn inheritance(&self) -> Option<(Vec<Arc<TcpListener>>, Routes)> {
+    /// The listeners and routes to hand over to the next proxy. `None` before the first table.
+    pub fn handover_state(&self) -> Option<(Vec<Arc<TcpListener>>, Routes)> {
         let (mut listeners, mut services) = (Vec::new(), Vec::new());
         for (service_port, port) in &self.ports {
             if let PortState::Open(open) = &port.state {

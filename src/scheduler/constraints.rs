@@ -124,7 +124,7 @@ impl ConstraintSet {
     }
 
     /// Whether a constraint depends on which instance was placed first.
-    pub(super) fn depends_on_first(&self) -> bool {
+    pub(super) fn depends_on_first_instance(&self) -> bool {
         self.0.iter().any(|constraint| matches!(constraint.predicate, Predicate::Cluster(None)))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::free_capacity::FreeCapacity;
 use super::requirements::Requirements;
-use super::{PlacementIndex, Reason, SchedulingView, feasibility};
+use super::{PlacementIndex, RejectionReason, SchedulingView, feasibility};
 use crate::domain::{AppId, InstanceId, SpecVersion, Timestamp};
 use crate::state::Placement;
 
@@ -57,7 +57,7 @@ pub struct PendingApp {
     pub backing_off_until: Option<Timestamp>,
     /// Number of agents by the first reason why they were rejected. Empty while the app backs off, and in the
     /// reports of a [`PlacementIndex`], which does not check every agent.
-    pub rejections: BTreeMap<Reason, u32>,
+    pub rejections: BTreeMap<RejectionReason, u32>,
 }
 
 /// Runs [`PlacementIndex::cycle`] with a new index, and counts why agents are rejected. The cost grows with the

@@ -2,20 +2,23 @@
 
 use super::free_capacity::AgentCapacity;
 use super::requirements::Requirements;
-use super::{Reason, ports};
+use super::{RejectionReason, ports};
 
-/// Checks the requirements in the order of [`Reason`] and returns the first that is not met.
-pub(super) fn check(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> Result<(), Reason> {
+/// Checks the requirements in the order of [`RejectionReason`] and returns the first that is not met.
+pub(super) fn check(
+    requirements: &Requirements,
+    capacity: &AgentCapacity<'_>,
+) -> Result<(), RejectionReason> {
     let available = capacity.available_to(&requirements.accepted);
-    let checks: [(bool, Reason); 8] = [
-        (!is_reserved_for_others(requirements, capacity), Reason::UnfulfilledRole),
-        (satisfies_constraints(requirements, capacity), Reason::UnfulfilledConstraint),
-        (!capacity.is_excluded, Reason::AgentMaintenance),
-        (available.cpus >= requirements.cpus, Reason::InsufficientCpus),
-        (available.mem >= requirements.mem, Reason::InsufficientMemory),
-        (available.disk >= requirements.disk, Reason::InsufficientDisk),
-        (available.gpus >= requirements.gpus, Reason::InsufficientGpus),
-        (ports::fit(&requirements.ports, &available.ports), Reason::InsufficientPorts),
+    let checks: [(bool, RejectionReason); 8] = [
+        (!is_reserved_for_others(requirements, capacity), RejectionReason::UnfulfilledRole),
+        (satisfies_constraints(requirements, capacity), RejectionReason::UnfulfilledConstraint),
+        (!capacity.is_excluded, RejectionReason::AgentMaintenance),
+        (available.cpus >= requirements.cpus, RejectionReason::InsufficientCpus),
+        (available.mem >= requirements.mem, RejectionReason::InsufficientMemory),
+        (available.disk >= requirements.disk, RejectionReason::InsufficientDisk),
+        (available.gpus >= requirements.gpus, RejectionReason::InsufficientGpus),
+        (ports::fit(&requirements.ports, &available.ports), RejectionReason::InsufficientPorts),
     ];
     checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, reason)| Err(reason))
 }

@@ -37,7 +37,7 @@ pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};
 pub use misplaced::{load, misplaced, share};
 pub use offer_funnel::{Funnel, ReasonCount, UnusedOffer, funnel};
 pub use offers::{Offers, WithheldOffer, make_offers};
-pub use rejection::Reason;
+pub use rejection::RejectionReason;
 pub use scorer::ScoreComponent;
 pub use view::{
     IneligibleAgents, IneligibleReason, SchedulingView, agent_status, drain_status, draining_agents,

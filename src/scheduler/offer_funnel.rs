@@ -1,13 +1,13 @@
 //! Counts why offers do not fit an app, for Marathon's `/v2/queue`.
 //!
-//! Each offer is counted under its first reason, in the order of [`Reason::ALL`].
+//! Each offer is counted under its first reason, in the order of [`RejectionReason::ALL`].
 
 use std::collections::BTreeMap;
 
 use super::free_capacity::FreeCapacity;
 use super::offers::offer_of;
 use super::requirements::Requirements;
-use super::{IneligibleAgents, Reason, SchedulingView, feasibility};
+use super::{IneligibleAgents, RejectionReason, SchedulingView, feasibility};
 use crate::domain::{AppId, AppVersion, Offer};
 use crate::state::ClusterState;
 
@@ -26,7 +26,7 @@ pub struct Funnel {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReasonCount {
-    pub reason: Reason,
+    pub reason: RejectionReason,
     /// Number of offers that do not fit for this reason.
     pub declined: u32,
     /// Number of offers without an earlier reason.
@@ -36,7 +36,7 @@ pub struct ReasonCount {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnusedOffer {
     pub offer: Offer,
-    pub reason: Reason,
+    pub reason: RejectionReason,
 }
 
 /// Checks every offer for one more instance of an app, and lists at most `unused_max` that do not fit.
@@ -50,7 +50,7 @@ pub fn funnel(
     let requirements = Requirements::of(state, pending_app_version(state, app)?);
     let cluster = FreeCapacity::of(&SchedulingView::without(state, ineligible_agents));
     let mut unused = Vec::new();
-    let mut declined: BTreeMap<Reason, u32> = BTreeMap::new();
+    let mut declined: BTreeMap<RejectionReason, u32> = BTreeMap::new();
     for capacity in &cluster.agents {
         let Err(reason) = feasibility::check(&requirements, capacity) else { continue };
         *declined.entry(reason).or_default() += 1;
@@ -60,13 +60,13 @@ pub fn funnel(
     }
     let processed = u32::try_from(cluster.agents.len()).unwrap_or(u32::MAX);
     let mut left = processed;
-    let count = |reason: Reason| {
+    let count = |reason: RejectionReason| {
         let declined = declined.get(&reason).copied().unwrap_or(0);
         let count = ReasonCount { reason, declined, processed: left };
         left = left.saturating_sub(declined);
         count
     };
-    let summary = Reason::ALL.into_iter().map(count).collect();
+    let summary = RejectionReason::ALL.into_iter().map(count).collect();
     Some(Funnel { processed, suitable: left, summary, unused })
 }
 
@@ -101,8 +101,12 @@ mod tests {
         let declined: Vec<(u32, u32)> = funnel.summary.iter().map(|c| (c.declined, c.processed)).collect();
         let expected = [(0, 4), (1, 4), (0, 3), (0, 3), (2, 3), (0, 1), (0, 1), (0, 1), (0, 1), (0, 1)];
         assert_eq!(declined, expected);
-        let reasons: Vec<Reason> = funnel.unused.iter().map(|unused| unused.reason).collect();
-        let expected = [Reason::UnfulfilledConstraint, Reason::InsufficientCpus, Reason::InsufficientCpus];
+        let reasons: Vec<RejectionReason> = funnel.unused.iter().map(|unused| unused.reason).collect();
+        let expected = [
+            RejectionReason::UnfulfilledConstraint,
+            RejectionReason::InsufficientCpus,
+            RejectionReason::InsufficientCpus,
+        ];
         assert_eq!(reasons, expected);
     }
 
@@ -110,9 +114,9 @@ mod tests {
     fn counts_reserved_resources_as_role_rejection() {
         let mut cluster = TestCluster::default();
         cluster.record(vec![
-            an_agent("a1").cpus(4.0).keep("db", 2.0, 64.0, None).register(),
+            an_agent("a1").cpus(4.0).reserve("db", 2.0, 64.0, None).register(),
             an_agent("a2").cpus(2.0).register(),
-            an_agent("a3").ports(31_000, 31_003).keep("db", 0.0, 0.0, Some((31_000, 31_002))).register(),
+            an_agent("a3").ports(31_000, 31_003).reserve("db", 0.0, 0.0, Some((31_000, 31_002))).register(),
             an_agent("a4").cpus(9.0).register(),
         ]);
         let app = an_app("/web").cpus(3.0).any_ports(2);
@@ -122,7 +126,10 @@ mod tests {
         let app = an_app("/db/one").role("db").accepts(&["db"]).cpus(2.0);
         cluster.put(&app);
         let of_db = funnel(&cluster.state, &app.id(), &IneligibleAgents::new(), ALL).unwrap();
-        assert_eq!((of_db.summary[0].reason, of_db.summary[0].declined), (Reason::UnfulfilledRole, 3));
+        assert_eq!(
+            (of_db.summary[0].reason, of_db.summary[0].declined),
+            (RejectionReason::UnfulfilledRole, 3)
+        );
     }
 
     #[test]
@@ -134,7 +141,7 @@ mod tests {
             IneligibleAgents::from([(AgentId::new("a2"), IneligibleReason::NotReconnected)]);
         let funnel = funnel(&cluster.state, &app.id(), &ineligible_agents, ALL).unwrap();
         assert_eq!((funnel.processed, funnel.suitable), (2, 1));
-        assert_eq!(funnel.unused[0].reason, Reason::AgentMaintenance);
+        assert_eq!(funnel.unused[0].reason, RejectionReason::AgentMaintenance);
     }
 
     #[test]

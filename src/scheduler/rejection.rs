@@ -2,8 +2,8 @@
 
 /// In the order in which they are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// Too much is reserved for roles that the app does not accept.
+pub enum RejectionReason {
+    /// Enough resources are free, but too many of them are reserved for roles that the app does not accept.
     UnfulfilledRole,
     /// A constraint does not hold, or the app needs an image and the agent runs no containers.
     UnfulfilledConstraint,
@@ -20,7 +20,7 @@ pub enum Reason {
     DeclinedScarceResources,
 }
 
-impl Reason {
+impl RejectionReason {
     pub const ALL: [Self; 10] = [
         Self::UnfulfilledRole,
         Self::UnfulfilledConstraint,

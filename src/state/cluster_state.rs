@@ -242,15 +242,15 @@ impl ClusterState {
         })
     }
 
-    /// Tells which instances count as capacity when others stop: those that [can serve](Self::can_serve) and get
-    /// requests.
-    pub fn capacity_of<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
+    /// Returns a predicate for the instances that count as capacity when others stop: those that
+    /// [can serve](Self::can_serve) and get requests.
+    pub fn counts_as_capacity<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
         let can_serve = self.can_serve(app);
         move |instance| can_serve(instance) && self.has_traffic(instance)
     }
 
-    /// Tells which instances could serve requests now. If a proxy forwards requests to instances of the app, an instance
-    /// must also be ready.
+    /// Returns a predicate for the instances that could serve requests now. If a proxy forwards requests to instances of
+    /// the app, an instance must also be ready.
     pub fn can_serve<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
         let mut instances = self.app_instances(app);
         let ready = instances.find(|row| self.has_proxies() && row.is_ready());

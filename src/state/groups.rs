@@ -15,7 +15,7 @@ use crate::domain::{AppId, GroupSettings, ROOT_GROUP, SpecVersion};
 /// Versions of groups that can be shown and restored. Source: Marathon's `zk_max_versions`.
 const GROUP_VERSIONS_KEPT: usize = 50;
 
-/// What one change altered.
+/// The changes of apps and groups that produced one version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupVersionRow {
     pub apps: Vec<AppChangeRecord>,
@@ -56,7 +56,8 @@ impl EarlierGroups {
         apps
     }
 
-    /// A group and its subgroups with their settings. Lacks groups that existed only through their apps.
+    /// A group and its subgroups with their settings. Omits implicit groups, which had no row and existed only because
+    /// they contained apps.
     pub fn groups(&self, state: &ClusterState, group: &str) -> BTreeMap<String, GroupSettings> {
         let current = state.stored_groups(group);
         let mut groups: BTreeMap<String, GroupSettings> =
@@ -77,7 +78,7 @@ impl ClusterState {
         &'a self,
         group: &'a str,
     ) -> impl Iterator<Item = (&'a String, &'a GroupSettings)> {
-        // Paths such as `/a-b` are between `/a` and `/a/b`.
+        // The group is looked up separately from its subgroups, because paths such as `/a-b` sort between `/a` and `/a/b`.
         let own = self.groups.key(group).zip(self.groups.get(group)).into_iter();
         let start = format!("{}/", group.trim_end_matches('/'));
         let rows = self.groups.range_from(start.as_str());
@@ -141,7 +142,7 @@ impl ClusterState {
         Some(earlier)
     }
 
-    /// Changes groups and records the change for earlier versions.
+    /// Applies changes of groups and records them under `version`, so that earlier versions can be reconstructed.
     pub(super) fn record_group_version(
         &mut self,
         version: SpecVersion,

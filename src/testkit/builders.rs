@@ -386,7 +386,7 @@ impl AgentBuilder {
     }
 
     /// Reserves CPUs, MiB of memory and ports for a role.
-    pub fn keep(mut self, role: &str, cpus: f64, mem: f64, ports: Option<(u16, u16)>) -> Self {
+    pub fn reserve(mut self, role: &str, cpus: f64, mem: f64, ports: Option<(u16, u16)>) -> Self {
         let part = Resources {
             cpus: Scalar::from_f64(cpus).unwrap(),
             mem: Scalar::from_f64(mem).unwrap(),

@@ -40,9 +40,9 @@ pub struct Fetcher {
     /// Parent directory of the tasks' directories.
     pub tasks: PathBuf,
     pub cache: PathBuf,
-    /// Limits which files of the agent a task can get.
+    /// Directories on the agent from which a task may fetch local files.
     pub allowed_dirs: Vec<PathBuf>,
-    /// One lock per cached artifact that is being downloaded, so that this happens once.
+    /// One lock per cached artifact that is being downloaded, so that it is downloaded only once.
     pub downloads: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
 
@@ -124,7 +124,7 @@ impl Fetcher {
         if !artifact.extract || artifact.executable || !is_archive(name) {
             return Ok(());
         }
-        // The tools are safe only in an empty directory: they follow links that an earlier archive has left.
+        // Extract into an empty directory, because tar and unzip would follow symlinks from an earlier archive.
         let extracted = sandbox.with_file_name(EXTRACTED);
         task_dir::remove(&extracted).map_err(|error| error.to_string())?;
         fs::create_dir(&extracted).map_err(|error| error.to_string())?;
@@ -375,12 +375,12 @@ mod tests {
         (url, requests)
     }
 
-    struct Fetching {
+    struct TestFetcher {
         dir: tempfile::TempDir,
         fetcher: Arc<Fetcher>,
     }
 
-    impl Fetching {
+    impl TestFetcher {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let path = |name: &str| dir.path().canonicalize().unwrap().join(name);
@@ -415,75 +415,76 @@ mod tests {
     #[tokio::test]
     async fn downloads_files_with_mode_and_path() {
         let (url, _) = serve(b"#!/bin/sh\nexit 0\n");
-        let fetching = Fetching::new();
+        let test_fetcher = TestFetcher::new();
         let script = Artifact {
             executable: true,
             dest_path: Some("bin/run".into()),
             ..artifact(format!("{url}/run.sh?token=a"))
         };
-        let sandbox = fetching.fetch("a", vec![script, artifact(format!("{url}/notes.txt"))]).await.unwrap();
+        let sandbox =
+            test_fetcher.fetch("a", vec![script, artifact(format!("{url}/notes.txt"))]).await.unwrap();
         assert!(Command::new(sandbox.join("bin/run")).status().unwrap().success());
         assert_eq!(fs::metadata(sandbox.join("notes.txt")).unwrap().permissions().mode() & 0o777, 0o644);
     }
 
     #[tokio::test]
     async fn extracts_archives_from_allowed_directories() {
-        let fetching = Fetching::new();
-        let allowed = fetching.dir.path().canonicalize().unwrap().join("allowed");
+        let test_fetcher = TestFetcher::new();
+        let allowed = test_fetcher.dir.path().canonicalize().unwrap().join("allowed");
         fs::write(allowed.join("page"), "hello").unwrap();
         let archive = allowed.join("site.tar.gz");
         run(Command::new("tar").arg("-czf").arg(&archive).arg("-C").arg(&allowed).arg("page")).unwrap();
         let uri = format!("file://{}", archive.display());
-        let sandbox = fetching.fetch("a", vec![artifact(uri.clone())]).await.unwrap();
+        let sandbox = test_fetcher.fetch("a", vec![artifact(uri.clone())]).await.unwrap();
         assert_eq!(fs::read_to_string(sandbox.join("page")).unwrap(), "hello");
         let whole = Artifact { extract: false, ..artifact(uri) };
-        assert!(!fetching.fetch("b", vec![whole]).await.unwrap().join("page").exists());
-        let refused = fetching.fetch("c", vec![artifact("/etc/passwd".into())]).await.unwrap_err();
+        assert!(!test_fetcher.fetch("b", vec![whole]).await.unwrap().join("page").exists());
+        let refused = test_fetcher.fetch("c", vec![artifact("/etc/passwd".into())]).await.unwrap_err();
         assert!(refused.contains("--allow host-volumes=/etc/passwd"), "{refused}");
         std::os::unix::fs::symlink("/etc/passwd", allowed.join("link")).unwrap();
         let link = artifact(allowed.join("link").display().to_string());
-        assert!(fetching.fetch("d", vec![link]).await.is_err(), "a link leads out of the directory");
+        assert!(test_fetcher.fetch("d", vec![link]).await.is_err(), "a link leads out of the directory");
     }
 
     #[tokio::test]
     async fn downloads_cached_artifact_once() {
         let (url, requests) = serve(b"data");
-        let fetching = Fetching::new();
+        let test_fetcher = TestFetcher::new();
         for task in ["a", "b"] {
             let cached = Artifact { cache: true, ..artifact(format!("{url}/data")) };
-            let sandbox = fetching.fetch(task, vec![cached]).await.unwrap();
+            let sandbox = test_fetcher.fetch(task, vec![cached]).await.unwrap();
             assert_eq!(fs::read(sandbox.join("data")).unwrap(), b"data");
         }
         assert_eq!(requests.load(Ordering::SeqCst), 1);
-        evict(&fetching.fetcher.cache, 4);
-        assert_eq!(fs::read_dir(&fetching.fetcher.cache).unwrap().count(), 1);
-        evict(&fetching.fetcher.cache, 3);
-        assert_eq!(fs::read_dir(&fetching.fetcher.cache).unwrap().count(), 0);
+        evict(&test_fetcher.fetcher.cache, 4);
+        assert_eq!(fs::read_dir(&test_fetcher.fetcher.cache).unwrap().count(), 1);
+        evict(&test_fetcher.fetcher.cache, 3);
+        assert_eq!(fs::read_dir(&test_fetcher.fetcher.cache).unwrap().count(), 0);
     }
 
     #[tokio::test]
     async fn reports_failed_download_like_mesos_without_credentials() {
         let (url, _) = serve(b"");
         let uri = format!("{}/missing?token=secret", url.replace("http://", "http://user:password@"));
-        let error = Fetching::new().fetch("a", vec![artifact(uri)]).await.unwrap_err();
+        let error = TestFetcher::new().fetch("a", vec![artifact(uri)]).await.unwrap_err();
         assert!(error.starts_with("Failed to fetch all URIs for container 'a': "), "{error}");
         assert!(error.contains("404") && !error.contains("secret") && !error.contains("password"), "{error}");
     }
 
     #[tokio::test]
     async fn writes_nothing_through_links_of_earlier_archive() {
-        let (fetching, outside) = (Fetching::new(), tempfile::tempdir().unwrap());
+        let (test_fetcher, outside) = (TestFetcher::new(), tempfile::tempdir().unwrap());
         let script = format!("ln -s {0} dir; ln -s {0}/new file; tar -cf $0 .", outside.path().display());
-        let links = fetching.create("links.tar", &script);
-        let file = fetching.create("file", "echo a > $0");
+        let links = test_fetcher.create("links.tar", &script);
+        let file = test_fetcher.create("file", "echo a > $0");
         for (task, second, is_accepted) in [
             ("a", Artifact { dest_path: Some("dir/new".into()), ..file.clone() }, false),
-            ("b", fetching.create("b.tar", "mkdir dir; touch dir/new; tar -cf $0 dir/new"), false),
-            ("c", fetching.create("file.gz", "echo a | gzip > $0"), true),
+            ("b", test_fetcher.create("b.tar", "mkdir dir; touch dir/new; tar -cf $0 dir/new"), false),
+            ("c", test_fetcher.create("file.gz", "echo a | gzip > $0"), true),
             ("d", Artifact { cache: true, ..file.clone() }, true),
             ("e", file, true),
         ] {
-            let fetched = fetching.fetch(task, vec![links.clone(), second]).await;
+            let fetched = test_fetcher.fetch(task, vec![links.clone(), second]).await;
             assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0, "{task}");
             let content = fetched.map(|sandbox| fs::read_to_string(sandbox.join("file")).unwrap());
             assert_eq!(content.as_deref().ok(), is_accepted.then_some("a\n"), "{task}: {content:?}");
@@ -492,14 +493,15 @@ mod tests {
 
     #[tokio::test]
     async fn merges_archives_without_setuid_bits_and_special_files() {
-        let fetching = Fetching::new();
-        let first = fetching.create("a.tar", "mkdir -m 700 bin; touch bin/a; chmod 4700 bin/a; tar -cf $0 .");
-        let second = fetching.create("b.tar", "mkdir bin; ln -s a bin/b; tar -cf $0 .");
-        let sandbox = fetching.fetch("a", vec![first, second]).await.unwrap();
+        let test_fetcher = TestFetcher::new();
+        let first =
+            test_fetcher.create("a.tar", "mkdir -m 700 bin; touch bin/a; chmod 4700 bin/a; tar -cf $0 .");
+        let second = test_fetcher.create("b.tar", "mkdir bin; ln -s a bin/b; tar -cf $0 .");
+        let sandbox = test_fetcher.fetch("a", vec![first, second]).await.unwrap();
         for path in ["bin", "bin/b"] {
             assert_eq!(sandbox.join(path).metadata().unwrap().permissions().mode() & 0o7777, 0o700, "{path}");
         }
-        let pipe = fetching.create("c.tar", "mkfifo pipe; tar -cf $0 .");
-        assert!(fetching.fetch("b", vec![pipe]).await.unwrap_err().contains("is a device or a pipe"));
+        let pipe = test_fetcher.create("c.tar", "mkfifo pipe; tar -cf $0 .");
+        assert!(test_fetcher.fetch("b", vec![pipe]).await.unwrap_err().contains("is a device or a pipe"));
     }
 }

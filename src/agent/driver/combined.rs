@@ -85,9 +85,14 @@ impl CombinedDriver {
     }
 
     #[cfg(not(feature = "sim"))]
-    fn or_kept(&self, handle: &TaskHandle, range: OutputRange, output: OutputStream) -> OutputStream {
+    fn with_kept_fallback(
+        &self,
+        handle: &TaskHandle,
+        range: OutputRange,
+        output: OutputStream,
+    ) -> OutputStream {
         match &self.ended_output {
-            Some(kept) => kept.clone().or_kept(handle.task.clone(), range, output),
+            Some(kept) => kept.clone().with_kept_fallback(handle.task.clone(), range, output),
             None => output,
         }
     }
@@ -122,7 +127,7 @@ impl CombinedDriver {
     }
 
     #[cfg(feature = "sim")]
-    fn or_kept(&self, _: &TaskHandle, _: OutputRange, output: OutputStream) -> OutputStream {
+    fn with_kept_fallback(&self, _: &TaskHandle, _: OutputRange, output: OutputStream) -> OutputStream {
         output
     }
 
@@ -242,7 +247,7 @@ impl TaskDriver for CombinedDriver {
             let (driver, resolved) = self.resolve(handle)?;
             match driver.output(&resolved, range).await {
                 Err(DriverError::Missing) => self.kept_output(handle, range).await,
-                result => result.map(|output| self.or_kept(handle, range, output)),
+                result => result.map(|output| self.with_kept_fallback(handle, range, output)),
             }
         }
         .boxed()

@@ -16,13 +16,13 @@ use super::{OutputLine, OutputRange, OutputStream};
 use crate::domain::{TaskId, Timestamp};
 use crate::env;
 
-/// Latest tasks of each app whose output is deleted last.
+/// The output of this many latest tasks of each app never expires, and is deleted last when a limit is exceeded.
 const TASKS_PER_APP: usize = 5;
 /// Age at which the output of other tasks is deleted.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Tasks whose output is kept. More would make each deletion slow.
+/// Maximum number of tasks whose output is kept. More would make each deletion slow.
 const TASKS_MAX: usize = 10_000;
-/// Bytes that are kept of each task: the last ones.
+/// Number of bytes that are kept from the end of each task's output.
 const TASK_BYTES_MAX: usize = 1 << 20;
 /// Size of the parts in which the output is collected.
 const PART_BYTES: usize = 64 << 10;
@@ -94,8 +94,13 @@ impl KeptOutput {
         Ok(lines)
     }
 
-    /// Returns `output`, or what is kept if the container was removed before the engine could send its output.
-    pub(super) fn or_kept(self, task: TaskId, range: OutputRange, output: OutputStream) -> OutputStream {
+    /// Returns `output`, or the kept output if the container was removed before Docker could send any.
+    pub(super) fn with_kept_fallback(
+        self,
+        task: TaskId,
+        range: OutputRange,
+        output: OutputStream,
+    ) -> OutputStream {
         let mut output = output.fuse();
         let parts = async move {
             let first = output.next().await;
@@ -193,7 +198,7 @@ fn decode(text: &Bytes) -> Vec<OutputLine> {
     text.split_inclusive(|byte| *byte == b'\n').filter_map(decode_line).collect()
 }
 
-/// `team_web` of `team_web.instance-<uuid>._app.1`
+/// The app in the name of a task's file: `team_web` for `team_web.instance-<uuid>._app.1`.
 fn app_part(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.split(".instance-").next().unwrap_or_default().to_owned()
@@ -256,7 +261,7 @@ mod tests {
         let (task, unknown, lines) = (a_task("web", 1), a_task("web", 2), vec![line(10, "kept\n")]);
         kept.save(&task, stream(lines.clone())).await.unwrap();
         let check = async |task: &TaskId, output: OutputStream| {
-            let output = kept.clone().or_kept(task.clone(), OutputRange::default(), output);
+            let output = kept.clone().with_kept_fallback(task.clone(), OutputRange::default(), output);
             output.map(|part| part.map_err(|error| error.to_string())).collect::<Vec<_>>().await
         };
         let failed = || futures_util::stream::iter([Err(io::Error::other("no such container"))]).boxed();

@@ -80,7 +80,8 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// Sends TERM to the task, and KILL after `grace`. Returns before the task ends. Succeeds if it has already ended.
     fn stop<'a>(&'a self, handle: &'a TaskHandle, grace: Duration) -> BoxFuture<'a, Result<(), DriverError>>;
 
-    /// Rewrites the task's files that come from the key-value store with the values in `launch`, and sends HUP to its main process.
+    /// Rewrites the task's files that come from the key-value store with the values in `launch`, and sends HUP to its
+    /// main process.
     fn reload<'a>(
         &'a self,
         _handle: &'a TaskHandle,

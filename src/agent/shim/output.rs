@@ -1,7 +1,7 @@
 //! Copies a task's output to files and rotates them.
 //!
-//! Drops output while the disk is full, so that the task does not block on a full pipe. A file of marks beside each
-//! output file records when each chunk was written.
+//! Drops output while the disk is full, so that the task does not block on a full pipe. Next to each output file, a
+//! `.marks` file records the time and offset of each chunk (a `Mark`).
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -67,7 +67,7 @@ fn create(path: &Path) -> io::Result<File> {
 
 pub(crate) const MARK_BYTES: usize = 16;
 
-/// Time at which the output from `offset` was written.
+/// Timestamp of the chunk that starts at byte `offset` of the output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     /// Milliseconds since 1970.
@@ -125,7 +125,7 @@ impl RotatingFile {
         self.write_at(SystemClock.now_millis(), bytes);
     }
 
-    /// Writes output of the time `at`, in milliseconds since 1970.
+    /// Writes output that the task produced at time `at`, in milliseconds since 1970.
     pub(crate) fn write_at(&mut self, at: i64, bytes: &[u8]) {
         let chunk_max = usize::try_from(self.bytes_max).unwrap_or(usize::MAX).max(1);
         bytes.chunks(chunk_max).for_each(|chunk| self.write_or_drop(at, chunk));

@@ -104,6 +104,6 @@ fn deployment_json(state: &ClusterState, id: &DeploymentId, now: Timestamp) -> O
 }
 
 fn missing(id: &str) -> ApiError {
-    let message = format!("deployment '{id}' neither runs nor is one of the latest that have ended");
+    let message = format!("deployment '{id}' is not running and has not ended recently");
     ApiError::new(StatusCode::NOT_FOUND, message)
 }

@@ -123,7 +123,7 @@ pub(in crate::api) async fn show(
         || "/v1/usage".to_owned(),
         |app| format!("/v1/usage?app={}", utf8_percent_encode(app, NON_ALPHANUMERIC)),
     );
-    let requests: Vec<_> = agents.map(|agent| ask(agent, path.clone(), headers.clone())).collect();
+    let requests: Vec<_> = agents.map(|agent| query_agent(agent, path.clone(), headers.clone())).collect();
     let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
     let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
     let mut apps: BTreeMap<AppId, Sum> = BTreeMap::new();
@@ -192,7 +192,7 @@ pub(in crate::api) async fn show(
     Ok((StatusCode::OK, Json(body)).into_response())
 }
 
-async fn ask(
+async fn query_agent(
     agent: Arc<AgentInfo>,
     path: String,
     headers: HeaderMap,

@@ -100,7 +100,7 @@ mod tests {
         };
         let declined = [0, 0, 0, 0, 1, 1, 0, 0, 0, 0];
         let processed = [2, 2, 2, 2, 2, 1, 0, 0, 0, 0];
-        let reasons = crate::scheduler::Reason::ALL.iter().zip(declined).zip(processed);
+        let reasons = crate::scheduler::RejectionReason::ALL.iter().zip(declined).zip(processed);
         let rejections: Value = reasons
             .map(|((reason, declined), processed)| {
                 json!({"reason": reason.as_str(), "declined": declined, "processed": processed})

@@ -16,7 +16,7 @@ async fn draining_with_dns_ttl(ttl: Duration) -> (Cluster, TaskId) {
     cluster.advance(SECOND).await;
     let (_, task) = cluster.tasks("/web").remove(0);
     cluster.deploy(&app.instances(0));
-    cluster.advance_with(SECOND, false).await;
+    cluster.advance_without_agent_updates(SECOND).await;
     (cluster, task.id)
 }
 
@@ -35,14 +35,14 @@ fn report(cluster: &Cluster, proxies: &Proxies, index: u64, busy: &[TaskId]) {
 async fn stops_instance_when_proxies_have_finished_its_requests() {
     let (mut cluster, task) = draining().await;
     let drained_at = cluster.state().task(&task).unwrap().1.drain.as_ref().unwrap().index;
-    cluster.advance_with(60 * SECOND, false).await;
+    cluster.advance_without_agent_updates(60 * SECOND).await;
     assert!(!is_stopped(&cluster, &task), "no report of the proxy");
     let proxies = Arc::clone(&cluster.proxies);
     report(&cluster, &proxies, drained_at - 1, &[]);
-    cluster.advance_with(SECOND, false).await;
+    cluster.advance_without_agent_updates(SECOND).await;
     assert!(!is_stopped(&cluster, &task), "an older table");
     report(&cluster, &proxies, drained_at, &[]);
-    cluster.advance_with(STEP, false).await;
+    cluster.advance_without_agent_updates(STEP).await;
     assert!(is_stopped(&cluster, &task));
     cluster.advance(SECOND).await;
     assert!(cluster.state().instances.is_empty());
@@ -54,9 +54,9 @@ async fn instance_serves_while_clients_may_remember_its_address() {
     let (mut cluster, task) = draining_with_dns_ttl(5 * SECOND).await;
     let proxies = Arc::clone(&cluster.proxies);
     report(&cluster, &proxies, cluster.state().index, &[]);
-    cluster.advance_with(3 * SECOND, false).await;
+    cluster.advance_without_agent_updates(3 * SECOND).await;
     assert!(!is_stopped(&cluster, &task));
-    cluster.advance_with(2 * SECOND, false).await;
+    cluster.advance_without_agent_updates(2 * SECOND).await;
     assert!(is_stopped(&cluster, &task));
     cluster.stop().await;
 }
@@ -66,9 +66,9 @@ async fn stops_busy_instance_after_timeout() {
     let (mut cluster, task) = draining().await;
     let proxies = Arc::clone(&cluster.proxies);
     report(&cluster, &proxies, cluster.state().index, std::slice::from_ref(&task));
-    cluster.advance_with(8 * SECOND, false).await;
+    cluster.advance_without_agent_updates(8 * SECOND).await;
     assert!(!is_stopped(&cluster, &task));
-    cluster.advance_with(2 * SECOND, false).await;
+    cluster.advance_without_agent_updates(2 * SECOND).await;
     assert!(is_stopped(&cluster, &task));
     cluster.stop().await;
 }
@@ -77,9 +77,9 @@ async fn stops_busy_instance_after_timeout() {
 async fn stops_instance_when_only_proxy_becomes_unreachable() {
     let (mut cluster, task) = draining().await;
     cluster.silence("a1");
-    cluster.advance_with(5 * SECOND, false).await;
+    cluster.advance_without_agent_updates(5 * SECOND).await;
     assert!(!is_stopped(&cluster, &task));
-    cluster.advance_with(7 * SECOND, false).await;
+    cluster.advance_without_agent_updates(7 * SECOND).await;
     assert!(!cluster.is_registered("a1") && is_stopped(&cluster, &task));
     cluster.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Violations, app, are_distinct, check_port_name};
+use super::{Violations, app, are_distinct, check_dns_label};
 use crate::domain::{
     AppId, Container, ContainerKind, ContainerSpec, DockerImage, PodSpec, PodVolumeSource, PortDemand,
     RunSpec, Violation,
@@ -22,7 +22,7 @@ const SHARED_FIELDS: [(&str, &str); 7] = [
     ("/backoffFactor", "/scheduling/backoff/backoffFactor"),
 ];
 
-/// The same for containers. Other fields belong to the pod and are checked there.
+/// Maps the JSON path of a field in an app to its path in a pod's container. Other fields are checked once, for the pod.
 const CONTAINER_FIELDS: [(&str, &str); 16] = [
     ("/cmd", "/exec/command/shell"),
     ("/args", "/exec/command/argv"),
@@ -45,8 +45,8 @@ const CONTAINER_FIELDS: [(&str, &str); 16] = [
 pub(super) fn violations(id: &AppId, spec: &RunSpec, pod: &PodSpec) -> Violations {
     let mut violations = Violations::default();
     for violation in app(id, &shared(spec)).0 {
-        let renamed = renamed(&violation, &SHARED_FIELDS);
-        violations.0.push(renamed.unwrap_or(violation));
+        let translated = with_pod_path(&violation, &SHARED_FIELDS);
+        violations.0.push(translated.unwrap_or(violation));
     }
     violations.require(!pod.containers.is_empty(), "/containers", "must have at least one container");
     violations.check_count(pod.containers.len(), CONTAINERS_MAX, "/containers");
@@ -57,11 +57,11 @@ pub(super) fn violations(id: &AppId, spec: &RunSpec, pod: &PodSpec) -> Violation
     check_ports(spec, &mut violations);
     for (at, container) in pod.containers.iter().take(CONTAINERS_MAX).enumerate() {
         let path = format!("/containers({at})");
-        check_port_name(Some(&container.name), &format!("{path}/name"), &mut violations);
+        check_dns_label(Some(&container.name), &format!("{path}/name"), &mut violations);
         check_mounts(container, pod, &path, &mut violations);
         check_process(container, &path, &mut violations);
         let own = app(id, &as_app(container, spec, pod)).0;
-        let own = own.iter().filter_map(|violation| renamed(violation, &CONTAINER_FIELDS));
+        let own = own.iter().filter_map(|violation| with_pod_path(violation, &CONTAINER_FIELDS));
         violations.0.extend(own.map(|violation| violation.below(&path)));
     }
     violations
@@ -78,7 +78,7 @@ fn shared(spec: &RunSpec) -> RunSpec {
 fn as_app(container: &ContainerSpec, spec: &RunSpec, pod: &PodSpec) -> RunSpec {
     let mut own = container.with_volumes(pod);
     own.secrets.clone_from(&spec.secrets);
-    // Ephemeral volumes follow the rules of host volumes, but have no absolute host path.
+    // Ephemeral volumes are validated as host volumes, which need an absolute host path, so give them one.
     let volumes = own.container.iter_mut().flat_map(|container| &mut container.volumes);
     for volume in volumes.filter(|volume| volume.is_host() && !volume.host_path.starts_with('/')) {
         volume.host_path.insert(0, '/');
@@ -87,7 +87,7 @@ fn as_app(container: &ContainerSpec, spec: &RunSpec, pod: &PodSpec) -> RunSpec {
 }
 
 /// Translates the path of a violation from app to pod. `None` if `fields` does not contain the path.
-fn renamed(violation: &Violation, fields: &[(&str, &str)]) -> Option<Violation> {
+fn with_pod_path(violation: &Violation, fields: &[(&str, &str)]) -> Option<Violation> {
     let path = fields.iter().find_map(|(of_app, of_pod)| {
         let rest = violation.path.strip_prefix(of_app)?;
         (rest.is_empty() || rest.starts_with(['/', '('])).then(|| format!("{of_pod}{rest}"))
@@ -102,7 +102,7 @@ fn check_volumes(pod: &PodSpec, violations: &mut Violations) {
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.volume.as_str()).collect();
     for (at, volume) in pod.volumes.iter().enumerate() {
         let path = format!("/volumes({at})");
-        check_port_name(Some(&volume.name), &format!("{path}/name"), violations);
+        check_dns_label(Some(&volume.name), &format!("{path}/name"), violations);
         if let PodVolumeSource::Host(host) = &volume.source {
             let message = "must be an absolute path; omit it for a directory that the containers share";
             violations.require(host.starts_with('/'), &format!("{path}/host"), message);

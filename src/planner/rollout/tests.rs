@@ -476,7 +476,7 @@ fn random_app(a: u8, b: u8) -> AppBuilder {
 
 fn capacity(state: &ClusterState) -> u32 {
     let app = id();
-    let serves = state.capacity_of(&app);
+    let serves = state.counts_as_capacity(&app);
     u32::try_from(state.app_instances(&app).filter(|row| serves(row)).count()).unwrap()
 }
 

@@ -65,9 +65,9 @@ fn reports_unplaceable_instances_without_blocking_others() {
     let report = test_cluster.place();
     assert_eq!(spread(&test_cluster, "/web").len(), 1);
     let huge = pending_of(&report, "/huge").unwrap();
-    assert_eq!((huge.count, huge.rejections.get(&Reason::InsufficientCpus)), (2, Some(&2)));
+    assert_eq!((huge.count, huge.rejections.get(&RejectionReason::InsufficientCpus)), (2, Some(&2)));
     let ports = pending_of(&report, "/ports").unwrap();
-    assert_eq!(ports.rejections.get(&Reason::InsufficientPorts), Some(&2));
+    assert_eq!(ports.rejections.get(&RejectionReason::InsufficientPorts), Some(&2));
     assert_eq!(report.next_check_at, None);
 }
 
@@ -77,7 +77,7 @@ fn places_images_only_on_docker_agents() {
     create_pending(&mut test_cluster, &an_app("/web").bridged("x:1", &[0]), 1);
     let report = test_cluster.place();
     let rejections = &pending_of(&report, "/web").unwrap().rejections;
-    assert_eq!(rejections.get(&Reason::UnfulfilledConstraint), Some(&2));
+    assert_eq!(rejections.get(&RejectionReason::UnfulfilledConstraint), Some(&2));
     test_cluster.register("a3");
     test_cluster.place();
     assert_eq!(spread(&test_cluster, "/web"), ["a3"]);
@@ -180,8 +180,8 @@ fn reevaluates_group_by_constraint_after_each_placement() {
     let report = test_cluster.place();
     assert_eq!(spread(&test_cluster, "/web"), ["a1", "a2", "a2"], "r1 has the fewest and no room");
     let pending = pending_of(&report, "/web").unwrap();
-    assert_eq!(pending.rejections.get(&Reason::UnfulfilledConstraint), Some(&1));
-    assert_eq!(pending.rejections.get(&Reason::InsufficientCpus), Some(&1));
+    assert_eq!(pending.rejections.get(&RejectionReason::UnfulfilledConstraint), Some(&1));
+    assert_eq!(pending.rejections.get(&RejectionReason::InsufficientCpus), Some(&1));
     test_cluster.record(vec![an_agent("a3").attribute("rack", "r1").register()]);
     test_cluster.place();
     assert_eq!(spread(&test_cluster, "/web"), ["a1", "a2", "a2", "a3"]);
@@ -219,7 +219,7 @@ fn limits_placements_per_cycle_and_continues_immediately() {
 
 #[test]
 fn draws_from_own_role_before_unreserved_resources() {
-    let mut test_cluster = cluster(vec![an_agent("a1").keep("db", 2.0, 4_096.0, Some((31_000, 31_001)))]);
+    let mut test_cluster = cluster(vec![an_agent("a1").reserve("db", 2.0, 4_096.0, Some((31_000, 31_001)))]);
     create_pending(&mut test_cluster, &an_app("/db/one").role("db").cpus(3.0), 1);
     let report = test_cluster.place();
     let reserved_part = &report.placements[0].reserved_part["db"];
@@ -248,10 +248,13 @@ fn places_zero_resource_apps_without_reservation() {
 #[test]
 fn takes_ports_from_the_role_reserving_them() {
     let mut test_cluster =
-        cluster(vec![an_agent("a1").ports(31_000, 31_003).keep("db", 1.0, 64.0, Some((31_002, 31_003)))]);
+        cluster(vec![an_agent("a1").ports(31_000, 31_003).reserve("db", 1.0, 64.0, Some((31_002, 31_003)))]);
     create_pending(&mut test_cluster, &an_app("/web").exact_ports(&[31_002]), 1);
     let report = test_cluster.place();
-    assert_eq!(pending_of(&report, "/web").unwrap().rejections.get(&Reason::UnfulfilledRole), Some(&1));
+    assert_eq!(
+        pending_of(&report, "/web").unwrap().rejections.get(&RejectionReason::UnfulfilledRole),
+        Some(&1)
+    );
     create_pending(&mut test_cluster, &an_app("/db/one").role("db").any_ports(4), 1);
     let report = test_cluster.place();
     assert_eq!(report.placements[0].reserved_part["db"].ports.to_string(), "[31002-31003]");
@@ -264,7 +267,7 @@ fn places_nothing_on_overcommitted_agent() {
     let app = an_app("/web").cpus(2.0);
     test_cluster.put(&app);
     let (first, second) = (test_cluster.run_one("/web"), test_cluster.run_one("/web"));
-    let smaller = an_agent("a1").cpus(3.0).keep("db", 1.0, 0.0, None).ports(40_000, 40_001).run(2);
+    let smaller = an_agent("a1").cpus(3.0).reserve("db", 1.0, 0.0, None).ports(40_000, 40_001).run(2);
     test_cluster.record(vec![smaller.register()]);
     assert!(test_cluster.row(&first).is_live() && test_cluster.row(&second).is_live(), "nothing is killed");
     let offer = crate::scheduler::make_offers(&test_cluster.state, &Default::default()).offers.remove(0);

@@ -152,7 +152,7 @@ fn distinguishes_ports_in_use_from_ports_not_offered() {
 
 #[test]
 fn reports_resources_reserved_for_other_roles() {
-    let agents = || vec![an_agent("a1").cpus(4.0).keep("db", 2.0, 64.0, None)];
+    let agents = || vec![an_agent("a1").cpus(4.0).reserve("db", 2.0, 64.0, None)];
     check(
         agents(),
         &an_app("/web").cpus(3.0),

@@ -56,7 +56,7 @@ pub struct PlacementIndex {
     /// Apps whose queue entries the next update refreshes.
     changed: Vec<AppId>,
     /// Placements of the last cycle.
-    assumed: FixedHashMap<InstanceId, Assumption>,
+    assumed: FixedHashMap<InstanceId, AssumedPlacement>,
     indexed: IndexedState,
     /// Upper bound of the entries of all searches: dropped searches are not always subtracted.
     search_entries: usize,
@@ -66,7 +66,7 @@ pub struct PlacementIndex {
 
 /// An instance that was placed in the last cycle.
 #[derive(Clone, Debug)]
-struct Assumption {
+struct AssumedPlacement {
     app: AppId,
     version: SpecVersion,
     agent: AgentId,
@@ -270,7 +270,7 @@ impl PlacementIndex {
         let Some(app) = self.apps.get_mut(id).filter(|_| !placements.is_empty()) else { return };
         mark_changed(&mut self.changed, id, app);
         for placement in placements {
-            let assumption = Assumption { app: id.clone(), version, agent: placement.agent.clone() };
+            let assumption = AssumedPlacement { app: id.clone(), version, agent: placement.agent.clone() };
             self.assumed.insert(placement.instance.clone(), assumption);
         }
         let others = app.groups.values_mut().filter_map(|group| group.demand.as_mut());

@@ -12,7 +12,7 @@ use crate::domain::{
     AgentConditions, AppId, Goal, PortRanges, Preferences, Resources, Strategy, TaskState, role,
 };
 use crate::scheduler::scorer::Scorer;
-use crate::scheduler::{Reason, SchedulingView, funnel, run_cycle};
+use crate::scheduler::{RejectionReason, SchedulingView, funnel, run_cycle};
 use crate::state::{Command, Placement};
 use crate::testkit::{AgentBuilder, AppBuilder, TestCluster, an_agent, an_app};
 
@@ -33,10 +33,10 @@ fn some_agent((_, id, a, b): RandomBytes) -> AgentBuilder {
     let agent = if a % 5 == 0 { agent } else { agent.attribute("rack", &format!("r{}", b % 4)) };
     let agent = match a.wrapping_add(b) % 7 {
         // Reservations are at most what the agent has; otherwise its registration is refused.
-        0 => agent.keep("db", 0.5, 64.0, (a % 6 > 0).then_some((31_001, 31_001))),
-        1 => agent.keep("db", f64::from(a % 7) / 2.0 + 0.5, 32.0, None).keep("ml", 0.0, 32.0, None),
-        2 => agent.keep("ml", 0.25, 64.0, Some((31_000, 31_000))),
-        3 => agent.keep("db", 0.5, 32.0, None).keep("ml", 0.0, 32.0, None),
+        0 => agent.reserve("db", 0.5, 64.0, (a % 6 > 0).then_some((31_001, 31_001))),
+        1 => agent.reserve("db", f64::from(a % 7) / 2.0 + 0.5, 32.0, None).reserve("ml", 0.0, 32.0, None),
+        2 => agent.reserve("ml", 0.25, 64.0, Some((31_000, 31_000))),
+        3 => agent.reserve("db", 0.5, 32.0, None).reserve("ml", 0.0, 32.0, None),
         _ => agent,
     };
     let agent = if b % 3 == 0 { agent.attribute("level", &format!("{}.50", a % 3)) } else { agent };
@@ -72,13 +72,13 @@ fn some_app((_, id, a, b): RandomBytes) -> AppBuilder {
     };
     // An affinity to the app itself is refused.
     let other = if id % 9 == 1 { "/app-2" } else { "/app-1" };
-    let own = if matches!(id % 9, 5 | 7) { "/ml/one" } else { "/db/one" };
+    let with_role = if matches!(id % 9, 5 | 7) { "/ml/one" } else { "/db/one" };
     let app = match a.wrapping_mul(7).wrapping_add(b) % 14 {
         0 => app.preferences(Preferences { strategy: Some(Strategy::Binpack), ..Preferences::default() }),
         1 => app.prefer("rack", "r[12]", i32::from(b % 50) + 1).prefer("level", "1.*", -30),
         2 => app.spread("rack", 60, &[("r1", 50), ("r2", 30)]).spread("hostname", 20, &[]),
-        3 => app.near(other, "rack", 40).near(own, "hostname", -80),
-        4 => app.near(own, "hostname", 10).spread("rack", 100, &[]).prefer("hostname", "a[0-4].*", 5),
+        3 => app.near(other, "rack", 40).near(with_role, "hostname", -80),
+        4 => app.near(with_role, "hostname", 10).spread("rack", 100, &[]).prefer("hostname", "a[0-4].*", 5),
         _ => app,
     };
     let constraints = [
@@ -210,22 +210,28 @@ fn launch(test_cluster: &mut TestCluster, mut report: CycleReport, recorded: u8)
 /// For each role, tasks use at most the agent's resources, or what they used before if the agent shrank.
 fn assert_not_overcommitted(before: &AgentRow, after: &AgentRow) {
     let info = &after.info;
-    let own = |row: &AgentRow, role: &str| row.reserved_part.get(role).cloned().unwrap_or_default();
-    let most = |has: &Resources, had: &Resources| Resources {
-        cpus: has.cpus.max(had.cpus),
-        mem: has.mem.max(had.mem),
-        disk: has.disk.max(had.disk),
-        gpus: has.gpus.max(had.gpus),
-        ports: has.ports.plus(&had.ports),
+    let used_by_role = |row: &AgentRow, role: &str| row.reserved_part.get(role).cloned().unwrap_or_default();
+    let max = |total: &Resources, used_before: &Resources| Resources {
+        cpus: total.cpus.max(used_before.cpus),
+        mem: total.mem.max(used_before.mem),
+        disk: total.disk.max(used_before.disk),
+        gpus: total.gpus.max(used_before.gpus),
+        ports: total.ports.plus(&used_before.ports),
     };
-    assert!(most(&info.totals, &before.used).contains(&after.used), "{before:?} {after:?}");
+    assert!(max(&info.totals, &before.used).contains(&after.used), "{before:?} {after:?}");
     for role in info.reserved.keys().chain(after.reserved_part.keys()) {
-        let kept = info.reserved.get(role).cloned().unwrap_or_default();
-        assert!(most(&kept, &own(before, role)).contains(&own(after, role)), "{role}: {before:?} {after:?}");
+        let reserved = info.reserved.get(role).cloned().unwrap_or_default();
+        assert!(
+            max(&reserved, &used_by_role(before, role)).contains(&used_by_role(after, role)),
+            "{role}: {before:?} {after:?}"
+        );
     }
-    let open = info.totals.minus(&role::sum(&info.reserved));
-    let plain = |row: &AgentRow| row.used.minus(&role::sum(&row.reserved_part));
-    assert!(most(&open, &plain(before)).contains(&plain(after)), "{before:?} {after:?}");
+    let unreserved = info.totals.minus(&role::sum(&info.reserved));
+    let used_unreserved = |row: &AgentRow| row.used.minus(&role::sum(&row.reserved_part));
+    assert!(
+        max(&unreserved, &used_unreserved(before)).contains(&used_unreserved(after)),
+        "{before:?} {after:?}"
+    );
 }
 
 static DECISIONS: AtomicUsize = AtomicUsize::new(0);
@@ -238,7 +244,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     /// Updates one index through a whole history. In each cycle it makes the same decisions as a new index and
-    /// as the exhaustive search, no agent is overcommitted, and the counts of the funnel add up.
+    /// as the exhaustive search, no agent is overcommitted, and the offer counts per rejection reason add up.
     #[test]
     fn index_matches_exhaustive_placement_search(
         agents in proptest::collection::vec(any::<RandomBytes>(), 1..12),
@@ -254,10 +260,10 @@ proptest! {
             if bytes.2 % 3 == 0 {
                 continue; // Several changes between two cycles.
             }
-            let is_out = |at: usize| excludes % 4 == 0 && at % 5 == usize::from(excludes / 4) % 5;
+            let is_excluded = |at: usize| excludes % 4 == 0 && at % 5 == usize::from(excludes / 4) % 5;
             let ids = test_cluster.state.agents.iter().enumerate();
             let excluded: BTreeSet<AgentId> =
-                ids.filter(|(at, _)| is_out(*at)).map(|(_, (id, _))| id.clone()).collect();
+                ids.filter(|(at, _)| is_excluded(*at)).map(|(_, (id, _))| id.clone()).collect();
             let view = SchedulingView { strategy, ..SchedulingView::of(&test_cluster.state, excluded.clone()) };
             if recorded == 7 {
                 placement_index.search_entries = SEARCH_ENTRIES_MAX; // Searches are dropped after the cycle.
@@ -268,13 +274,13 @@ proptest! {
             prop_assert_eq!(&PlacementIndex::new(strategy).cycle(&test_cluster.state, &excluded, test_cluster.now()), &naive, "new index");
             let counted = run_cycle(&view, test_cluster.now());
             let offers = crate::scheduler::make_offers(&test_cluster.state, &Default::default());
-            let present = u32::try_from(offers.offers.len() + offers.withheld.len()).unwrap();
+            let reachable_agents = u32::try_from(offers.offers.len() + offers.withheld.len()).unwrap();
             for (app, _) in &report.blocked {
                 // Placements of one version can make room for another version in its constraints.
                 let queue = crate::scheduler::pending(&test_cluster.state, test_cluster.now());
                 if queue.iter().filter(|queued| queued.app == app).count() == 1 {
                     let counts = &counted.pending.get(app).unwrap().rejections;
-                    prop_assert_eq!(counts.values().sum::<u32>(), present, "one reason per agent");
+                    prop_assert_eq!(counts.values().sum::<u32>(), reachable_agents, "one reason per agent");
                 }
                 let funnel = funnel(&test_cluster.state, app, &Default::default(), 0).unwrap();
                 let declined: u32 = funnel.summary.iter().map(|line| line.declined).sum();
@@ -358,7 +364,7 @@ fn retries_blocked_instances_when_agent_frees_capacity() {
     assert_eq!((report.placements.len(), report.blocked.len(), report.left), (0, 1, 1));
     let reasons = run_cycle(&SchedulingView::of(&test_cluster.state, none.clone()), test_cluster.now());
     let pending = reasons.pending.values().next().unwrap();
-    assert_eq!(pending.rejections.get(&Reason::InsufficientCpus), Some(&2));
+    assert_eq!(pending.rejections.get(&RejectionReason::InsufficientCpus), Some(&2));
     let agent = test_cluster.row(&id).task.as_ref().unwrap().agent.clone();
     test_cluster.record(vec![Command::SetGoal {
         instances: vec![id.clone()],

@@ -1,22 +1,22 @@
 //! Updates the index with the rows that changed since the last state.
 
 use super::apps::{App, Demand};
-use super::{Assumption, IndexedState, PlacementIndex};
+use super::{AssumedPlacement, IndexedState, PlacementIndex};
 use crate::domain::{AgentId, AppId, InstanceId, SpecVersion, Timestamp};
 use crate::scheduler::constraints;
 use crate::state::{ClusterState, InstanceRow};
 
-/// Removed agents stay in the index. It is rebuilt above `2 * agents in the state + REMOVED_AGENTS_MAX` agents.
+/// Removed agents stay in the index, which is rebuilt once it has more than `2 * agents in the state + REMOVED_AGENTS_MAX`.
 const REMOVED_AGENTS_MAX: usize = 1_024;
 
 /// The properties of an instance that the index depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct IndexedInstance<'a> {
     version: SpecVersion,
-    /// For a pending instance, the time since which it is pending and the number of its next attempt. `None` if it returns
-    /// to its agent.
+    /// For a pending instance, the time since which it is pending and the number of its next attempt. `None` if it needs no
+    /// placement because it must restart on the agent that has its volumes.
     pending: Option<(Timestamp, u32)>,
-    /// Agent on which the instance runs, or to which it returns.
+    /// Agent on which the instance runs, or on which it must restart.
     agent: Option<&'a AgentId>,
     is_relocating: bool,
     /// Whether the app's constraints count it.
@@ -37,8 +37,8 @@ impl<'a> IndexedInstance<'a> {
         }
     }
 
-    fn of_assumed(assumed: &'a Assumption) -> Self {
-        let Assumption { version, agent, .. } = assumed;
+    fn of_assumed(assumed: &'a AssumedPlacement) -> Self {
+        let AssumedPlacement { version, agent, .. } = assumed;
         Self { version: *version, pending: None, agent: Some(agent), is_relocating: false, is_counted: true }
     }
 }
@@ -206,7 +206,10 @@ impl PlacementIndex {
         let Some(app) = self.apps.get_mut(id) else { return };
         app.is_changed = false;
         for (version, group) in &mut app.groups {
-            if group.demand.as_ref().is_some_and(|demand| demand.requirements.constraints.depends_on_first())
+            if group
+                .demand
+                .as_ref()
+                .is_some_and(|demand| demand.requirements.constraints.depends_on_first_instance())
             {
                 group.demand = None;
             }
@@ -230,7 +233,7 @@ impl PlacementIndex {
                 self.pending += count;
             }
         }
-        // Counts of the current version are kept for the next pending instances.
+        // The current version keeps its demand, so that later pending instances can reuse its constraint counters.
         app.groups.retain(|version, group| {
             !group.pending.is_empty() || group.demand.is_some() && app.version == Some(*version)
         });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::instances::{remove_detached, upgrade_pending};
-use super::rollouts::{begin_step, keep_instances};
+use super::rollouts::{adopt_instances, begin_step};
 use super::{Recorder, is_repeated};
 use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion};
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
@@ -200,7 +200,7 @@ fn record_change(
         version
     });
     match change.same_as.filter(|_| after.is_some()) {
-        Some(config) => keep_instances(state, &app, config, record),
+        Some(config) => adopt_instances(state, &app, config, record),
         None if after.is_none() => {
             state.apps.remove(&app);
             remove_detached(state, &app, record);

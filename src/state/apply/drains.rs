@@ -52,7 +52,7 @@ pub(super) fn decommission(
     if state.is_paused(app) {
         return record.refuse(Refusal::Paused(app.clone()));
     }
-    let serves = state.capacity_of(app);
+    let serves = state.counts_as_capacity(app);
     let mut surplus = state.app_instances(app).filter(|row| serves(row)).count();
     surplus = surplus.saturating_sub(usize::try_from(min).unwrap_or(usize::MAX));
     let mut stopped = Vec::new();

@@ -13,9 +13,10 @@ use crate::domain::{
 use crate::state::event::DeploymentChange;
 use crate::state::{AdvanceRollout, ClusterState, DeploymentRow, InstanceRow, Refusal};
 
-/// Keeps the instances that run an earlier version whose configuration is current again. Draining instances of that version
-/// return to service until the app has enough instances.
-pub(super) fn keep_instances(
+/// Moves the instances with configuration `config` to the app's current version without a restart. Used when an app returns
+/// to an earlier configuration, as in a rollback. Draining instances with that configuration return to service until
+/// the app has enough instances.
+pub(super) fn adopt_instances(
     state: &mut ClusterState,
     app: &AppId,
     config: SpecVersion,
@@ -123,7 +124,7 @@ pub(super) fn advance(state: &mut ClusterState, change: &AdvanceRollout, record:
     }
 }
 
-/// Pauses or resumes the upgrades of a deployment. Their timeouts continue where they stopped.
+/// Pauses or resumes the upgrades of a deployment. The time of a pause does not count towards their timeouts.
 pub(super) fn set_paused(
     state: &mut ClusterState,
     id: &DeploymentId,

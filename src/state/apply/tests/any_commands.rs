@@ -68,8 +68,10 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
         0 => {
             let agent = an_agent(pick(&AGENTS, a)?).cpus(1.0).ports(31_000, 31_010).run(u64::from(b % 4));
             let agent = match c % 3 {
-                0 => agent.keep("team", 0.5, 64.0, Some((31_000, 31_003))),
-                1 => agent.keep("team", f64::from(a % 8) / 8.0, 1_024.0, None).keep("x", 0.1, 0.0, None),
+                0 => agent.reserve("team", 0.5, 64.0, Some((31_000, 31_003))),
+                1 => {
+                    agent.reserve("team", f64::from(a % 8) / 8.0, 1_024.0, None).reserve("x", 0.1, 0.0, None)
+                }
                 _ => agent.with_proxy(),
             };
             agent.register()

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn rejects_placement_exceeding_role_reservation() {
     let (mut test_cluster, first, second) = two_pending();
-    let agent = an_agent("a1").cpus(4.0).keep("db", 1.0, 0.0, Some((31_000, 31_000))).run(2);
+    let agent = an_agent("a1").cpus(4.0).reserve("db", 1.0, 0.0, Some((31_000, 31_000))).run(2);
     test_cluster.record(vec![agent.register()]);
     let cpus = |amount| Resources { cpus: Scalar::from_thousandths(amount), ..Resources::default() };
     let with_reserved = |test_cluster: &TestCluster, taken: u64, reserved_part: u64| Placement {

@@ -23,7 +23,7 @@ fn invalid(fields: Value, path: &str, message: &str) {
 }
 
 #[test]
-fn reports_type_errors_with_play_codes() {
+fn reports_type_errors_with_marathon_error_codes() {
     json_error(json!({"id": 3}), "/id", "error.expected.jsstring");
     json_error(json!({"cmd": ["x"]}), "/cmd", "error.expected.jsstring");
     json_error(json!({"cmd": ""}), "/cmd", "error.minLength");
@@ -62,7 +62,7 @@ fn reports_type_errors_with_play_codes() {
 }
 
 #[test]
-fn reports_numeric_range_errors_with_play_codes() {
+fn reports_numeric_range_errors_with_marathon_error_codes() {
     json_error(json!({"instances": -1}), "/instances", "error.min");
     json_error(json!({"instances": 4_294_967_296_u64}), "/instances", "error.expected.int");
     json_error(json!({"instances": 1e300}), "/instances", "error.expected.int");

@@ -144,7 +144,7 @@ fn rejects_invalid_placement_settings() {
 }
 
 #[test]
-fn reports_placement_type_errors_with_play_codes() {
+fn reports_placement_type_errors_with_marathon_error_codes() {
     let json_error = |placement: Value, path: &str, code: &str| {
         let expected = vec![Violation::new(format!("/placement{path}"), code)];
         assert_eq!(accept(&app_with(placement)), Err(AppError::InvalidJson(expected)));
