@@ -45,7 +45,7 @@ impl UnreachableInstances {
     ) {
         let Some(task) = row.task.as_ref().filter(|_| is_unreachable(row)) else { return };
         let Some(since) = task.unreachable_since else { return };
-        let strategy = state.app_version_of(row).map(|content| content.spec.unreachable_strategy());
+        let strategy = state.app_version_of(row).map(|app_version| app_version.spec.unreachable_strategy());
         let strategy = strategy.unwrap_or_default();
         let UnreachableStrategy::After { inactive, expunge } = strategy else { return };
         if !task.inactive && self.is_due(since, inactive.min(expunge), now) && state.is_kept_by_upgrade(row) {
@@ -66,25 +66,27 @@ impl UnreachableInstances {
         due <= now
     }
 
-    /// Restores a returned instance if fewer than `target` others serve; its replacement is then removed as
-    /// surplus. One that does not serve is restored only if the app has fewer than `target` instances, and one of an
-    /// earlier version only during an upgrade, which replaces it.
+    /// Restores or stops the instances whose agent has reconnected.
+    ///
+    /// * A serving instance is restored if fewer than `target` others serve. Its replacement is then removed as surplus.
+    /// * An instance that does not serve is restored only if the app has fewer than `target` instances.
+    /// * An outdated instance is restored only during an upgrade, which then replaces it.
     fn add_returned(&mut self, state: &ClusterState, app_instances: &AppInstances<'_>, target: u32) {
         let Some(first) = app_instances.reconnected.first() else { return };
         // The replacement needs the same agent, so the returned instance has to stop first.
         let blocks_replacement =
-            state.current(&first.app).is_some_and(|content| content.spec.is_on_every_agent());
+            state.current(&first.app).is_some_and(|app_version| app_version.spec.is_on_every_agent());
         let keep_serving = Some(if blocks_replacement { 0 } else { target });
         let target = usize::try_from(target).unwrap_or(usize::MAX);
         let mut surplus = Vec::new();
         let mut serving = app_instances.counted.iter().filter(|row| serves(state, row)).count();
         let mut counted = app_instances.counted.len();
-        let has_capacity = state.capacity_of(&first.app);
-        let mut capacity = app_instances.counted.iter().filter(|row| has_capacity(row)).count();
+        let counts_as_capacity = state.counts_as_capacity(&first.app);
+        let mut capacity = app_instances.counted.iter().filter(|row| counts_as_capacity(row)).count();
         for row in &app_instances.reconnected {
             let is_serving = serves(state, row);
-            // During an upgrade, others may serve but get no requests yet.
-            let is_capacity_needed = has_capacity(row) && capacity < target;
+            // During an upgrade, new instances may be able to serve but get no requests yet, so they are not capacity.
+            let is_capacity_needed = counts_as_capacity(row) && capacity < target;
             let is_needed =
                 is_capacity_needed || if is_serving { serving < target } else { counted < target };
             let is_upgrading = || state.apps.get(&row.app).is_some_and(|app| app.rollout.is_some());
@@ -100,7 +102,7 @@ impl UnreachableInstances {
                 continue;
             }
             serving += usize::from(is_serving);
-            capacity += usize::from(has_capacity(row));
+            capacity += usize::from(counts_as_capacity(row));
             counted += 1;
             self.restored.push(row.id.clone());
         }

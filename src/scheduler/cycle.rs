@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::free_capacity::FreeCapacity;
 use super::requirements::Requirements;
-use super::{PlacementIndex, Reason, SchedulingView, feasibility};
+use super::{PlacementIndex, RejectionReason, SchedulingView, feasibility};
 use crate::domain::{AppId, InstanceId, SpecVersion, Timestamp};
 use crate::state::Placement;
 
@@ -57,7 +57,7 @@ pub struct PendingApp {
     pub backing_off_until: Option<Timestamp>,
     /// Number of agents by the first reason why they were rejected. Empty while the app backs off, and in the
     /// reports of a [`PlacementIndex`], which does not check every agent.
-    pub rejections: BTreeMap<Reason, u32>,
+    pub rejections: BTreeMap<RejectionReason, u32>,
 }
 
 /// Runs [`PlacementIndex::cycle`] with a new index, and counts why agents are rejected. The cost grows with the
@@ -75,9 +75,9 @@ fn count_rejections(view: &SchedulingView<'_>, report: &mut CycleReport) {
         report.placements.iter().for_each(|placement| free_capacity.take(placement));
     }
     for key in &report.blocked {
-        let Some(content) = view.state.versions.get(key) else { continue };
-        let mut requirements = Requirements::of(view.state, content);
-        requirements.add_placements(view.state, content, &report.placements);
+        let Some(app_version) = view.state.versions.get(key) else { continue };
+        let mut requirements = Requirements::of(view.state, app_version);
+        requirements.add_placements(view.state, app_version, &report.placements);
         let pending = report.pending.entry(key.0.clone()).or_default();
         for reason in free_capacity
             .agents

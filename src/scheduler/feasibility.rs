@@ -2,20 +2,23 @@
 
 use super::free_capacity::AgentCapacity;
 use super::requirements::Requirements;
-use super::{Reason, ports};
+use super::{RejectionReason, ports};
 
-/// Checks the requirements in the order of [`Reason`] and returns the first that is not met.
-pub(super) fn check(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> Result<(), Reason> {
+/// Checks the requirements in the order of [`RejectionReason`] and returns the first that is not met.
+pub(super) fn check(
+    requirements: &Requirements,
+    capacity: &AgentCapacity<'_>,
+) -> Result<(), RejectionReason> {
     let available = capacity.available_to(&requirements.accepted);
-    let checks: [(bool, Reason); 8] = [
-        (!is_reserved_for_others(requirements, capacity), Reason::UnfulfilledRole),
-        (satisfies_constraints(requirements, capacity), Reason::UnfulfilledConstraint),
-        (!capacity.is_excluded, Reason::AgentMaintenance),
-        (available.cpus >= requirements.cpus, Reason::InsufficientCpus),
-        (available.mem >= requirements.mem, Reason::InsufficientMemory),
-        (available.disk >= requirements.disk, Reason::InsufficientDisk),
-        (available.gpus >= requirements.gpus, Reason::InsufficientGpus),
-        (ports::fit(&requirements.ports, &available.ports), Reason::InsufficientPorts),
+    let checks: [(bool, RejectionReason); 8] = [
+        (!is_reserved_for_others(requirements, capacity), RejectionReason::UnfulfilledRole),
+        (satisfies_constraints(requirements, capacity), RejectionReason::UnfulfilledConstraint),
+        (!capacity.is_excluded, RejectionReason::AgentMaintenance),
+        (available.cpus >= requirements.cpus, RejectionReason::InsufficientCpus),
+        (available.mem >= requirements.mem, RejectionReason::InsufficientMemory),
+        (available.disk >= requirements.disk, RejectionReason::InsufficientDisk),
+        (available.gpus >= requirements.gpus, RejectionReason::InsufficientGpus),
+        (ports::fit(&requirements.ports, &available.ports), RejectionReason::InsufficientPorts),
     ];
     checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, reason)| Err(reason))
 }
@@ -26,15 +29,16 @@ pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &Age
         && !requirements.fits(&capacity.available_to(&requirements.accepted))
 }
 
-/// Whether the agent runs containers if needed, constraints hold, and the agent is not in `requirements.occupied`.
+/// Whether the agent can run containers if the app needs them, is not in `requirements.occupied`, and satisfies the
+/// app's constraints.
 fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     let info = &capacity.agent.info;
-    (!requirements.needs_containers || capacity.agent.takes_containers())
+    (!requirements.needs_containers || capacity.agent.can_run_containers())
         && !requirements.occupied.contains(&info.id)
         && requirements.constraints.allows(info)
 }
 
-/// Message for a connected agent with a condition.
+/// Explains that an agent is connected, but cannot start tasks because of a condition such as disk pressure.
 pub(super) fn cannot_start(condition: &str) -> String {
     format!("agent cannot start tasks: {condition}")
 }

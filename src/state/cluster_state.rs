@@ -206,12 +206,12 @@ impl ClusterState {
 
     /// Number of health checks of an instance.
     pub fn health_check_count(&self, instance: &InstanceRow) -> usize {
-        self.app_version_of(instance).map_or(0, |content| content.spec.health_checks.len())
+        self.app_version_of(instance).map_or(0, |app_version| app_version.spec.health_checks.len())
     }
 
     /// Whether proxies forward requests to an instance when it is ready.
     pub fn has_routed_ports(&self, instance: &InstanceRow) -> bool {
-        self.app_version_of(instance).is_some_and(|content| !content.spec.routed_ports().is_empty())
+        self.app_version_of(instance).is_some_and(|app_version| !app_version.spec.routed_ports().is_empty())
     }
 
     /// The address on which a running task without health checks must accept connections to become ready. `None` once the
@@ -231,7 +231,7 @@ impl ClusterState {
 
     /// The `last_config_change` of the version that an instance runs. Identifies its configuration.
     pub fn config_of(&self, instance: &InstanceRow) -> Option<SpecVersion> {
-        self.app_version_of(instance).map(|content| content.last_config_change)
+        self.app_version_of(instance).map(|app_version| app_version.last_config_change)
     }
 
     /// Whether an instance gets requests when it is ready. During an upgrade, only some versions do.
@@ -242,15 +242,15 @@ impl ClusterState {
         })
     }
 
-    /// Tells which instances count as capacity when others stop: those that [can serve](Self::can_serve) and get
-    /// requests.
-    pub fn capacity_of<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
+    /// Returns a predicate for the instances that count as capacity when others stop: those that
+    /// [can serve](Self::can_serve) and get requests.
+    pub fn counts_as_capacity<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
         let can_serve = self.can_serve(app);
         move |instance| can_serve(instance) && self.has_traffic(instance)
     }
 
-    /// Tells which instances could serve requests now. If a proxy forwards requests to instances of the app, an instance
-    /// must also be ready.
+    /// Returns a predicate for the instances that could serve requests now. If a proxy forwards requests to instances of
+    /// the app, an instance must also be ready.
     pub fn can_serve<'a>(&'a self, app: &'a AppId) -> impl Fn(&InstanceRow) -> bool + Copy + 'a {
         let mut instances = self.app_instances(app);
         let ready = instances.find(|row| self.has_proxies() && row.is_ready());
@@ -281,7 +281,7 @@ impl ClusterState {
 
     /// Whether the version that an instance runs has persistent volumes.
     pub fn is_resident(&self, instance: &InstanceRow) -> bool {
-        self.app_version_of(instance).is_some_and(|content| content.spec.is_resident())
+        self.app_version_of(instance).is_some_and(|app_version| app_version.spec.is_resident())
     }
 
     /// True for a draining instance that can stay and runs the current configuration of its app, and for a detached instance
@@ -293,11 +293,11 @@ impl ClusterState {
     fn can_attach(&self, instance: &InstanceRow) -> bool {
         let has_agent = |task: &TaskRow| {
             let agent = self.agents.get(&task.agent);
-            agent.is_some_and(|agent| agent.takes_tasks()) && !self.drains.contains(&task.agent)
+            agent.is_some_and(|agent| agent.can_run_tasks()) && !self.drains.contains(&task.agent)
         };
         instance.is_detached()
             && instance.task.as_ref().is_some_and(has_agent)
-            && self.current(&instance.app).is_some_and(|content| content.spec.is_resident())
+            && self.current(&instance.app).is_some_and(|app_version| app_version.spec.is_resident())
     }
 
     /// Whether the drain of a decommissioned instance can still be cancelled. Its agent must be reachable and not draining.
@@ -363,7 +363,7 @@ impl ClusterState {
     pub fn is_outdated(&self, instance: &InstanceRow) -> bool {
         match self.current(&instance.app) {
             Some(current) => instance.version < current.last_config_change,
-            None => !instance.app.is_run(),
+            None => !instance.app.is_job_run(),
         }
     }
 
@@ -385,8 +385,9 @@ impl ClusterState {
 
     /// Whether the latest version is that of a pod. The app may have been removed.
     pub fn is_pod(&self, app: &AppId) -> bool {
-        let latest = self.current(app).or_else(|| self.app_versions(app).last().map(|(_, content)| content));
-        latest.is_some_and(|content| content.spec.pod.is_some())
+        let latest =
+            self.current(app).or_else(|| self.app_versions(app).last().map(|(_, app_version)| app_version));
+        latest.is_some_and(|app_version| app_version.spec.pod.is_some())
     }
 
     /// Stored versions of an app, oldest first. Omits versions of an earlier app with the same id.
@@ -394,7 +395,7 @@ impl ClusterState {
         let created = self.apps.get(app).and_then(|row| row.created).unwrap_or_default();
         let rows = self.versions.range_from(&(app.clone(), created));
         let own = rows.take_while(move |((owner, _), _)| owner == app);
-        own.map(|((_, version), content)| (*version, &**content))
+        own.map(|((_, version), app_version)| (*version, &**app_version))
     }
 }
 

@@ -57,7 +57,7 @@ pub enum UnmetRequirement {
 /// Checks agents for one more instance of an app.
 pub(super) struct AgentCheck<'a> {
     state: &'a ClusterState,
-    content: &'a AppVersion,
+    app_version: &'a AppVersion,
     requirements: &'a Requirements,
     /// One set for each constraint, so that each is reported by itself.
     constraints: Vec<ConstraintSet>,
@@ -69,21 +69,21 @@ pub(super) struct AgentCheck<'a> {
 impl<'a> AgentCheck<'a> {
     pub(super) fn new(
         state: &'a ClusterState,
-        content: &'a AppVersion,
+        app_version: &'a AppVersion,
         requirements: &'a Requirements,
         ineligible_agents: &'a IneligibleAgents,
         returning: Option<&'a TaskRow>,
     ) -> Self {
         // Constraints were checked when the volumes were created.
-        let constraints = content.spec.constraints.iter().filter(|_| returning.is_none());
+        let constraints = app_version.spec.constraints.iter().filter(|_| returning.is_none());
         let constraints = constraints.map(|constraint| {
-            let mut content = content.clone();
-            content.spec.constraints = vec![constraint.clone()];
-            ConstraintSet::of(state, &content)
+            let mut app_version = app_version.clone();
+            app_version.spec.constraints = vec![constraint.clone()];
+            ConstraintSet::of(state, &app_version)
         });
         Self {
             state,
-            content,
+            app_version,
             requirements,
             constraints: constraints.collect(),
             ineligible_agents,
@@ -108,7 +108,7 @@ impl<'a> AgentCheck<'a> {
         let draining = drain_reason(self.state, &info.id).map(UnmetRequirement::Ineligible);
         unmet.extend(draining.filter(|draining| !unmet.contains(draining)));
         unmet.extend(conditions.disk_pressure.clone().map(UnmetRequirement::CannotStartTasks));
-        if self.requirements.needs_containers && !agent.takes_containers() {
+        if self.requirements.needs_containers && !agent.can_run_containers() {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
         }
@@ -128,14 +128,17 @@ impl<'a> AgentCheck<'a> {
         if let Some(task) = self.returning {
             released.to_mut().release(task);
         }
-        self.add_shortages(&AgentCapacity::of_any(&released, false, AgentRow::available), &mut unmet);
+        self.add_shortages(
+            &AgentCapacity::of_any_availability(&released, false, AgentRow::available),
+            &mut unmet,
+        );
         unmet
     }
 
     fn is_unique_host_taken(&self, constraint: usize, agent: &AgentId) -> bool {
-        let constraint = self.content.spec.constraints.get(constraint);
+        let constraint = self.app_version.spec.constraints.get(constraint);
         constraint.is_some_and(|it| it.operator == Operator::Unique && is_hostname(it.attribute_name()))
-            && self.state.live_instances_on(agent).any(|row| row.app == self.content.app)
+            && self.state.live_instances_on(agent).any(|row| row.app == self.app_version.app)
     }
 
     fn add_shortages(&self, capacity: &AgentCapacity<'_>, unmet: &mut Vec<UnmetRequirement>) {

@@ -56,7 +56,7 @@ pub struct PlacementIndex {
     /// Apps whose queue entries the next update refreshes.
     changed: Vec<AppId>,
     /// Placements of the last cycle.
-    assumed: FixedHashMap<InstanceId, Assumption>,
+    assumed: FixedHashMap<InstanceId, AssumedPlacement>,
     indexed: IndexedState,
     /// Upper bound of the entries of all searches: dropped searches are not always subtracted.
     search_entries: usize,
@@ -66,7 +66,7 @@ pub struct PlacementIndex {
 
 /// An instance that was placed in the last cycle.
 #[derive(Clone, Debug)]
-struct Assumption {
+struct AssumedPlacement {
     app: AppId,
     version: SpecVersion,
     agent: AgentId,
@@ -169,14 +169,16 @@ impl PlacementIndex {
     ) {
         for id in &self.returning {
             let Some(row) = state.instances.get(id) else { continue };
-            let Some((task, content)) = row.returning_task().zip(state.app_version_of(row)) else { continue };
+            let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
+                continue;
+            };
             let delay = state.launch_delay(&row.app, row.version).map(|delay| delay.until());
             if let Some(until) = delay.filter(|until| *until > now) {
                 report.check_at(until);
                 report.add_pending(&row.app, 1).backing_off_until = Some(until);
                 continue;
             }
-            let requirements = Requirements::of_spec(&content.spec);
+            let requirements = Requirements::of_spec(&app_version.spec);
             let placement = if report.placements.len() < max {
                 self.agents.place_returning(&requirements, id, task)
             } else {
@@ -268,7 +270,7 @@ impl PlacementIndex {
         let Some(app) = self.apps.get_mut(id).filter(|_| !placements.is_empty()) else { return };
         mark_changed(&mut self.changed, id, app);
         for placement in placements {
-            let assumption = Assumption { app: id.clone(), version, agent: placement.agent.clone() };
+            let assumption = AssumedPlacement { app: id.clone(), version, agent: placement.agent.clone() };
             self.assumed.insert(placement.instance.clone(), assumption);
         }
         let others = app.groups.values_mut().filter_map(|group| group.demand.as_mut());
