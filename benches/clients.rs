@@ -3,7 +3,6 @@
 //! `cargo bench --bench clients -- --idle 10000 --half-sent 1000 --slow-readers 1000`
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::expect_used,
     clippy::indexing_slicing,

@@ -4,7 +4,6 @@
 //! (Debian: `apt install nsd`) only platformd is measured.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

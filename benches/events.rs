@@ -3,7 +3,6 @@
 //! `cargo bench --bench events -- --readers 1000 --stalled 10 --changes 500`
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::expect_used,
     clippy::indexing_slicing,

@@ -3,7 +3,6 @@
 //! `cargo bench --bench jobs -- --jobs 10000 --agents 500 --seconds 20`
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::expect_used,
     clippy::indexing_slicing,

@@ -4,7 +4,6 @@
 //! open files (`ulimit -Hn`).
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::expect_used,
     clippy::indexing_slicing,

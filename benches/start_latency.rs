@@ -4,7 +4,6 @@
 //! The compared kinds alternate, so that other load affects all of them.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

@@ -3,7 +3,6 @@
 //! `cargo bench --bench what_if` prints one table.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

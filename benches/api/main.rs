@@ -4,7 +4,6 @@
 //! The apps have no instances, so that only the API, the planner and the log are measured.
 
 #![allow(
-    missing_docs,
     dead_code,
     clippy::disallowed_methods,
     clippy::unwrap_used,

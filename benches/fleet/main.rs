@@ -4,7 +4,6 @@
 //! docs/performance.md lists the commands for larger ones.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

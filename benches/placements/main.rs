@@ -9,7 +9,6 @@
 //! other load on the machine has little influence.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

@@ -4,7 +4,6 @@
 //! both. Without HAProxy (Debian: `apt install haproxy`) only the proxy is measured.
 
 #![allow(
-    missing_docs,
     clippy::disallowed_methods,
     clippy::unwrap_used,
     clippy::expect_used,

@@ -61,6 +61,11 @@ pub(super) fn accepts_event_stream(headers: &HeaderMap) -> bool {
     kinds.any(|kind| kind.trim().eq_ignore_ascii_case(EVENT_STREAM))
 }
 
+/// The header `Last-Event-ID`, with which a client resumes a stream.
+pub(super) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
+    headers.get("last-event-id")?.to_str().ok().filter(|id| !id.is_empty())
+}
+
 struct Reader {
     store: Arc<dyn StateStore>,
     feed: Arc<EventFeed>,

@@ -115,12 +115,18 @@ pub(super) async fn delete(
         let text = "'/' is the group of all apps; name those to delete: platformd delete APP... ('platformd ps' lists them)";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    if names.len() > 1 && !is_confirmed {
-        confirm(&format!("Delete {} apps: {}?", names.len(), names.join(", ")))?;
-    }
+    confirm_several("Delete", names, is_confirmed)?;
     let apps = find_each(master, names).await?;
     let changes = apps.into_iter().map(|(app, _)| (app, None)).collect();
     change_each(master, changes, ChangeKind::Deletion, true, follow_flags).await
+}
+
+/// Asks once on a terminal before an action that takes several apps out of service.
+pub(super) fn confirm_several(action: &str, names: &[String], is_confirmed: bool) -> Result<(), ExitError> {
+    if names.len() < 2 || is_confirmed {
+        return Ok(());
+    }
+    confirm(&format!("{action} {} apps: {}?", names.len(), names.join(", ")))
 }
 
 /// The named apps. Call it before anything changes, so that a typing error in the last name has no effect.

@@ -176,7 +176,13 @@ pub enum AppCommand {
     /// Replace all instances of apps step by step, or one instance by its id
     Restart(AppsFlags),
     /// Stop apps without deleting them: scale them to 0
-    Stop(AppsFlags),
+    Stop {
+        #[command(flatten)]
+        flags: AppsFlags,
+        /// Do not ask before stopping several apps
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Start stopped apps with their earlier number of instances
     Start(AppsFlags),
     /// Go back to the previous definition of an app
@@ -484,7 +490,8 @@ pub async fn run(
         AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
             changes::restart(&connect(master)?, &apps, force.force, &follow).await
         }
-        AppCommand::Stop(AppsFlags { master, apps, force, follow }) => {
+        AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
+            changes::confirm_several("Stop", &apps, yes)?;
             changes::scale(&connect(master)?, &apps, 0, force.force, &follow).await
         }
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {

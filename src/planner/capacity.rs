@@ -143,6 +143,23 @@ mod tests {
         check_first_batch(10, 1.0, 1.0, (10, 10), (20, 0));
     }
 
+    /// Unlike Marathon, stops an unhealthy instance in the second and fifth row instead of waiting.
+    #[test]
+    fn stops_resident_instances_before_their_replacements_start() {
+        for (target, min, old_healthy, old, stop) in [
+            (1, 0.5, 1, 1, 1),
+            (1, 0.5, 0, 1, 1),
+            (5, 0.5, 5, 5, 2),
+            (5, 1.0, 7, 7, 3),
+            (5, 1.0, 3, 5, 1),
+            (5, 1.0, 5, 5, 1),
+        ] {
+            let counts = Counts { old, old_healthy, ..Counts::default() };
+            let batch = next_batch(counts, bounds(target, min, 0.0).for_restart());
+            assert_eq!(batch, RolloutBatch { stop, start: 0 }, "{target} instances, {min}, {counts:?}");
+        }
+    }
+
     /// From `(old, healthy, stopping, new, ready)` to `(stop, start)`.
     #[track_caller]
     fn check(bounds: Bounds, counts: (u32, u32, u32, u32, u32), batch: (u32, u32)) {

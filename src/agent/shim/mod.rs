@@ -178,11 +178,12 @@ fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), 
     // Found even if the task has already ended: it is not reaped yet.
     let task = ProcessIdentity::find(pid).ok_or("cannot find the task's process in /proc")?;
     let shim = ProcessIdentity::find(std::process::id().cast_signed()).ok_or("/proc is not mounted")?;
+    // Before the slow write, so that the first lines get the right times.
+    let output_ended = copy_output(dir, &mut child, launch.output_bytes_max);
     if let Err(error) = records::write(dir, records::RUN, &RunRecord { shim, task: task.clone() }) {
         leftovers::kill_leftovers(&task, &launch.cgroups);
         return Err(format!("cannot write to {}: {error}", dir.display()));
     }
-    let output_ended = copy_output(dir, &mut child, launch.output_bytes_max);
     notify_agent();
     let status = wait_for_exit(pid);
     let at = now();

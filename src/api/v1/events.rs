@@ -95,7 +95,7 @@ pub(in crate::api) async fn list_or_stream(
     if !event_stream::accepts_event_stream(&request.headers) {
         return list(&context, &query, &filter).await;
     }
-    let last = request.headers.get("last-event-id").and_then(|value| value.to_str().ok());
+    let last = event_stream::last_event_id(&request.headers);
     let mut after = last.and_then(|text| text.parse().ok()).or_else(|| filter.cursor());
     let mut initial_events = String::new();
     let complete_after = EventId::end_of(context.read(/* stale */ true).await?.history.complete_after());

@@ -1,4 +1,6 @@
 //! `GET /v2/events`: Marathon's event stream.
+//!
+//! Marathon's events have no ids. Only a client that sends `Last-Event-ID` gets them, and can resume the stream.
 
 use std::fmt::Write as _;
 
@@ -11,7 +13,7 @@ use crate::api::error::ApiError;
 use crate::api::event_stream::{self, Subscription, accepts_event_stream, client_ip};
 use crate::api::extract::Query;
 use crate::api::wire::marathon_event::{MarathonEvent, marathon_events};
-use crate::state::{ClusterState, PastEvent};
+use crate::state::{ClusterState, EventId, PastEvent};
 
 /// Response to clients that do not accept an event stream. It is HTML, like the error page that Marathon returns.
 const NOT_ALLOWED: &str = "<html><head><title>Error 405</title></head><body><h2>HTTP ERROR 405</h2>\
@@ -27,19 +29,27 @@ struct Filter {
     /// Event types that the client wants; all if empty.
     types: Vec<String>,
     has_light_plans: bool,
+    has_ids: bool,
 }
 
 impl Filter {
-    fn write(&self, event: &MarathonEvent, text: &mut String) {
-        if !self.types.is_empty() && !self.types.iter().any(|name| name == event.name) {
-            return;
+    /// Writes those of `events` that the client wants. Only the last one gets the id, so that a client that is
+    /// disconnected in between receives all of them again.
+    fn write(&self, events: &[MarathonEvent], id: Option<EventId>, text: &mut String) {
+        let is_wanted =
+            |event: &&MarathonEvent| self.types.is_empty() || self.types.iter().any(|name| name == event.name);
+        let mut events = events.iter().filter(is_wanted).peekable();
+        while let Some(event) = events.next() {
+            let _ = write!(text, "event: {}\r\ndata: ", event.name);
+            match event.data.split_once(PLAN).filter(|_| !self.has_light_plans && event.has_plan()) {
+                Some((start, rest)) => text.extend([start, PLAN, EMPTY_GROUPS, rest]),
+                None => text.push_str(&event.data),
+            }
+            if let Some(id) = id.filter(|_| self.has_ids && events.peek().is_none()) {
+                let _ = write!(text, "\r\nid: {id}");
+            }
+            text.push_str("\r\n\r\n");
         }
-        let _ = write!(text, "event: {}\r\ndata: ", event.name);
-        match event.data.split_once(PLAN).filter(|_| !self.has_light_plans && event.has_plan()) {
-            Some((start, rest)) => text.extend([start, PLAN, EMPTY_GROUPS, rest]),
-            None => text.push_str(&event.data),
-        }
-        text.push_str("\r\n\r\n");
     }
 }
 
@@ -54,13 +64,24 @@ pub(in crate::api) async fn stream(
     }
     let query = Query::of(&request.uri);
     let types = query.all("event_type").map(str::to_owned).collect();
-    let filter = Filter { types, has_light_plans: query.get("plan-format") == Some("light") };
+    let last_id = event_stream::last_event_id(&request.headers);
+    let has_light_plans = query.get("plan-format") == Some("light");
+    let filter = Filter { types, has_light_plans, has_ids: last_id.is_some() };
+    let after: Option<EventId> = last_id.and_then(|text| text.parse().ok());
+    let complete_after = context.read(/* stale */ true).await?.history.complete_after();
+    if let Some(after) = after.filter(|after| after.index < complete_after) {
+        let message = format!(
+            "Events after {after} are no longer kept. Connect with 'Last-Event-ID: now', then read the current state."
+        );
+        return Err(ApiError::new(StatusCode::GONE, message));
+    }
     let mut initial_events = String::new();
-    filter.write(&MarathonEvent::stream_attached(context.now(), &client_ip(&request)), &mut initial_events);
+    let attached = MarathonEvent::stream_attached(context.now(), &client_ip(&request));
+    filter.write(&[attached], None, &mut initial_events);
     let name = format!("marathon {filter:?}");
     let encode = move |past: &PastEvent, state: &ClusterState, text: &mut String| {
-        marathon_events(past, state).iter().for_each(|event| filter.write(event, text));
+        filter.write(&marathon_events(past, state), Some(past.id), text);
     };
-    let subscription = Subscription { after: None, initial_events, filter: name, encode: Box::new(encode) };
+    let subscription = Subscription { after, initial_events, filter: name, encode: Box::new(encode) };
     event_stream::respond(&context, &request, subscription).await
 }

@@ -259,6 +259,23 @@ async fn names_what_an_update_changed() {
 }
 
 #[tokio::test]
+async fn resumes_marathon_stream_only_for_clients_that_ask_for_ids() {
+    let api = TestApi::default();
+    let uri = "/v2/events?event_type=api_post_event";
+    let mut plain = Stream::open(&api, uri, &[]).await;
+    let mut stream = Stream::open(&api, uri, &[("last-event-id", "now")]).await;
+    api.app("/first", 0).await;
+    assert!(!plain.read_until("/first").await.contains("\nid:"), "{}", plain.text);
+    let text = stream.read_until("/first").await;
+    let id = text.lines().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned();
+    drop(stream);
+    api.app("/second", 0).await;
+    let mut resumed = Stream::open(&api, uri, &[("last-event-id", &id)]).await;
+    let text = resumed.read_until("/second").await;
+    assert!(!text.contains("/first"), "{text}");
+}
+
+#[tokio::test]
 async fn resumes_own_stream_after_last_event_id() {
     let api = TestApi::default();
     api.app("/first", 0).await;
