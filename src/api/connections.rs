@@ -181,7 +181,7 @@ impl Connection {
         Some(OpenStream(Arc::clone(self)))
     }
 
-    /// Counts the request as held until the result is dropped. Returns `None` at the limit of held requests:
+    /// Counts the request as held until the result is dropped. Returns `None` at the limit of blocking queries:
     /// 10,240 by default, or five eighths of the connection limit.
     pub(super) fn hold(self: &Arc<Self>) -> Option<HeldConnection> {
         let has_room = |count: usize| (count < self.table.max * 5 / 8).then(|| count + 1);

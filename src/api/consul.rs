@@ -4,11 +4,11 @@
 //! as Consul's clients expect.
 
 mod agent;
+mod blocking_queries;
 mod body;
 mod catalog;
 mod duration;
 mod error;
-mod held_requests;
 mod kv;
 mod query;
 mod records;
@@ -21,7 +21,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, put};
 
-pub use held_requests::HeldRequests;
+pub use blocking_queries::BlockingQueries;
 
 use error::ConsulError;
 

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::consul::HeldRequests;
+use super::consul::BlockingQueries;
 use super::error::ApiError;
 use super::event_feed::EventFeed;
 use super::v2::{AppLists, EncodedApps};
@@ -40,7 +40,7 @@ pub struct Context {
     pub app_lists: Arc<AppLists>,
     pub encoded_apps: Arc<EncodedApps>,
     pub events: Arc<EventFeed>,
-    pub held_requests: Arc<HeldRequests>,
+    pub blocking_queries: Arc<BlockingQueries>,
     /// Authenticates agents that run commands of clients.
     pub security: Security,
 }

@@ -113,7 +113,7 @@ pub(super) async fn latest_view(context: &Context, client: &HeaderMap) -> Result
     if context.leadership().is_leader {
         return Ok(context.store().consistent_snapshot().await?);
     }
-    let index = context.held_requests.leader_index(leader_index(context, client)).await?;
+    let index = context.blocking_queries.leader_index(leader_index(context, client)).await?;
     let mut applied = context.store().applied_index();
     let catching_up = applied.wait_for(|applied| *applied >= index);
     match tokio::time::timeout(LEADER_WAIT, catching_up).await {

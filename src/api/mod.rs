@@ -47,7 +47,7 @@ use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove}
 
 use crate::service::ServiceError;
 
-pub use consul::HeldRequests;
+pub use consul::BlockingQueries;
 pub use context::{
     AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
 };

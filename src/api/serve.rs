@@ -101,7 +101,7 @@ async fn serve_one(
     let stream = ClientStream::new(stream, Arc::clone(&connection));
     let stopping = shutdown.clone();
     let service = service_fn(|mut request: Request<Incoming>| {
-        // Lets event streams and held requests end at shutdown.
+        // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
         respond(request, peer, router.clone(), Arc::clone(&connection))
     });

@@ -105,7 +105,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         app_lists: Arc::default(),
         encoded_apps: Arc::default(),
         events: Arc::default(),
-        held_requests: Arc::new(api::HeldRequests::new(Arc::clone(&catalog))),
+        blocking_queries: Arc::new(api::BlockingQueries::new(Arc::clone(&catalog))),
         security: security.clone(),
     };
     let router = api::require_credentials(api::router(context), config.credentials);

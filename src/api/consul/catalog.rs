@@ -10,8 +10,8 @@ use axum::routing::get;
 use serde_json::{Map, Value, json};
 
 use super::allowing;
+use super::blocking_queries::Topic;
 use super::error::{ConsulError, ConsulResult};
-use super::held_requests::Topic;
 use super::query::ReadQuery;
 use super::records::{self, CONSUL, NodeRecord, ServiceRecord};
 use crate::api::context::Context;

@@ -9,9 +9,9 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::blocking_queries::Topic;
 use super::body::{Object, parse_body};
 use super::error::{ConsulError, ConsulResult};
-use super::held_requests::Topic;
 use super::query::{Content, ReadQuery, check_datacenter, json_response};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query, declared_length, read_body};

@@ -19,9 +19,9 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::blocking_queries::{Topic, Wakeup};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
-use super::held_requests::{Topic, Wakeup};
 use crate::api::connections::{Connection, HeldConnection};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query};
@@ -43,7 +43,7 @@ const WAIT_JITTER_DIVISOR: u32 = 16;
 /// How long a read waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// How long a held request waits for the next leader.
+/// How long a blocking query waits for the next leader.
 const NEXT_LEADER_WAIT: Duration = Duration::from_millis(800);
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
@@ -144,7 +144,7 @@ impl ReadQuery {
         content: impl FnOnce(&ClusterState) -> Content + Send,
     ) -> ConsulResult {
         let is_blocking = self.index > 0;
-        let wakeup = is_blocking.then(|| context.held_requests.subscribe(context.store(), topic));
+        let wakeup = is_blocking.then(|| context.blocking_queries.subscribe(context.store(), topic));
         let mut view = self.view(context, LEADER_TIMEOUT).await?;
         if let Some(wakeup) = wakeup
             && index(&view) <= self.index

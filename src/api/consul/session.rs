@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
+use super::blocking_queries::Topic;
 use super::body::{Object, parse_body};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
-use super::held_requests::Topic;
 use super::query::{ReadQuery, check_datacenter, json_response};
 use super::records::NODE_CHECK;
 use crate::api::context::Context;

@@ -36,8 +36,9 @@ impl Filter {
     /// Writes those of `events` that the client wants. Only the last one gets the id, so that a client that is
     /// disconnected in between receives all of them again.
     fn write(&self, events: &[MarathonEvent], id: Option<EventId>, text: &mut String) {
-        let is_wanted =
-            |event: &&MarathonEvent| self.types.is_empty() || self.types.iter().any(|name| name == event.name);
+        let is_wanted = |event: &&MarathonEvent| {
+            self.types.is_empty() || self.types.iter().any(|name| name == event.name)
+        };
         let mut events = events.iter().filter(is_wanted).peekable();
         while let Some(event) = events.next() {
             let _ = write!(text, "event: {}\r\ndata: ", event.name);

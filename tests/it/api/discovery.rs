@@ -97,7 +97,7 @@ async fn lost_agent_makes_its_instances_critical() {
 }
 
 #[tokio::test]
-async fn held_query_returns_when_instance_stops() {
+async fn blocking_query_returns_when_instance_stops() {
     let api = TestApi::default();
     let tasks = shop(&api).await;
     set_ready(&api, &tasks[0], true);

@@ -84,7 +84,7 @@ async fn reports_errors_as_plain_text() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn held_requests_end_only_when_their_result_changes() {
+async fn blocking_queries_end_only_when_their_result_changes() {
     let api = TestApi::default();
     put(&api, "/v1/kv/a/b", "1").await;
     let held = async |uri: &str, wait: u64| {
@@ -152,7 +152,7 @@ async fn timeouts_of_many_clients_are_spread() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn change_of_leader_ends_held_requests() {
+async fn change_of_leader_ends_blocking_queries() {
     let api = TestApi::default();
     put(&api, "/v1/kv/a", "1").await;
     let lose_leader = async {

@@ -233,7 +233,7 @@ impl TestApi {
             app_lists: Arc::default(),
             encoded_apps: Arc::default(),
             events: Arc::default(),
-            held_requests: Arc::default(),
+            blocking_queries: Arc::default(),
             security: Security::off(),
         };
         Self { router: router(context), store, clock, fakes }

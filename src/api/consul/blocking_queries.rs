@@ -1,7 +1,7 @@
-//! Wakes held requests (Consul's blocking queries) when their result may have changed.
+//! Wakes blocking queries when their result may have changed.
 //!
 //! One task per master compares each state with the one before and wakes only the requests that wait for a changed
-//! topic. A held request costs no more than its connection and an entry here.
+//! topic. A blocking query costs no more than its connection and an entry here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,7 +51,7 @@ fn changed_topics(old: &ClusterState, new: &ClusterState) -> BTreeSet<Topic> {
 }
 
 #[derive(Default)]
-pub struct HeldRequests {
+pub struct BlockingQueries {
     topics: Mutex<Topics>,
     catalog: Arc<SharedCatalog>,
     /// Notified when the last request has ended.
@@ -72,9 +72,9 @@ struct LeaderIndex {
     index: u64,
 }
 
-/// Wakes one held request.
+/// Wakes one blocking query.
 pub(super) struct Wakeup {
-    owner: Arc<HeldRequests>,
+    owner: Arc<BlockingQueries>,
     topic: Topic,
     receiver: watch::Receiver<()>,
 }
@@ -101,7 +101,7 @@ impl Drop for Wakeup {
     }
 }
 
-impl HeldRequests {
+impl BlockingQueries {
     /// `catalog` is this master's service catalog.
     pub fn new(catalog: Arc<SharedCatalog>) -> Self {
         Self { catalog, ..Self::default() }
@@ -191,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn change_wakes_only_requests_for_its_topic() {
         let memory = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
-        let (store, held): (Arc<dyn StateStore>, _) = (memory.clone(), Arc::new(HeldRequests::default()));
+        let (store, held): (Arc<dyn StateStore>, _) = (memory.clone(), Arc::new(BlockingQueries::default()));
         let topics = [
             Topic::Key("a/b".into()),
             Topic::Prefix("a/".into()),
