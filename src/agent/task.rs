@@ -193,7 +193,20 @@ impl Task {
         let ready = self.passes_checks();
         let is_ready_changed = std::mem::replace(&mut self.record.status.ready, ready) != ready;
         if should_report || is_ready_changed {
-            let message = self.record.status.message.clone();
+            self.set_status(TaskState::Running, "", batch);
+        } else if let Some(cause) = result.failure.as_ref().filter(|_| !result.is_early)
+            && self.record.status.health.iter().all(|reported| reported.check != result.check)
+        {
+            self.report_ignored_failure(cause, check.grace_period, batch);
+        }
+    }
+
+    /// A failure in the grace period is no health result, but it explains why a deployment waits.
+    fn report_ignored_failure(&mut self, cause: &str, grace_period: Duration, batch: &mut EffectBatch) {
+        let seconds = grace_period.as_secs();
+        let message =
+            format!("{cause}; failures do not count for the first {seconds} s (gracePeriodSeconds)");
+        if self.record.status.message != message {
             self.set_status(TaskState::Running, &message, batch);
         }
     }

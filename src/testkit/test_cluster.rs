@@ -195,6 +195,13 @@ impl TestCluster {
         self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
     }
 
+    /// Reports a new message of an instance's task.
+    pub fn report_message(&mut self, id: &InstanceId, message: &str) {
+        let (agent, task, status) = self.task(id);
+        let status = TaskStatus { message: message.to_owned(), ..status };
+        self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
+    }
+
     /// Reports that an instance's first health check failed.
     pub fn fail_check(&mut self, id: &InstanceId, cause: &str) {
         let (agent, task, mut status) = self.task(id);

@@ -12,6 +12,19 @@ fn reports_health_only_when_it_changes() {
 }
 
 #[test]
+fn reports_cause_of_failures_in_grace_period_once() {
+    let mut launch = a_launch_with_health_check("a", HealthProtocol::Http, 3);
+    launch.health_checks[0].check.grace_period = Duration::from_secs(300);
+    let mut agent = TestAgent::with_running_task(launch);
+    agent.check(probed(Some("404")), &["save a Running", "send a.2 Running", "after 5s ResendStatuses"]);
+    let status = &agent.saved.last().unwrap().status;
+    assert!(status.health.is_empty() && status.message.starts_with("404; "), "{status:?}");
+    agent.check(probed(Some("404")), &[]);
+    agent.input(probed(None));
+    assert_eq!(agent.saved.last().unwrap().status.message, "");
+}
+
+#[test]
 fn leaves_replacement_of_unhealthy_task_to_leader() {
     let mut agent = TestAgent::with_running_task(a_launch_with_health_check("a", HealthProtocol::Command, 1));
     agent.input(probed(None));

@@ -138,7 +138,11 @@ fn failing_checks(state: &ClusterState, live: &[&InstanceRow]) -> Option<String>
     });
     let latest = match failures.max() {
         Some((at, task, cause)) => format!("The latest failure was in task {task} at {at}: {cause}"),
-        None => "No check has passed or failed yet.".to_owned(),
+        // Agents report failures in the grace period as the task's message.
+        None => match tasks.iter().find(|task| !task.status.message.is_empty()) {
+            Some(task) => format!("The check of task {} fails: {}", task.id, task.status.message),
+            None => "No check has passed or failed yet.".to_owned(),
+        },
     };
     let instances = pluralize(tasks.len(), "running instance does", "running instances do");
     (!tasks.is_empty()).then(|| format!("{instances} not pass all health checks. {latest}"))

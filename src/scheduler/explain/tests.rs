@@ -258,6 +258,9 @@ fn reports_latest_health_check_failure() {
         explanation.notes,
         ["1 running instance does not pass all health checks. No check has passed or failed yet."]
     );
+    cluster.report_message(&unhealthy, "404 Not Found");
+    let notes = explain_app(&cluster, &app).notes;
+    assert!(notes[0].ends_with(" fails: 404 Not Found"), "{notes:?}");
     cluster.fail_check(&unhealthy, "connection refused");
     let notes = explain_app(&cluster, &app).notes;
     assert!(notes[0].ends_with(": connection refused"), "{notes:?}");
