@@ -12,6 +12,9 @@ use crate::domain::AppId;
 /// Least similarity of a suggested name, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.6;
 
+/// Fields that masters add to the definition of an app.
+pub(super) const DERIVED_FIELDS: [&str; 4] = ["version", "versionInfo", "ports", "uris"];
+
 /// Parses the path of an app. The leading slash is optional.
 pub(super) fn parse_name(name: &str) -> Result<AppId, ExitError> {
     AppId::parse(name).map_err(|error| {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::apps::{self, api_path, not_found, parse_name};
+use super::apps::{self, DERIVED_FIELDS, api_path, not_found, parse_name};
 use super::client::print;
 use super::deploy::put_pod;
 use super::follow::{Change, ChangeKind, describe_pause, follow};
@@ -311,10 +311,8 @@ pub(super) async fn rollback(
         None => match previous(master, &id, str_at(&app, "version"), &versions).await? {
             Previous::Version(version, definition) => (version, definition),
             Previous::IsCurrent { undone } => {
-                let current = str_at(&app, "version");
                 print(&format!(
-                    "{id}: already rolled back to version {current} after the failed upgrade at {undone}; --to VERSION \
-                     goes further back\n"
+                    "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION goes further back\n"
                 ))?;
                 // The automatic rollback may not have finished.
                 let running = rows(&app, "deployments").next().filter(|_| !follow_flags.detach);
@@ -399,8 +397,7 @@ async fn previous<'a>(
 pub(super) async fn definition(master: &MasterClient, id: &AppId, version: &str) -> Result<Value, ExitError> {
     let mut definition = apps::get(master, id, &format!("{}/versions/{version}", api_path(id))).await?;
     if let Some(fields) = definition.as_object_mut() {
-        let derived = ["version", "versionInfo", "ports", "uris", "instances"];
-        fields.retain(|name, _| !derived.contains(&name.as_str()));
+        fields.retain(|name, _| name != "instances" && !DERIVED_FIELDS.contains(&name.as_str()));
     }
     Ok(definition)
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::http::MasterClient;
-use super::task_flags::parse_mem;
+use super::task_flags::{parse_cpus, parse_mem};
 use super::{
     ExitError, MasterAddress, OutputFormat, changes, deploy, events, exec, files, import, kv, lock, logs, ps,
     status, top, update,
@@ -336,7 +336,7 @@ pub struct RunFlags {
     #[arg(long, value_name = "NAME=KEY")]
     pub env_key: Vec<String>,
     /// CPUs of each instance
-    #[arg(long, value_name = "COUNT", default_value_t = 0.1)]
+    #[arg(long, value_name = "COUNT", default_value_t = 0.1, value_parser = parse_cpus)]
     pub cpus: f64,
     /// Memory of each instance in MiB, or with a unit: 1G
     #[arg(long, alias = "memory", value_name = "MIB", default_value_t = 128, value_parser = parse_mem)]
@@ -382,7 +382,7 @@ pub struct UpdateFlags {
     #[arg(long, value_name = "NAME=KEY")]
     pub env_key: Vec<String>,
     /// CPUs of each instance
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = parse_cpus)]
     pub cpus: Option<f64>,
     /// Memory of each instance in MiB, or with a unit: 1G
     #[arg(long, alias = "memory", value_name = "MIB", value_parser = parse_mem)]

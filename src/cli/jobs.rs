@@ -12,7 +12,7 @@ use super::job_logs::logs;
 use super::job_run::start;
 use super::screen::Screen;
 use super::table::{Column, Width, age, column, format_table, number_at, rounded, rows, str_at, text};
-use super::task_flags::{check_not_command, command_field, parse_mem, quote, variables};
+use super::task_flags::{check_not_command, command_field, parse_cpus, parse_mem, quote, variables};
 use super::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
 use crate::domain::Timestamp;
 use crate::domain::schedule::Timetable;
@@ -142,7 +142,7 @@ pub struct TaskFlags {
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub env: Vec<String>,
     /// CPUs [default: 0.1]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = parse_cpus)]
     pub cpus: Option<f64>,
     /// Memory in MiB, at least 32, or with a unit: 1G [default: 128]
     #[arg(long, alias = "memory", value_name = "MIB", value_parser = parse_mem)]

@@ -214,6 +214,9 @@ mod tests {
         for part in ["ip-10-0-", "...  73665fec  disconnected  ", "rack:a-", "...  45m"] {
             assert!(row.contains(part), "{part} is missing in {text}");
         }
+        let narrow = Screen { width: Some(50), ..Screen::default() };
+        let text = format_agents(&agents("r1"), now(), OutputFormat::Table, &narrow);
+        assert!(text.contains("\nip-10-0-"), "the name stays readable: {text}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 use super::{ExitError, exit_code};
 
 /// How commands of other tools start, and the command that does the same here. The first match counts.
-const EQUIVALENTS: [(&str, &str); 42] = [
+const EQUIVALENTS: [(&str, &str); 44] = [
     ("get no", "agents list"),
     ("get ev", "events"),
     ("get", "ps' or 'platformd ps APP"),
@@ -19,8 +19,6 @@ const EQUIVALENTS: [(&str, &str); 42] = [
     ("replace", "deploy FILE"),
     ("up", "deploy FILE"),
     ("push", "deploy FILE"),
-    ("deploy -f", "deploy FILE"),
-    ("deploy --filename", "deploy FILE"),
     ("rollout undo", "rollback APP"),
     ("rollout restart", "restart APP"),
     ("rollout pause", "pause APP"),
@@ -48,6 +46,10 @@ const EQUIVALENTS: [(&str, &str); 42] = [
     ("cordon", "agents drain AGENT"),
     ("drain", "agents drain AGENT"),
     ("node", "agents list"),
+    ("nodes", "agents list"),
+    ("cluster-info", "status"),
+    ("info", "status"),
+    ("health", "status"),
     ("alloc", "ps APP"),
     ("server", "members list"),
 ];
@@ -77,6 +79,8 @@ pub(super) fn usage_error(arguments: &[OsString], error: &clap::Error) -> ExitEr
     let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     let advice = match (command, argument.as_str()) {
         ("ps", "-a" | "-A" | "--all") => "'platformd ps' lists all apps, also stopped ones",
+        ("ps", "-w" | "--watch") => "'platformd events -f' follows changes",
+        ("deploy", "-f" | "--filename") => "files need no flag: platformd deploy FILE",
         ("run", "--rm") => "to run a command once, use 'platformd job run --image IMAGE -- COMMAND'",
         ("run", "-i" | "-t") => "start the app, then use 'platformd exec -it APP sh'",
         ("run" | "update", "-v" | "--volume" | "--mount" | "--health-cmd") => {
@@ -115,6 +119,7 @@ mod tests {
             ("platformd run --rm busybox", "platformd job run"),
             ("platformd run -it busybox", "platformd exec -it"),
             ("platformd run -v /a:/b busybox", "platformd deploy --help"),
+            ("platformd deploy -f app.json", "'-f'; files need no flag"),
             ("platformd ps -a", "also stopped ones"),
             ("platformd stats", "platformd top"),
             ("platformd run --frobnicate", "see --help"),
@@ -135,7 +140,7 @@ mod tests {
         check("get nodes", Some("platformd agents list"));
         check("describe pod web", Some("platformd status APP"));
         check("apply -f app.json", Some("platformd deploy FILE"));
-        check("deploy -f app.json", Some("platformd deploy FILE"));
+        check("cluster-info", Some("platformd status"));
         check("deploy app.json", None);
         check("set image web web:2", Some("platformd update APP --image IMAGE"));
         check("upgrade web", Some("platformd update APP --image IMAGE"));

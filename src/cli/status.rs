@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::apps::{self, api_path, image_or_command, parse_name};
+use super::apps::{self, DERIVED_FIELDS, api_path, image_or_command, parse_name};
 use super::client::{now, print};
 use super::follow::{describe_pause, is_waiting_for_promotion, unplaceable};
 use super::http::{MasterClient, encode_segment, send, send_request};
@@ -197,15 +197,29 @@ fn format_app(
     ];
     lines.extend((!ports.is_empty()).then(|| format!("Ports:        {}", ports.join(", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
-    let versions = versions.iter().map(|(version, definition)| {
-        let command = image_or_command(definition);
-        format!("{version} ({} ago)  {}", age(version, now), truncate(&command, COMMAND_WIDTH))
+    let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
+        let command = truncate(&image_or_command(definition), COMMAND_WIDTH);
+        let changes = versions.get(at + 1).map(|(_, earlier)| describe_changes(earlier, definition));
+        format!("{version} ({} ago)  {command}{}", age(version, now), changes.unwrap_or_default())
     });
     lines.push(format!("Versions:     {}", versions.collect::<Vec<_>>().join("\n              ")));
     let notes = unplaceable(explanation).into_iter().flatten();
     let notes = notes.chain(rows(explanation, "notes").filter_map(Value::as_str).map(str::to_owned));
     lines.extend(notes.map(|note| format!("Note:         {note}")));
     format!("{}\n\n{}", lines.join("\n"), format_instances(app, now, format, screen))
+}
+
+/// `  (changed: env, mem)`; empty if no field differs or a definition is missing.
+fn describe_changes(earlier: &Value, later: &Value) -> String {
+    let (Some(earlier), Some(later)) = (earlier.as_object(), later.as_object()) else { return String::new() };
+    let names = earlier.keys().chain(later.keys()).map(String::as_str);
+    let changed: BTreeSet<&str> = names
+        .filter(|name| !DERIVED_FIELDS.contains(name) && earlier.get(*name) != later.get(*name))
+        .collect();
+    if changed.is_empty() {
+        return String::new();
+    }
+    format!("  (changed: {})", Vec::from_iter(changed).join(", "))
 }
 
 async fn agent(
@@ -322,7 +336,7 @@ Status:       running
         let text =
             format_app(&app, &Value::Null, &versions, &[], now, OutputFormat::Table, &Screen::default());
         let expected = "\
-Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2
+Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2  (changed: container)
               2026-01-01T00:30:00.000Z (30m ago)  web:1
 ";
         assert!(text.contains(expected), "{text}");

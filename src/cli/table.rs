@@ -8,6 +8,11 @@ use super::OutputFormat;
 use super::screen::{Screen, truncate};
 use crate::domain::Timestamp;
 
+/// Enough for an IPv4 address.
+const NAME_WIDTH_MIN: usize = 15;
+/// Enough for `...`.
+const CELL_WIDTH_MIN: usize = 3;
+
 pub(super) struct Column {
     title: &'static str,
     width: Width,
@@ -66,15 +71,16 @@ pub(super) fn format_table<'a>(
     table.iter().map(line).collect()
 }
 
-/// Shrinks the widest column that may shrink, until the table fits.
+/// Shrinks the widest column that may shrink, until the table fits. The first column names the row, so it stays readable
+/// even if lines wrap.
 fn shrink(widths: &mut [usize], columns: &[&Column], screen_width: usize) {
     let gaps = 2 * widths.len().saturating_sub(1);
     while widths.iter().sum::<usize>() + gaps > screen_width {
-        let shrinking = widths.iter_mut().zip(columns).filter(|(_, column)| column.width == Width::Shrinks);
-        let Some((widest, _)) = shrinking.max_by_key(|(width, _)| **width).filter(|(width, _)| **width > 3)
-        else {
-            return;
-        };
+        let shrinking = widths.iter_mut().zip(columns).enumerate().filter_map(|(at, (width, column))| {
+            let min = if at == 0 { NAME_WIDTH_MIN } else { CELL_WIDTH_MIN };
+            (column.width == Width::Shrinks && *width > min).then_some(width)
+        });
+        let Some(widest) = shrinking.max_by_key(|width| **width) else { return };
         *widest -= 1;
     }
 }

@@ -17,6 +17,13 @@ pub(super) fn parse_mem(text: &str) -> Result<u32, String> {
     mem.ok_or_else(|| "expected MiB, such as 64, or a unit, such as 512M or 1G".to_owned())
 }
 
+/// Parses a number of CPUs, or thousandths as in Kubernetes: `100m`.
+pub(super) fn parse_cpus(text: &str) -> Result<f64, String> {
+    let (number, divisor) = text.strip_suffix('m').map_or((text, 1.0), |number| (number, 1000.0));
+    let cpus = number.parse::<f64>().ok().filter(|number| number.is_finite()).map(|number| number / divisor);
+    cpus.ok_or_else(|| "expected a number of CPUs, such as 0.5 or 500m".to_owned())
+}
+
 /// Parses `NAME=VALUE` of `--env` and `NAME=KEY` of `--env-key`.
 pub(super) fn variables(values: &[String], keys: &[String]) -> Result<Map<String, Value>, ExitError> {
     let parse = |variable: &String, expected: &str, to_json: fn(&str) -> Value| {
@@ -178,5 +185,11 @@ mod tests {
         for text in ["", "G", "64K", "1.5G", "-1", "9999999G"] {
             assert!(parse_mem(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn parses_cpus_and_thousandths() {
+        assert_eq!((parse_cpus("0.5"), parse_cpus("250m")), (Ok(0.5), Ok(0.25)));
+        assert!(parse_cpus("m").is_err() && parse_cpus("NaN").is_err());
     }
 }

@@ -103,10 +103,7 @@ pub(super) async fn top(
         // Clears the screen, and leaves the last line to the cursor.
         let lines: Vec<&str> = tables.lines().take(height.saturating_sub(1)).collect();
         print(&format!("\x1b[H\x1b[J{}\n", lines.join("\n")))?;
-        tokio::select! {
-            () = sleep(REFRESH_INTERVAL) => {}
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-        }
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 
