@@ -50,7 +50,7 @@ pub(super) async fn deploy(
     }
     let mut response = put(master, definitions.clone(), force).await?;
     if response.status == StatusCode::CONFLICT && !force && is_stuck(master, &apps).await {
-        print("Replacing a deployment that fails or rolls back\n")?;
+        print("Replacing a deployment that fails, rolls back or has no room\n")?;
         response = put(master, definitions, true).await?;
     }
     for warning in &response.warnings {

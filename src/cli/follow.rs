@@ -129,6 +129,8 @@ struct Problems {
     settled_since: Option<Instant>,
     unplaceable_since: Option<Instant>,
     is_unplaceable_reported: bool,
+    /// Whether the reason why the upgrade does not run as configured was printed.
+    is_note_reported: bool,
     /// Why new instances are not ready, and since when.
     unready: Option<(String, Instant)>,
     /// The last such reason that was printed.
@@ -276,12 +278,7 @@ async fn step(
     }
     let (id, path) = (&change.app, api_path(&change.app));
     let deployment = deployment(master, &change.deployment).await?;
-    if str_at(&deployment, "status") == "failed" {
-        let details = rows(&deployment, "failures").last().map(failure_details).unwrap_or_default();
-        report_details(details, problems, progress)?;
-        let text = format!("{id} was rolled back, because {}", str_at(&deployment, "reason"));
-        return Err(ExitError::new(exit_code::NOT_RUNNING, text));
-    }
+    check_not_rolled_back(id, &deployment, problems, progress)?;
     let response = send(master, Method::GET, &format!("{path}/explain"), None).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Err(ExitError::new(exit_code::NOT_RUNNING, format!("{id} was deleted")));
@@ -289,6 +286,8 @@ async fn step(
     let explanation = response.into_result(master)?;
     let app = apps::find(master, id).await?;
     if str_at(&app, "version") > change.version.as_str() {
+        // A rollback creates a version, too. It may have begun after the deployment was read.
+        check_not_rolled_back(id, &self::deployment(master, &change.deployment).await?, problems, progress)?;
         let text = format!("another change of {id} has replaced this one; 'platformd status {id}' shows it");
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
@@ -328,6 +327,11 @@ async fn step(
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     let upgrade = rows(&deployment, "apps").find(|it| str_at(it, "app") == id.as_str());
+    if let Some(note) = upgrade.and_then(|upgrade| upgrade.get("note")?.as_str())
+        && !std::mem::replace(&mut problems.is_note_reported, true)
+    {
+        progress.note(&format!("{id}: {note}"))?;
+    }
     report_unready(&explanation, upgrade, problems, progress)?;
     report_unplaceable(&explanation, problems, progress)?;
     // The deployment may have ended after the explanation was read.
@@ -354,6 +358,23 @@ async fn step(
     };
     let must_run = if problems.failures > 0 { must_run.max(STABLE_TIME) } else { must_run };
     Ok((line, since.elapsed().max(shortest_run(&app, now())) >= must_run))
+}
+
+/// # Errors
+/// If the deployment has failed. Prints the details of its last failed task first.
+fn check_not_rolled_back(
+    app: &AppId,
+    deployment: &Value,
+    problems: &mut Problems,
+    progress: &mut Progress,
+) -> Result<(), ExitError> {
+    if str_at(deployment, "status") != "failed" {
+        return Ok(());
+    }
+    let details = rows(deployment, "failures").last().map(failure_details).unwrap_or_default();
+    report_details(details, problems, progress)?;
+    let text = format!("{app} was rolled back, because {}", str_at(deployment, "reason"));
+    Err(ExitError::new(exit_code::NOT_RUNNING, text))
 }
 
 /// How long instances must run, since nothing else checks that they work. Many apps crash only after a second.
@@ -443,7 +464,8 @@ fn report_unready(
     let notes = rows(explanation, "notes").filter_map(Value::as_str);
     let check = notes.into_iter().find(|note| note.contains("health checks"));
     let check = check.filter(|_| number_at(explanation, "unhealthy") > 0);
-    let problem = upgrade.and_then(|upgrade| upgrade.get("problem")?.as_str());
+    let problem =
+        upgrade.filter(|it| it.get("problem") != it.get("note")).and_then(|it| it.get("problem")?.as_str());
     let Some(reason) = check.or(problem) else {
         problems.unready = None;
         return Ok(());

@@ -11,7 +11,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::domain::{AppId, RoutedPort, SpecVersion, TaskId};
+use crate::domain::{AppId, RolloutPhase, RoutedPort, SpecVersion, TaskId};
 use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
 
 pub use catalog::{Catalog, ServiceEndpoint};
@@ -158,7 +158,7 @@ fn changed_apps<T: PartialEq>(
     relevant: impl Fn(&InstanceRow) -> Option<T>,
 ) -> BTreeSet<AppId> {
     let apps = new.apps.changes_since(&old.apps).into_iter();
-    let routing = |row: &AppRow| (row.version, row.rollout.as_ref().map(|rollout| rollout.traffic.clone()));
+    let routing = |row: &AppRow| (row.version, row.rollout.as_ref().map(|it| (it.phase, it.traffic.clone())));
     let updated =
         apps.filter(|change| change.before.map(|row| routing(row)) != change.after.map(|row| routing(row)));
     let mut changed: BTreeSet<AppId> = updated.map(|change| change.key.clone()).collect();
@@ -213,7 +213,37 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
     if let Some((_, share)) = canary {
         claims.values_mut().for_each(|claim| set_weights(&mut claim.routes.endpoints, &canaries, share));
     }
+    for (port, backup) in backups(state, app) {
+        let Some(routes) = claims.get_mut(&port).map(|claim| &mut claim.routes) else { continue };
+        // A ready backup is better than an unready instance.
+        if with_ready.insert(port) {
+            routes.endpoints.clear();
+        }
+        routes.endpoints.push(backup);
+    }
     claims
+}
+
+/// Ready instances of the good version while the new one has all requests, by service port. With them, proxies need not
+/// wait for the rollback if all new instances crash.
+fn backups(state: &ClusterState, app: &AppId) -> Vec<(u16, Endpoint)> {
+    let Some(rollout) = state.apps.get(app).and_then(|row| row.rollout.as_ref()) else { return Vec::new() };
+    let is_rollback = state.deployments.get(&rollout.deployment).is_some_and(|it| it.is_rollback);
+    let is_good = |row: &InstanceRow| match rollout.phase {
+        RolloutPhase::Baking => true,
+        RolloutPhase::Starting => is_rollback && !state.is_outdated(row),
+        RolloutPhase::Canary | RolloutPhase::Replacing => false,
+    };
+    let mut backups = Vec::new();
+    for row in
+        state.app_instances(app).filter(|row| is_good(row) && row.is_ready() && !state.has_traffic(row))
+    {
+        let Some((task, app_version)) = row.task.as_ref().zip(state.app_version_of(row)) else { continue };
+        for port in app_version.spec.routed_ports() {
+            backups.extend(endpoint(task, &port).map(|it| (port.service_port, Endpoint { weight: 0, ..it })));
+        }
+    }
+    backups
 }
 
 /// Gives the `canaries` together `share` percent of the requests.

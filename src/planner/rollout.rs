@@ -93,13 +93,15 @@ impl StepPlanner<'_> {
         if rollout.phase != RolloutPhase::Baking {
             self.stop_unused(app, app_version);
         }
-        if app_version.spec.upgrade.is_blue_green() {
+        if is_blue_green(rollout, app_version) {
             self.create(app, app_version.spec.instances.saturating_sub(counts.new));
         }
+        let required = required_ready(self.deployment, rollout, app_version, counts);
         let is_due = match rollout.phase {
-            RolloutPhase::Starting => self.advance_start_phase(app, app_version, counts),
+            RolloutPhase::Starting if is_blue_green(rollout, app_version) => counts.new_ready >= required,
+            RolloutPhase::Starting => self.start_first_batch(app, app_version, counts),
             // If new instances were lost, wait for their replacements. If that takes too long, the upgrade fails.
-            _ if counts.new_ready < required_ready(self.deployment, app_version, counts) => false,
+            _ if counts.new_ready < required => false,
             phase => {
                 let options = app_version.spec.upgrade.options;
                 let is_canary = phase == RolloutPhase::Canary;
@@ -111,11 +113,26 @@ impl StepPlanner<'_> {
             let next = next_phase(self.deployment, rollout, app_version, counts);
             self.intents.push(Intent::AdvanceRollout(Box::new(next)));
         } else if rollout.phase == RolloutPhase::Starting && self.has_no_room(app, app_version) {
-            let note = Some(NO_ROOM.to_owned());
-            let next = replace_in_batches(self.deployment, rollout, app_version);
-            self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { note, ..next })));
+            self.continue_without_room(rollout, app_version, counts);
         }
         false
+    }
+
+    /// Turns a blue-green upgrade into a rolling one. If the app has a canary, the new instances that fit are the canary.
+    fn continue_without_room(&mut self, rollout: &Rollout, app_version: &AppVersion, counts: RolloutCounts) {
+        let (state, app) = (self.state, &app_version.app);
+        let mut next = next_phase(self.deployment, rollout, app_version, counts);
+        if next.to != RolloutPhase::Canary {
+            next = replace_in_batches(self.deployment, rollout, app_version);
+        } else if counts.new_ready == 0 {
+            return;
+        } else {
+            let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+            let pending = new.filter(|row| row.is_pending()).map(|row| row.id.clone()).collect();
+            self.decommission(app, pending, None, "no room beside the canary");
+        }
+        let note = Some(NO_ROOM.to_owned());
+        self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { note, ..next })));
     }
 
     /// During a pause, replaces the instances that the upgrade has already stopped.
@@ -150,10 +167,7 @@ impl StepPlanner<'_> {
     }
 
     /// Starts the first batch of a rolling upgrade. Returns whether enough new instances are ready to get requests.
-    fn advance_start_phase(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
-        if app_version.spec.upgrade.is_blue_green() {
-            return counts.new_ready >= required_ready(self.deployment, app_version, counts);
-        }
+    fn start_first_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let is_waiting = self.replace_batch(app, app_version, RolloutCounts { new_ready: 0, ..counts });
         !is_waiting && counts.new > 0 && counts.new_ready == counts.new
     }
@@ -272,12 +286,22 @@ impl StepPlanner<'_> {
     }
 }
 
+/// Whether the upgrade starts a complete second set of instances. It has a note if there was no room for one.
+fn is_blue_green(rollout: &Rollout, app_version: &AppVersion) -> bool {
+    app_version.spec.upgrade.is_blue_green() && rollout.note.is_none()
+}
+
 /// Number of new instances that must be ready before they get all requests.
-fn required_ready(deployment: &DeploymentRow, app_version: &AppVersion, counts: RolloutCounts) -> u32 {
+fn required_ready(
+    deployment: &DeploymentRow,
+    rollout: &Rollout,
+    app_version: &AppVersion,
+    counts: RolloutCounts,
+) -> u32 {
     let target = app_version.spec.instances;
     match counts.old_serving {
         0 => 1,
-        _ if !app_version.spec.upgrade.is_blue_green() => counts.new.max(1),
+        _ if !is_blue_green(rollout, app_version) => counts.new.max(1),
         // A rollback needs only as many ready instances as the failed version still has serving.
         serving if deployment.is_rollback => target.min(serving),
         _ => target,
@@ -300,7 +324,7 @@ fn next_phase(
             (RolloutPhase::Canary, Traffic { canary, ..rollout.traffic.clone() })
         }
         RolloutPhase::Starting | RolloutPhase::Canary => {
-            if !app_version.spec.upgrade.is_blue_green() {
+            if !is_blue_green(rollout, app_version) {
                 return replace_in_batches(deployment, rollout, app_version);
             }
             let bakes = can_wait && options.bake.is_some_and(|bake| !bake.is_zero());

@@ -36,7 +36,11 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
     let has_note = state.apps.get(&row.app)?.rollout.as_ref().is_some_and(|rollout| rollout.note.is_some());
     Some(match cause {
         Some(cause) => format!("a health check on {host} fails: {cause}"),
-        // Agents do not report failures within the grace period. If the upgrade has a note, that note is more useful.
+        // Agents report failures within the grace period as the task's message.
+        None if !task.status.message.is_empty() => {
+            format!("a health check on {host} fails: {}", task.status.message)
+        }
+        // If the upgrade has a note, that note is more useful.
         None if !has_note && !spec.health_checks.is_empty() && task.status.health.is_empty() => {
             format!("no health check on {host} has passed yet")
         }

@@ -49,7 +49,8 @@ pub struct Endpoint {
     pub host: String,
     /// Host port of the task.
     pub port: u16,
-    /// Share of the requests, relative to the other endpoints of the service port.
+    /// Share of the requests, relative to the other endpoints of the service port. With 0 the endpoint is a backup, which
+    /// gets a request only if all others refuse it.
     #[serde(default = "default_weight")]
     pub weight: u32,
 }

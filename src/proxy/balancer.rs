@@ -14,6 +14,8 @@ const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 #[derive(Default)]
 pub struct Balancer {
     groups: Vec<Group>,
+    /// Instances with weight 0.
+    backups: Vec<Arc<Upstream>>,
     total_weight: u64,
     turn: AtomicU64,
 }
@@ -27,9 +29,9 @@ struct Group {
 }
 
 impl Balancer {
-    /// Instances with weight 0 get no requests.
+    /// Instances with weight 0 get only requests that all others have refused.
     pub fn new(mut upstreams: Vec<(u32, Arc<Upstream>)>) -> Self {
-        upstreams.retain(|(weight, _)| *weight > 0);
+        let backups = upstreams.extract_if(.., |(weight, _)| *weight == 0).map(|(_, it)| it).collect();
         upstreams.sort_by_key(|(weight, _)| *weight);
         let mut total_weight = 0;
         let groups = upstreams.chunk_by(|(a, _), (b, _)| a == b).map(|group| {
@@ -37,18 +39,21 @@ impl Balancer {
             let upstreams = group.iter().map(|(_, upstream)| Arc::clone(upstream)).collect();
             Group { weight_end: total_weight, upstreams, turn: AtomicU64::new(0) }
         });
-        Self { groups: groups.collect(), total_weight, turn: AtomicU64::new(0) }
+        Self { groups: groups.collect(), backups, total_weight, turn: AtomicU64::new(0) }
     }
 
     /// Returns `None` if there are no instances besides those in `tried`.
     pub fn choose(&self, tried: &[Arc<Upstream>]) -> Option<&Arc<Upstream>> {
         let is_untried = |upstream: &Arc<Upstream>| !tried.iter().any(|it| Arc::ptr_eq(it, upstream));
-        let preferred = self.choose_group()?.choose()?;
-        if is_untried(preferred) && !preferred.is_avoided() {
-            return Some(preferred);
+        let preferred = self.choose_group().and_then(Group::choose);
+        if preferred.is_some_and(|it| is_untried(it) && !it.is_avoided()) {
+            return preferred;
         }
-        let untried = self.groups.iter().flat_map(|group| &group.upstreams).filter(|it| is_untried(it));
-        untried.min_by_key(|upstream| (upstream.is_avoided(), upstream.open_requests()))
+        let weighted = self.groups.iter().flat_map(|group| &group.upstreams).map(|it| (false, it));
+        let all = weighted.chain(self.backups.iter().map(|it| (true, it)));
+        let untried = all.filter(|(_, it)| is_untried(it));
+        let best = untried.min_by_key(|(is_backup, it)| (it.is_avoided(), *is_backup, it.open_requests()));
+        best.map(|(_, upstream)| upstream)
     }
 
     fn choose_group(&self) -> Option<&Group> {
@@ -121,6 +126,16 @@ mod tests {
         let _open: Vec<_> = (0..3).map(|_| upstreams[0].1.begin().unwrap()).collect();
         let counts = count_choices(&Balancer::new(upstreams), &[]);
         assert!(!counts.contains_key(&1), "{counts:?}");
+    }
+
+    #[test]
+    fn uses_backups_only_if_no_other_instance_is_left() {
+        let upstreams = vec![upstream(1, 0), upstream(2, 1)];
+        let tried = [Arc::clone(&upstreams[1].1)];
+        let balancer = Balancer::new(upstreams);
+        assert_eq!(count_choices(&balancer, &[]).into_keys().collect::<Vec<_>>(), [2]);
+        assert_eq!(count_choices(&balancer, &tried).into_keys().collect::<Vec<_>>(), [1]);
+        assert!(Balancer::new(vec![upstream(1, 0)]).choose(&[]).is_some());
     }
 
     #[test]

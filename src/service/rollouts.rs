@@ -19,6 +19,8 @@ pub struct RolloutProgress {
     pub phase_ends_in: Option<Duration>,
     /// Time until the upgrade fails if it makes no progress.
     pub fails_in: Option<Duration>,
+    /// Why the upgrade does not run as configured.
+    pub note: Option<String>,
     /// Why the upgrade has failed, why new instances are not ready, or why the upgrade does not run as configured.
     pub problem: Option<String>,
     /// How often new instances ended by their own fault.
@@ -53,6 +55,7 @@ pub fn rollout_progress(
             rollout.phase_since.plus(wait).since(counted_until)
         }),
         fails_in: failure.as_ref().ok().copied().flatten().map(|at| at.since(now)),
+        note: rollout.note.clone(),
         problem: failure.err().or_else(unready).or_else(|| rollout.note.clone()),
         failures: rollout.failures,
     })

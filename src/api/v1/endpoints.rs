@@ -95,7 +95,7 @@ fn service_json(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&Cl
         "servicePort": routes.service_port,
         "app": routes.app.as_str(),
         "mode": mode,
-        "endpoints": routes.endpoints.iter().map(endpoint_json).collect::<Vec<_>>(),
+        "endpoints": routes.endpoints.iter().filter(|it| it.weight > 0).map(endpoint_json).collect::<Vec<_>>(),
         "notListening": not_listening,
     })
 }

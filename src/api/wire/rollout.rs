@@ -75,6 +75,7 @@ fn app_json(state: &ClusterState, deployment: &DeploymentRow, action: &Action, n
         body.extend(into_map(json!({
             "phase": progress.phase.as_str(),
             "isBlueGreen": progress.is_blue_green,
+            "note": progress.note,
             "pausedSince": progress.paused.as_ref().map(|pause| pause.since.to_string()),
             "pausedBy": progress.paused.as_ref().and_then(|pause| pause.by.as_deref()),
             "waitsFor": progress.waits_for,

@@ -39,6 +39,11 @@ fn phase(cluster: &TestCluster) -> Option<RolloutPhase> {
 
 /// Instances that get requests, with their weights.
 fn endpoints(cluster: &TestCluster) -> Vec<(InstanceId, u32)> {
+    routed(cluster).into_iter().filter(|(_, weight)| *weight > 0).collect()
+}
+
+/// As [`endpoints`], followed by the backups.
+fn routed(cluster: &TestCluster) -> Vec<(InstanceId, u32)> {
     let table = RoutingTable::of(&cluster.state);
     let endpoints = table.services().flat_map(|routes| routes.endpoints.clone());
     endpoints.map(|endpoint| (endpoint.task.parts().unwrap().0, endpoint.weight)).collect()
@@ -300,9 +305,12 @@ fn returns_requests_to_kept_instances_when_new_ones_fail() {
     assert_eq!(phase(&cluster), Some(RolloutPhase::Baking));
     let new: Vec<InstanceId> = endpoints(&cluster).into_iter().map(|(id, _)| id).collect();
     assert!(new.iter().all(|id| !old.contains(id)) && new.len() == 2);
+    assert_eq!(routed(&cluster), [with_weight(&new, 1), with_weight(&old, 0)].concat());
     new.iter().for_each(|id| cluster.report_health(id, false));
-    cluster.plan();
-    cluster.plan();
+    for _ in 0..2 {
+        assert_eq!(routed(&cluster), with_weight(&old, 0), "the old instances answer before the rollback");
+        cluster.plan();
+    }
     assert_eq!(endpoints(&cluster), with_weight(&old, 1));
     cluster.settle();
     assert_eq!(cluster.counted_instances("/web"), old);
@@ -444,6 +452,30 @@ fn replaces_in_batches_without_room_for_second_set() {
         let serving = state.app_instances(&id()).filter(|row| state.serves(row)).count();
         assert!(serving >= 3);
     });
+    assert!(cluster.counted_instances("/web").iter().all(|id| !old.contains(id)));
+}
+
+#[test]
+fn waits_for_promotion_of_canary_without_room_for_second_set() {
+    let large = web(3).cpus(4.0);
+    let (mut cluster, old) = running(&large);
+    let canary = Some(Canary { share: 10, duration: None });
+    let options = RolloutOptions { canary, ..Default::default() };
+    let deployment = cluster.deploy(&large.clone().cmd("new").rollout(options));
+    cluster.settle();
+    for time in [NO_ROOM_AFTER, 3_600 * SECOND] {
+        cluster.advance_time(time);
+        cluster.settle();
+        assert_eq!(phase(&cluster), Some(RolloutPhase::Canary));
+        let weights: Vec<u32> = endpoints(&cluster).into_iter().map(|(_, weight)| weight).collect();
+        assert_eq!((weights.len(), weights.iter().sum::<u32>(), weights.iter().min()), (4, 300, Some(&30)));
+    }
+    let row = cluster.state.deployments.get(&deployment).unwrap().clone();
+    cluster.record(promote(&cluster.state, &row, cluster.now()).unwrap());
+    cluster.settle_with(|state| {
+        assert!(state.app_instances(&id()).filter(|row| state.serves(row)).count() >= 3);
+    });
+    assert!(cluster.state.deployments.is_empty());
     assert!(cluster.counted_instances("/web").iter().all(|id| !old.contains(id)));
 }
 
