@@ -211,16 +211,33 @@ pub(in crate::api::wire) fn read_kill_selection(fields: &mut Fields) -> Option<K
 
 fn read_upgrade(fields: &mut Fields) -> Option<UpgradeStrategy> {
     let mut inner = fields.object("upgradeStrategy")?;
-    let mut fraction = |name| {
+    // Marathon requires both fractions. An object that Marathon's clients would not send may omit them.
+    let has_options = OPTION_FIELDS.into_iter().any(|name| inner.value(name).is_some());
+    let default = UpgradeStrategy::default();
+    let mut fraction = |name: &'static str, fallback: Millionths| {
+        if has_options && inner.value(name).is_none() {
+            return Some(fallback);
+        }
         let number = inner.number(name, 0.0, 1.0);
         inner.required(name, number).and_then(Millionths::from_f64)
     };
-    let minimum = fraction("minimumHealthCapacity");
-    let maximum = fraction("maximumOverCapacity");
+    let minimum = fraction("minimumHealthCapacity", default.minimum_health_capacity);
+    let maximum = fraction("maximumOverCapacity", default.maximum_over_capacity);
     let options = read_options(&mut inner);
     inner.finish();
     Some(UpgradeStrategy { minimum_health_capacity: minimum?, maximum_over_capacity: maximum?, options })
 }
+
+/// The fields that [`read_options`] reads.
+const OPTION_FIELDS: [&str; 7] = [
+    "canary",
+    "deadlineSeconds",
+    "bakeSeconds",
+    "autoRollback",
+    "drainSeconds",
+    "minReadySeconds",
+    "onKeyChange",
+];
 
 /// The fields that Marathon does not have.
 pub(in crate::api::wire) fn read_options(fields: &mut Fields) -> RolloutOptions {

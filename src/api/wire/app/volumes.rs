@@ -6,8 +6,7 @@ use super::super::number::scalar;
 use super::super::reader::{Fields, Item, Problems};
 use super::definition::{AMOUNT_MAX, seconds};
 use crate::domain::{
-    FileKey, Millionths, Residency, RunSpec, Scalar, TaskLostBehavior, UnreachableStrategy, UpgradeStrategy,
-    Volume,
+    FileKey, Millionths, Residency, RunSpec, Scalar, TaskLostBehavior, UnreachableStrategy, Volume,
 };
 
 pub(super) fn read(item: &Item, problems: &Problems) -> Option<Volume> {
@@ -105,12 +104,13 @@ pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
         return;
     }
     spec.residency = Some(residency.unwrap_or_default());
-    if fields.value("upgradeStrategy").is_none() {
-        spec.upgrade = UpgradeStrategy {
-            minimum_health_capacity: Millionths(500_000),
-            maximum_over_capacity: Millionths(0),
-            ..UpgradeStrategy::default()
-        };
+    let upgrade = fields.value("upgradeStrategy");
+    let is_missing = |name: &str| upgrade.and_then(|upgrade| upgrade.get(name)).is_none_or(Value::is_null);
+    if is_missing("minimumHealthCapacity") {
+        spec.upgrade.minimum_health_capacity = Millionths(500_000);
+    }
+    if is_missing("maximumOverCapacity") {
+        spec.upgrade.maximum_over_capacity = Millionths(0);
     }
     if fields.value("unreachableStrategy").is_none() {
         spec.unreachable = UnreachableStrategy::Disabled;

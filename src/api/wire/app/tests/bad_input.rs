@@ -302,6 +302,29 @@ fn validates_volumes_like_marathon() {
 }
 
 #[test]
+fn upgrade_strategy_with_own_fields_gets_default_capacities() {
+    let mut body = json!({"id": "/db", "cmd": "x", "upgradeStrategy": {"onKeyChange": "signal"}});
+    let shown = |body: &Value| get_json(&accept(body).unwrap())["upgradeStrategy"].clone();
+    assert_eq!(
+        shown(&body),
+        json!({"minimumHealthCapacity": 1, "maximumOverCapacity": 1, "onKeyChange": "signal"})
+    );
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+    body["container"] = json!({"type": "MESOS", "volumes": [volume]});
+    assert_eq!(
+        shown(&body),
+        json!({"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0, "onKeyChange": "signal"})
+    );
+    body["upgradeStrategy"] = json!({"minimumHealthCapacity": 0, "drainSeconds": 5});
+    assert_eq!(
+        shown(&body),
+        json!({"minimumHealthCapacity": 0, "maximumOverCapacity": 0, "drainSeconds": 5})
+    );
+    body["upgradeStrategy"] = json!({"minimumHealthCapacity": 0});
+    assert!(accept(&body).is_err());
+}
+
+#[test]
 fn resident_apps_have_their_own_defaults() {
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
     let body = json!({"id": "/db", "cmd": "x", "container": {"type": "MESOS", "volumes": [volume]}});
