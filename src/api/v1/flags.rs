@@ -54,14 +54,14 @@ pub(in crate::api) async fn show(
     Ok(Json(flag).into_response())
 }
 
-/// `PUT /v1/flags/NAME`: creates or changes a flag.
+/// `PUT /v1/flags/NAME`: creates or changes a flag. Like `/v1/kv`, it ignores the content type.
 pub(in crate::api) async fn put(
     State(context): State<Context>,
     Path(name): Path<String>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
     allow_only(&request.query, &[])?;
-    let update: FlagUpdate = serde_json::from_slice(request.json_bytes()?).map_err(|error| {
+    let update: FlagUpdate = serde_json::from_slice(request.any_bytes()).map_err(|error| {
         let message = format!("invalid flag: {error}; expected {{\"type\": \"bool\", \"value\": true}}");
         ApiError::new(StatusCode::BAD_REQUEST, message)
     })?;

@@ -247,6 +247,15 @@ async fn definition_keeps_its_reference_to_a_key() {
 }
 
 #[tokio::test]
+async fn accepts_flag_with_form_content_type() {
+    let api = TestApi::default();
+    let form = [("content-type", "application/x-www-form-urlencoded")];
+    api.send_text("PUT", "/v1/flags/beta", &form, r#"{"type": "bool", "value": true}"#)
+        .await
+        .expect_status(200);
+}
+
+#[tokio::test]
 async fn flags_have_types_and_a_history() {
     let api = TestApi::default();
     api.put("/v1/flags/beta", json!({"type": "bool", "value": 1})).await.expect_status(422);
