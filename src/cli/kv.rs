@@ -41,6 +41,7 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Key, such as shop/db-url
+        #[arg(value_parser = parse_key)]
         key: String,
     },
     /// Set the value of a key
@@ -48,8 +49,10 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Key, such as shop/db-url
+        #[arg(value_parser = parse_key)]
         key: String,
-        /// Value; without it, the standard input is read
+        /// Value; @FILE reads a file; '-' or no value reads the standard input
+        #[arg(allow_negative_numbers = true)]
         value: Option<String>,
         /// Read the value from a file
         #[arg(short, long, value_name = "FILE", conflicts_with = "value")]
@@ -64,7 +67,7 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Start of the keys, such as shop/
-        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(default_value = "", hide_default_value = true, value_parser = parse_key)]
         prefix: String,
         /// Also list keys below other ones
         #[arg(short, long)]
@@ -78,7 +81,7 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Key, or the start of keys if it ends with '/'
-        #[arg(value_name = "KEY|PREFIX/")]
+        #[arg(value_name = "KEY|PREFIX/", value_parser = parse_key)]
         key: String,
     },
     /// Delete a key
@@ -86,6 +89,7 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Key, such as shop/db-url
+        #[arg(value_parser = parse_key)]
         key: String,
         /// Delete all keys that start with KEY
         #[arg(short, long)]
@@ -96,7 +100,7 @@ pub enum KvCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Start of the keys, such as shop/
-        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(default_value = "", hide_default_value = true, value_parser = parse_key)]
         prefix: String,
     },
     /// Set keys from the output of 'export' or 'consul kv export'; other keys stay
@@ -139,7 +143,7 @@ pub(super) async fn run(
         KvCommand::Get { master, key } => get(&connect(master)?, &key).await,
         KvCommand::Put { master, key, value, file, cas } => {
             let value = match (value, file) {
-                (Some(value), _) => value.into_bytes(),
+                (Some(value), _) => read_value(&value)?,
                 (None, file) => read(file.as_deref().unwrap_or(Path::new("-")))?,
             };
             put(&connect(master)?, &key, value, cas).await
@@ -150,6 +154,23 @@ pub(super) async fn run(
         KvCommand::Delete { master, key, recursive } => delete(&connect(master)?, &key, recursive).await,
         KvCommand::Export { master, prefix } => export(&connect(master)?, &prefix).await,
         KvCommand::Import { master, file } => import(&connect(master)?, &file).await,
+    }
+}
+
+/// Removes a leading slash from a key or prefix, as Consul's CLI does.
+fn parse_key(text: &str) -> Result<String, String> {
+    if text.contains("//") {
+        return Err("a key must not contain '//'".to_owned());
+    }
+    Ok(text.strip_prefix('/').unwrap_or(text).to_owned())
+}
+
+/// The value that an argument of `put` stands for, as in Consul's CLI.
+fn read_value(argument: &str) -> Result<Vec<u8>, ExitError> {
+    match argument.strip_prefix('@') {
+        Some(file) => read(Path::new(file)),
+        None if argument == "-" => read(Path::new("-")),
+        None => Ok(argument.as_bytes().to_vec()),
     }
 }
 

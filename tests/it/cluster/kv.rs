@@ -75,6 +75,23 @@ fn lock_delay_survives_restart_of_all_masters() {
 }
 
 #[test]
+fn put_takes_keys_and_values_like_consul() {
+    let cluster = Cluster::start(1, 0, "process");
+    let api = &cluster.http[0];
+    let file = cluster.dir.path().join("value");
+    std::fs::write(&file, "from file").unwrap();
+    let from_file = format!("@{}", file.display());
+    // The standard input is empty.
+    for (argument, value) in [(from_file.as_str(), "from file"), ("-5", "-5"), ("-", "")] {
+        assert_eq!(run(api, &["kv", "put", "/lead", argument]).0, 0);
+        assert_eq!(get(api, "/v1/kv/lead?raw").unwrap().body, value);
+        assert_eq!(run(api, &["kv", "get", "/lead"]).1, value);
+    }
+    let (code, _, errors) = run(api, &["kv", "get", "a//b"]);
+    assert!(code == 2 && errors.contains("must not contain '//'"), "{errors}");
+}
+
+#[test]
 fn changed_key_replaces_instances_with_the_old_value() {
     let cluster = Cluster::start(1, 1, "process");
     let api = &cluster.http[0];
