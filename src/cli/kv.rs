@@ -245,18 +245,23 @@ async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>)
     Err(failed(format!("key '{key}' was changed by somebody else; nothing was written")))
 }
 
-/// Tells which apps get the new value of a key as environment variable.
+/// Tells which apps get the new value of a key as environment variable or file.
 async fn note_apps(master: &MasterClient, key: &str) {
     // Errors are ignored, since the key has already been written.
     let apps = send_request(master, Method::GET, "/v2/apps", None).await.unwrap_or_default();
     for app in rows(&apps, "apps") {
-        let mut variables = app.get("env").and_then(Value::as_object).into_iter().flatten();
-        if variables.any(|(_, source)| source.get("kv").is_some_and(|used| used == key)) {
+        if uses_key(app, key) {
             let is_signalled = app.pointer("/upgradeStrategy/onKeyChange").is_some_and(|it| it == "signal");
             let what = if is_signalled { "gets SIGHUP" } else { "restarts" };
             eprint(&format!("{} {what}, because it uses key {key}", str_at(app, "id")));
         }
     }
+}
+
+fn uses_key(app: &Value, key: &str) -> bool {
+    let variables = app.get("env").and_then(Value::as_object).into_iter().flat_map(serde_json::Map::values);
+    let volumes = app.pointer("/container/volumes").and_then(Value::as_array).into_iter().flatten();
+    variables.chain(volumes).any(|source| source.get("kv").is_some_and(|used| used == key))
 }
 
 /// Without `recursive`, keys below `prefix` are cut after the next slash.
@@ -402,6 +407,12 @@ fn read(file: &Path) -> Result<Vec<u8>, ExitError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_keys_of_variables_and_files() {
+        let app = json!({"env": {"A": {"kv": "a"}, "C": "c"}, "container": {"volumes": [{"kv": "b"}]}});
+        assert_eq!(["a", "b", "c"].map(|key| uses_key(&app, key)), [true, true, false]);
+    }
 
     #[test]
     fn splits_import_into_transactions() {

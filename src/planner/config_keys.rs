@@ -122,25 +122,29 @@ pub fn changed_keys(state: &ClusterState, current: &AppVersion) -> Vec<(u64, Res
     later.collect()
 }
 
-/// The deployment that gives an app the current values of its keys. `None` if there is nothing to change.
+/// The deployment that gives an app the values of its changed keys. `None` if there is nothing to change.
 pub fn update_keys(
     state: &ClusterState,
     app: &AppId,
     id: DeploymentId,
     now: Timestamp,
 ) -> Option<StartDeployment> {
-    let mut spec = state.current(app)?.spec.clone();
-    for source in spec.env_keys.values_mut() {
+    let current = state.current(app)?;
+    let mut spec = current.spec.clone();
+    // A value that was rolled back must not return with the change of another key.
+    let is_changed =
+        |key: &str| state.kv.entries.get(key).is_some_and(|entry| entry.modified > current.keys_index);
+    for source in spec.env_keys.values_mut().filter(|source| is_changed(&source.key)) {
         source.value = value_of(state, &source.key).ok().or(source.value.take());
     }
-    for (_, file) in spec.file_keys_mut() {
+    for (_, file) in spec.file_keys_mut().filter(|(_, file)| is_changed(&file.key)) {
         file.index = file_index(state, &file.key, file.index).ok().or(file.index);
     }
     let version = next_version(state, now);
     let mut change = change_app(state, app, spec.clone(), version, SpecSource::Edited)?;
     if spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal) {
         // The running instances stay. `dispatcher` tells their agents to signal them.
-        change.same_as = state.current(app).map(|current| current.last_config_change);
+        change.same_as = Some(current.last_config_change);
     }
     let force_replace = true;
     let targets = [(app.clone(), Some((spec, force_replace)))];
@@ -287,6 +291,31 @@ mod tests {
         let mut new = RunSpec { env_keys: env_keys("db"), ..an_app("/web").spec() };
         let violations = resolve_keys(&cluster.state, &web(), Some(current(&cluster)), &mut new).unwrap_err();
         assert!(violations[0].message.contains("key 'db' does not exist"), "{violations:?}");
+    }
+
+    #[test]
+    fn rolled_back_value_stays_when_another_key_changes() {
+        let mut cluster = TestCluster::with_agents(1);
+        put(&mut cluster, "db", "good");
+        put(&mut cluster, "conf", "one");
+        let mut spec = RunSpec { env_keys: env_keys("db"), ..with_file("conf") };
+        resolve_keys(&cluster.state, &web(), None, &mut spec).unwrap();
+        deploy(&mut cluster, spec.clone(), SpecSource::Edited);
+        let first: SpecVersion = cluster.state.app_versions(&web()).next().unwrap().0;
+        let updated = |cluster: &TestCluster| {
+            let start =
+                update_keys(&cluster.state, &web(), DeploymentId::new("d"), cluster.state.now).unwrap();
+            start.changes[0].content.as_ref().unwrap().spec.clone()
+        };
+        put(&mut cluster, "db", "bad");
+        let bad = updated(&cluster);
+        deploy(&mut cluster, bad, SpecSource::Edited);
+        deploy(&mut cluster, spec, SpecSource::Restored(first));
+
+        put(&mut cluster, "conf", "two");
+        let next = updated(&cluster);
+        assert_eq!(value(&next), Some("good"));
+        assert_eq!(next.file_keys().next().unwrap().1.index, Some(cluster.state.index));
     }
 
     #[test]

@@ -202,7 +202,11 @@ fn changed_keys<'a>(before: &AppVersion, after: &'a AppVersion) -> BTreeSet<&'a 
         let old = before.spec.env_keys.get(*name);
         old.is_some_and(|old| old.key == source.key && old.value != source.value)
     };
-    after.spec.env_keys.iter().filter(is_changed).map(|(_, source)| source.key.as_str()).collect()
+    let variables = after.spec.env_keys.iter().filter(is_changed).map(|(_, source)| source.key.as_str());
+    let files = after.spec.file_keys().filter(|(_, file)| {
+        before.spec.file_keys().any(|(_, old)| old.key == file.key && old.index != file.index)
+    });
+    variables.chain(files.map(|(_, file)| file.key.as_str())).collect()
 }
 
 fn updated(event: &AppEvent, state: &ClusterState) -> String {

@@ -170,6 +170,8 @@ impl ConfiguredApp {
         assert_ne!(second, first);
 
         let api = &self.cluster.http[0];
+        let events = get(api, "/v1/events?app=/shop").unwrap().body;
+        assert!(events.contains("restarted, because key shop/conf changed"), "{events}");
         assert_eq!(http(api, "DELETE", "/v1/kv/shop/conf", &[], "").unwrap().status, 200);
         let killed = http(api, "DELETE", &format!("/v2/apps/shop/tasks/{second}"), &[], "").unwrap();
         assert_eq!(killed.status, 200, "{}", killed.body);
