@@ -2,9 +2,11 @@
 //! `wait`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::apps::{self, DERIVED_FIELDS, api_path, not_found, parse_name};
 use super::client::print;
@@ -22,6 +24,9 @@ const COMPARED_VERSIONS_MAX: usize = 20;
 
 /// Events that `rollback` reads: enough for the deployments of the versions that it compares.
 const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
+
+/// How often `wait` checks whether the deployment of a changed key has started.
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn scale(
     master: &MasterClient,
@@ -247,13 +252,38 @@ async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result
     Ok(Change { app: id, deployment, version, kind: ChangeKind::Definition })
 }
 
-/// Waits for the latest deployment of an app, apart from rollbacks. If it has already ended, reports how.
+/// Waits until the deployment for the changed keys of an app has started. Returns the rest of `timeout`.
+async fn wait_for_pending_keys(
+    master: &MasterClient,
+    id: &AppId,
+    timeout: Duration,
+) -> Result<Duration, ExitError> {
+    let path = format!("{}/explain", api_path(id));
+    let started = Instant::now();
+    let mut rest = timeout;
+    while apps::get(master, id, &path).await?.get("hasPendingKeys") == Some(&Value::Bool(true)) {
+        if rest.is_zero() {
+            let text = format!(
+                "not done after {} s: a changed key of {id} is not deployed yet; 'platformd status {id}' shows earlier deployments",
+                timeout.as_secs()
+            );
+            return Err(ExitError::new(exit_code::NOT_RUNNING, text));
+        }
+        tokio::time::sleep(KEY_POLL_INTERVAL).await;
+        rest = timeout.saturating_sub(started.elapsed());
+    }
+    Ok(rest)
+}
+
+/// Waits for the latest deployment of an app, apart from rollbacks. If it has already ended, reports how. A deployment
+/// that a changed key is about to start counts as the latest.
 pub(super) async fn wait(
     master: &MasterClient,
     name: &str,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let id = parse_name(name)?;
+    let timeout = wait_for_pending_keys(master, &id, follow_flags.timeout).await?;
     let app = apps::find(master, &id).await?;
     let running = send_request(master, Method::GET, "/v1/deployments", None).await?;
     let ended = send_request(master, Method::GET, "/v1/deployments?ended=true", None).await?;
@@ -265,7 +295,8 @@ pub(super) async fn wait(
     // Times in this format sort as text.
     let latest = all.max_by(|a, b| str_at(a, "startedAt").cmp(str_at(b, "startedAt")));
     let deployment = latest.map(|it| str_at(it, "id").to_owned()).unwrap_or_default();
-    follow_deployment(master, id, &app, deployment, follow_flags).await
+    follow_deployment(master, id, &app, deployment, &FollowFlags { detach: follow_flags.detach, timeout })
+        .await
 }
 
 async fn follow_deployment(

@@ -14,6 +14,7 @@ use crate::api::wire::explain::explanation_json;
 use crate::api::wire::failure::failed_task_json;
 use crate::env::blocking;
 use crate::scheduler;
+use crate::service::key_status;
 
 /// `GET /v2/apps/{id}/explain`. If there is an app with the id `{id}/explain`, returns that app instead.
 pub(super) async fn show(
@@ -37,7 +38,15 @@ pub(super) async fn show(
     let work = move || {
         let mut explanation = scheduler::explain(&view, &app, &ineligible_agents, now, strategy)?;
         explanation.notes.extend(proxy_notes);
+        let keys = key_status(&view, &app);
+        if keys.is_pending {
+            explanation.notes.push("a changed key is not deployed yet".to_owned());
+        }
+        explanation
+            .notes
+            .extend(keys.errors.iter().map(|error| format!("{error}; instances keep the earlier value")));
         let mut fields = explanation_json(&explanation);
+        fields.insert("hasPendingKeys".to_owned(), keys.is_pending.into());
         // A failure caused by an agent has no evidence. If it is the latest failure, older evidence is omitted.
         let last_failure_at = explanation.last_failure.as_ref().map(|failure| failure.at);
         let failure = view.latest_failure(&app).filter(|failure| Some(failure.at) >= last_failure_at);

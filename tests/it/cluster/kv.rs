@@ -103,11 +103,13 @@ fn changed_key_replaces_instances_with_the_old_value() {
     let output = || run(api, &["logs", "shop"]).1;
     eventually("the first value arrives", || (output() == "db=one\n").then_some(()));
     assert_eq!(run(api, &["kv", "put", "shop/db", "two"]).0, 0);
-    eventually("the instance is replaced", || {
-        let tasks = cluster.running("/shop", 1);
-        (tasks[0]["id"] != old).then_some(())
-    });
+    assert_eq!(run(api, &["wait", "shop"]).0, 0);
+    assert_ne!(cluster.running("/shop", 1)[0]["id"], old, "wait returns after the replacement");
     eventually("the second value arrives", || (output() == "db=two\n").then_some(()));
+
+    assert_eq!(put_key(api, "shop/db", "a\0b"), "true");
+    let status = run(api, &["status", "shop"]).1;
+    assert!(status.contains("key 'shop/db' is not text; instances keep the earlier value"), "{status}");
 }
 
 #[test]

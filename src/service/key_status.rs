@@ -1,0 +1,21 @@
+//! Reports changes of keys that the instances of an app have not got.
+
+use std::collections::BTreeSet;
+
+use crate::domain::AppId;
+use crate::planner::changed_keys;
+use crate::state::ClusterState;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyStatus {
+    /// Whether a key has changed and its deployment has not started yet.
+    pub is_pending: bool,
+    /// Why the app cannot use the new values of keys.
+    pub errors: BTreeSet<String>,
+}
+
+pub fn key_status(state: &ClusterState, app: &AppId) -> KeyStatus {
+    let changed = state.current(app).map_or_else(Vec::new, |current| changed_keys(state, current));
+    let is_pending = changed.iter().any(|(_, usable)| usable.is_ok());
+    KeyStatus { is_pending, errors: changed.into_iter().filter_map(|(_, usable)| usable.err()).collect() }
+}
