@@ -75,6 +75,23 @@ fn lock_delay_survives_restart_of_all_masters() {
 }
 
 #[test]
+fn put_takes_keys_and_values_like_consul() {
+    let cluster = Cluster::start(1, 0, "process");
+    let api = &cluster.http[0];
+    let file = cluster.dir.path().join("value");
+    std::fs::write(&file, "from file").unwrap();
+    let from_file = format!("@{}", file.display());
+    // The standard input is empty.
+    for (argument, value) in [(from_file.as_str(), "from file"), ("-5", "-5"), ("-", "")] {
+        assert_eq!(run(api, &["kv", "put", "/lead", argument]).0, 0);
+        assert_eq!(get(api, "/v1/kv/lead?raw").unwrap().body, value);
+        assert_eq!(run(api, &["kv", "get", "/lead"]).1, value);
+    }
+    let (code, _, errors) = run(api, &["kv", "get", "a//b"]);
+    assert!(code == 2 && errors.contains("must not contain '//'"), "{errors}");
+}
+
+#[test]
 fn changed_key_replaces_instances_with_the_old_value() {
     let cluster = Cluster::start(1, 1, "process");
     let api = &cluster.http[0];
@@ -86,11 +103,13 @@ fn changed_key_replaces_instances_with_the_old_value() {
     let output = || run(api, &["logs", "shop"]).1;
     eventually("the first value arrives", || (output() == "db=one\n").then_some(()));
     assert_eq!(run(api, &["kv", "put", "shop/db", "two"]).0, 0);
-    eventually("the instance is replaced", || {
-        let tasks = cluster.running("/shop", 1);
-        (tasks[0]["id"] != old).then_some(())
-    });
+    assert_eq!(run(api, &["wait", "shop"]).0, 0);
+    assert_ne!(cluster.running("/shop", 1)[0]["id"], old, "wait returns after the replacement");
     eventually("the second value arrives", || (output() == "db=two\n").then_some(()));
+
+    assert_eq!(put_key(api, "shop/db", "a\0b"), "true");
+    let status = run(api, &["status", "shop"]).1;
+    assert!(status.contains("key 'shop/db' is not text; instances keep the earlier value"), "{status}");
 }
 
 #[test]
@@ -153,6 +172,8 @@ impl ConfiguredApp {
         assert_ne!(second, first);
 
         let api = &self.cluster.http[0];
+        let events = get(api, "/v1/events?app=/shop").unwrap().body;
+        assert!(events.contains("restarted, because key shop/conf changed"), "{events}");
         assert_eq!(http(api, "DELETE", "/v1/kv/shop/conf", &[], "").unwrap().status, 200);
         let killed = http(api, "DELETE", &format!("/v2/apps/shop/tasks/{second}"), &[], "").unwrap();
         assert_eq!(killed.status, 200, "{}", killed.body);
