@@ -298,7 +298,7 @@ pub struct FollowFlags {
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct ImportFlags {
-    /// URL of Marathon's API
+    /// URL of Marathon's API, such as HOST:8080 or HOST:8080/service/marathon
     #[arg(long, value_name = "URL")]
     pub from: String,
     /// File with NAME:PASSWORD of a user of that Marathon in its first line
@@ -307,6 +307,9 @@ pub struct ImportFlags {
     /// Show what would change, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Replace running deployments of the imported apps
+    #[arg(long)]
+    pub force: bool,
     /// Apps and groups to import, such as /team [default: all]
     #[arg(value_name = "APP|GROUP")]
     pub only: Vec<String>,

@@ -36,7 +36,7 @@ const HTTPS: &str = "https://";
 
 #[derive(Clone)]
 pub struct MasterClient {
-    /// `http://HOST:PORT` of the API, `HOST:PORT`, or `https://HOST`.
+    /// `http://HOST:PORT` of the API, `HOST:PORT`, or `https://HOST`. A path prefix may follow.
     pub url: String,
     /// Value of the `Authorization` header.
     pub authorization: Option<String>,
@@ -221,13 +221,22 @@ pub(super) async fn upgrade(
     Err(no_response(master, &format!("{status}, expected a change to {protocol}")))
 }
 
+/// The host with its port, and the path prefix without a final slash.
+fn split_url(url: &str) -> (&str, &str) {
+    let rest = url.strip_prefix(HTTPS).or_else(|| url.strip_prefix("http://")).unwrap_or(url);
+    let (host, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    (host, prefix.trim_end_matches('/'))
+}
+
 fn address(master: &MasterClient) -> Result<Address, ExitError> {
     let url = master.url.as_str();
-    let host = url.strip_prefix(HTTPS).map(|host| host.trim_end_matches('/'));
-    let address = host.unwrap_or_else(|| url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/'));
-    let with_default_port = || Address::parse(&format!("{}:443", host?));
-    Address::parse(address).or_else(with_default_port).ok_or_else(|| {
-        let text = format!("invalid --url {url:?}; expected http://HOST:PORT, HOST:PORT or https://HOST");
+    let (host, prefix) = split_url(url);
+    let with_default_port = || Address::parse(&format!("{host}:443")).filter(|_| url.starts_with(HTTPS));
+    let is_path = !prefix.contains(['?', '#', ' ']);
+    Address::parse(host).or_else(with_default_port).filter(|_| is_path).ok_or_else(|| {
+        let text = format!(
+            "invalid --url {url:?}; expected http://HOST:PORT, HOST:PORT or https://HOST, optionally with a path"
+        );
         ExitError::new(exit_code::USAGE, text)
     })
 }
@@ -316,8 +325,9 @@ async fn open(
     if let Some(authorization) = &master.authorization {
         request = request.header(header::AUTHORIZATION, authorization);
     }
+    let (_, prefix) = split_url(&master.url);
     let request = request
-        .uri(path)
+        .uri(format!("{prefix}{path}"))
         .header(header::HOST, address.as_str())
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))?;
@@ -394,6 +404,14 @@ mod tests {
             assert!(error.message.contains(url), "{error}");
         }
         assert_eq!(get("ftp://x").await.code, exit_code::USAGE);
+        assert_eq!(get("http://127.0.0.1:1/ui/#/apps").await.code, exit_code::USAGE);
+    }
+
+    #[test]
+    fn splits_url_into_host_and_path_prefix() {
+        assert_eq!(split_url("http://h:80/service/marathon/"), ("h:80", "/service/marathon"));
+        assert_eq!(split_url("https://h/"), ("h", ""));
+        assert_eq!(split_url("[::1]:80"), ("[::1]:80", ""));
     }
 
     #[test]

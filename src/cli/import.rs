@@ -12,7 +12,7 @@ use super::deploy::put_pod;
 use super::follow::{Change, ChangeKind, follow};
 use super::http::{MasterClient, send_change, send_request};
 use super::screen::Screen;
-use super::table::{Column, Width, column, count_of, format_table, rows, str_at, text};
+use super::table::{Column, Width, column, count_of, format_table, number_at, rows, str_at, text};
 use super::{ExitError, FollowFlags, ImportFlags, OutputFormat, exit_code};
 use crate::api::wire::app::{Decoded, decode_app, definition_json};
 use crate::api::wire::decode::AppError;
@@ -41,18 +41,20 @@ pub(super) async fn import(
     let selected: Vec<AppId> = flags.only.iter().map(|name| parse_name(name)).collect::<Result<_, _>>()?;
     let theirs = read(marathon, "/v2/groups").await?;
     let ours = send_request(here, Method::GET, "/v2/groups", None).await?;
-    let plan = Plan::new(&theirs, &ours, role, &selected);
+    let mut plan = Plan::new(&theirs, &ours, role, &selected);
     if plan.apps.is_empty() && plan.refused == 0 {
         let text = format!("nothing to import: {} has no such apps", marathon.url);
         return Err(ExitError::new(exit_code::FAILED, text));
     }
+    plan.note_used_ports(&ours, &send_request(here, Method::GET, "/v1/endpoints", None).await?);
     print(&plan.describe())?;
     if flags.dry_run {
         print("Dry run: nothing was changed.\n")?;
         return plan.result();
     }
+    let force = flags.force;
     for (group, settings) in &plan.groups {
-        let path = format!("/v2/groups{group}");
+        let path = format!("/v2/groups{group}?force={force}");
         send_change(here, Method::PUT, &path, Some(settings.clone())).await?.into_result(here)?;
     }
     let changed = plan.apps.iter().filter(|app| !app.changes.is_empty());
@@ -62,15 +64,16 @@ pub(super) async fn import(
         return plan.result();
     }
     let mut changes = Vec::new();
-    for pod in pods {
-        changes.push(put_pod(here, &pod.id, Value::Object(pod.definition.clone()), false).await?);
-    }
+    // Apps come first: they name their service ports, and pods get any that are free.
     if let Some(first) = apps.first() {
         let definitions = apps.iter().map(|app| Value::Object(app.definition.clone())).collect();
-        let path = "/v2/apps?partialUpdate=false";
-        let response = send_change(here, Method::PUT, path, Some(Value::Array(definitions))).await?;
+        let path = format!("/v2/apps?partialUpdate=false&force={force}");
+        let response = send_change(here, Method::PUT, &path, Some(Value::Array(definitions))).await?;
         let change = accepted(here, first.id.clone(), response, ChangeKind::Definition).await?;
         changes.extend(apps.iter().map(|app| Change { app: app.id.clone(), ..change.clone() }));
+    }
+    for pod in pods {
+        changes.push(put_pod(here, &pod.id, Value::Object(pod.definition.clone()), force).await?);
     }
     follow(here, &changes, follow_flags).await?;
     plan.result()
@@ -90,6 +93,8 @@ struct ImportedApp {
     id: AppId,
     instances: u32,
     is_pod: bool,
+    /// 0 stands for any free port.
+    service_ports: Vec<u16>,
     definition: Map<String, Value>,
     is_new: bool,
     /// Fields that differ from the definition in this cluster.
@@ -141,6 +146,36 @@ impl Plan {
         plan
     }
 
+    /// Adds notes about service ports that other apps or pods of this cluster keep after the import. `ours` is the root
+    /// group, which lacks the service ports of pods; `endpoints` lacks those that the proxies do not serve.
+    fn note_used_ports(&mut self, ours: &Value, endpoints: &Value) {
+        let mut owners = BTreeMap::<u64, BTreeSet<&str>>::new();
+        for (id, app) in Content::of(ours).apps {
+            let Ok(app) = decode_app(app, "/") else { continue };
+            for port in app.spec.service_ports() {
+                owners.entry(u64::from(port)).or_default().insert(id);
+            }
+        }
+        for service in rows(endpoints, "services") {
+            owners.entry(number_at(service, "servicePort")).or_default().insert(str_at(service, "app"));
+        }
+        let apps = || self.apps.iter().filter(|app| !app.is_pod);
+        let replaced: BTreeSet<&str> = apps().map(|app| app.id.as_str()).collect();
+        let mut notes = Vec::new();
+        for app in apps() {
+            for port in app.service_ports.iter().filter(|port| **port != 0).collect::<BTreeSet<_>>() {
+                let mut users = owners.get(&u64::from(*port)).into_iter().flatten();
+                if let Some(owner) = users.find(|owner| !replaced.contains(**owner)) {
+                    let note = format!(
+                        "service port {port} is already used by {owner} in this cluster; change one of them"
+                    );
+                    notes.push((app.id.as_str().to_owned(), note));
+                }
+            }
+        }
+        self.notes.extend(notes);
+    }
+
     fn refuse(&mut self, id: &str, reasons: Vec<String>) {
         self.refused += 1;
         self.notes.extend(reasons.into_iter().map(|reason| (id.to_owned(), reason)));
@@ -158,8 +193,16 @@ impl Plan {
         };
         let names: BTreeSet<&String> = definition.keys().chain(ours.iter().flat_map(Map::keys)).collect();
         let changes = names.into_iter().filter(is_changed).cloned().collect();
-        let instances = spec.instances;
-        self.apps.push(ImportedApp { is_new: ours.is_none(), id, instances, is_pod, changes, definition });
+        let (instances, service_ports) = (spec.instances, spec.service_ports());
+        self.apps.push(ImportedApp {
+            is_new: ours.is_none(),
+            id,
+            instances,
+            is_pod,
+            service_ports,
+            changes,
+            definition,
+        });
     }
 
     /// Decodes an app or pod and replaces what exists only in Mesos.
@@ -362,6 +405,22 @@ mod tests {
         assert_eq!(notes[1], "/docker: needs agents with --allow privileged,host-volumes=/srv");
         assert!(notes.iter().any(|note| note.starts_with("/pod: /volumes(0)/persistent")), "{notes:?}");
         assert_eq!(plan.result().unwrap_err().message, "2 of 3 apps and pods cannot be imported; see above");
+    }
+
+    #[test]
+    fn notes_service_ports_that_other_apps_and_pods_keep() {
+        let app = |id: &str, ports: &[u16]| json!({"id": id, "cmd": "x", "ports": ports});
+        let theirs = json!({"id": "/", "apps": [app("/a", &[80, 81, 82, 83, 84]), app("/b", &[85])]});
+        let ours = json!({"id": "/", "apps": [app("/a", &[80]), app("/b", &[81]), app("/own", &[82])]});
+        let mut plan = Plan::new(&theirs, &ours, "*", &[]);
+        plan.notes.clear();
+        plan.note_used_ports(&ours, &json!({"services": [{"servicePort": 83, "app": "/pod"}]}));
+        let note = |port: u16, owner: &str| {
+            let note =
+                format!("service port {port} is already used by {owner} in this cluster; change one of them");
+            ("/a".to_owned(), note)
+        };
+        assert_eq!(plan.notes, [note(82, "/own"), note(83, "/pod")]);
     }
 
     #[test]

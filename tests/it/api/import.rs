@@ -44,8 +44,9 @@ async fn imports_recorded_marathon() {
     let marathon = Router::new()
         .route("/v2/groups", get(|| async { ([("content-type", "application/json")], GROUP) }))
         .route("/v2/info", get(|| async { ([("content-type", "application/json")], INFO) }));
+    let marathon = Router::new().nest("/service/marathon", marathon);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let from = format!("http://{}", listener.local_addr().unwrap());
+    let from = format!("http://{}/service/marathon", listener.local_addr().unwrap());
     let stop = CancellationToken::new();
     platformd::env::spawn(platformd::api::serve(listener, marathon, stop.clone()));
     let here = leader().await;
@@ -101,4 +102,31 @@ async fn imports_other_platformd_completely() {
     assert!(code == 0 && output.contains("unchanged") && output.contains("Nothing to change."), "{output}");
     let (code, output) = import(&here, "http://127.0.0.1:1", &[]).await;
     assert!(code == 1 && output.contains("name another with --from"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gives_pods_no_service_port_of_imported_apps() {
+    let (there, here) = (leader().await, leader().await);
+    there.api.post("/v2/apps", json!({"id": "/web", "cmd": "serve", "ports": [0]})).await.expect_status(201);
+    let container = json!({"name": "web", "exec": {"command": {"shell": "serve"}},
+        "resources": {"cpus": 0.1, "mem": 32}, "endpoints": [{"name": "http", "hostPort": 0}]});
+    there.api.post("/v2/pods", json!({"id": "/pod", "containers": [container]})).await.expect_status(201);
+    let (code, output) = import(&here, &there.address, &[]).await;
+    assert_eq!(code, 0, "{output}");
+    let endpoints = here.api.get("/v1/endpoints").await.json();
+    assert_eq!(endpoints["conflicts"], json!([]), "{endpoints}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replaces_running_deployment_only_with_force() {
+    let (there, here) = (leader().await, leader().await);
+    there.api.app("/web", 1).await;
+    let lock = json!({"cmd": "other", "instances": 1});
+    here.api.put("/v2/apps/web", lock).await.expect_status(201);
+    let (code, output) = import(&here, &there.address, &[]).await;
+    assert!(code == 1 && output.contains("pass --force"), "{output}");
+    here.api.put("/v2/apps/web", json!({"cmd": "another"})).await.expect_status(200);
+    let (code, output) = import(&here, &there.address, &["--force"]).await;
+    assert_eq!(code, 0, "{output}");
+    assert_eq!(here.api.get("/v2/apps/web").await.json()["app"]["cmd"], "sleep 100");
 }
