@@ -110,14 +110,18 @@ pub fn tidy_cron(expression: &str) -> String {
 }
 
 fn parse_cron(expression: &str) -> Result<Cron, String> {
-    let fields: Vec<&str> = expression.split_whitespace().collect();
+    let mut fields: Vec<&str> = expression.split_whitespace().collect();
     if !matches!(fields.len(), 5 | 6) || expression.len() > EXPRESSION_BYTES_MAX {
         return Err("expected the fields minute, hour, day of month, month, day of week".to_owned());
     }
-    let follows_real_time = fields.get(1).is_some_and(|hour| matches!(*hour, "*" | "*/1"));
+    if let Some(hour) = fields.get_mut(1).filter(|hour| matches!(**hour, "*/1" | "0/1" | "/1")) {
+        *hour = "*";
+    }
+    let follows_real_time = fields.get(1) == Some(&"*");
     let rule = if follows_real_time { FixedTimeRule::SingleValue } else { FixedTimeRule::All };
     let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Optional);
-    let parser = parser.dom_and_dow(true).fixed_time_rule(rule).build();
+    // Sloppy ranges are steps with only a start, such as `0/5`, which Metronome accepts.
+    let parser = parser.sloppy_ranges(true).dom_and_dow(true).fixed_time_rule(rule).build();
     // Without the zero, a sixth field would change the meaning of all others.
     parser.parse(&format!("0 {}", fields.join(" "))).map_err(|error| error.to_string())
 }
@@ -178,12 +182,19 @@ mod tests {
         let repeated: Vec<String> = repeated.iter().map(|time| format!("10-25 {time}")).collect();
         let repeated: Vec<&str> = repeated.iter().map(String::as_str).collect();
         check("*/30 * * * *", "Europe/Vienna", "2026-10-24T23:45:00Z", &repeated);
+        check("0/30 0/1 * * *", "Europe/Vienna", "2026-10-24T23:45:00Z", &repeated);
         check(
             "30 * * * *",
             "Europe/Vienna",
             "2026-03-29T00:00:00Z",
             &["03-29 01:30+01:00", "03-29 03:30+02:00"],
         );
+    }
+
+    #[test]
+    fn accepts_steps_with_only_a_start() {
+        check("0/5 * * * *", "UTC", "2026-01-01T00:51:00Z", &["01-01 00:55+00:00", "01-01 01:00+00:00"]);
+        check("0 3/12 * * *", "UTC", "2026-01-01T04:00:00Z", &["01-01 15:00+00:00", "01-02 03:00+00:00"]);
     }
 
     #[test]
