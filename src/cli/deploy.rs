@@ -142,17 +142,20 @@ async fn keep_instances(master: &MasterClient, id: &AppId, definition: &mut Valu
     Ok(())
 }
 
-/// The definitions in a file: an app, a list of apps, or a group. `-` is the standard input.
+/// Reads a file up to [`INPUT_BYTES_MAX`]. `-` is the standard input.
+pub(super) fn read_input(file: &Path) -> std::io::Result<String> {
+    if file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin().take(INPUT_BYTES_MAX))
+    } else {
+        std::io::read_to_string(std::fs::File::open(file)?.take(INPUT_BYTES_MAX))
+    }
+}
+
+/// The definitions in a file: an app, a list of apps, or a group.
 fn read(file: &Path) -> Result<Vec<Value>, ExitError> {
     let invalid =
         |why: String| ExitError::new(exit_code::USAGE, format!("cannot deploy {}: {why}", file.display()));
-    let mut text = String::new();
-    let read = if file == Path::new("-") {
-        std::io::stdin().take(INPUT_BYTES_MAX).read_to_string(&mut text)
-    } else {
-        std::fs::File::open(file).and_then(|file| file.take(INPUT_BYTES_MAX).read_to_string(&mut text))
-    };
-    read.map_err(|error| invalid(error.to_string()))?;
+    let text = read_input(file).map_err(|error| invalid(error.to_string()))?;
     let content: Value = serde_json::from_str(&text).map_err(|error| {
         invalid(if text.trim_start().starts_with(['{', '[']) {
             format!("invalid JSON: {error}")

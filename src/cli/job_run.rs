@@ -15,6 +15,9 @@ use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
 use crate::domain::Timestamp;
 
+/// How the messages of drivers start if a task exited by itself.
+const OWN_EXIT_REASONS: [&str; 2] = ["Command exited with status ", "Container exited with status "];
+
 /// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
 pub(super) async fn start(master: &MasterClient, job: &str, detach: bool) -> Result<(), ExitError> {
     let started = send_change(master, Method::POST, &path(job, "/runs"), None).await?;
@@ -96,13 +99,38 @@ async fn stop_all(master: &MasterClient, job: &str, started: &Value) -> Result<(
 }
 
 /// # Errors
-/// If the run failed. If its command exited with an error, the error has that exit code and no message.
+/// If the run failed. The error has the exit code of the task, if any, and no message if the command exited by itself.
 fn outcome(run: &Value) -> Result<(), ExitError> {
     if str_at(run, "status") == "SUCCESS" {
         return Ok(());
     }
-    match run.get("exitCode").and_then(Value::as_u64).and_then(|code| u8::try_from(code).ok()) {
-        Some(code) if code > 0 => Err(ExitError::new(code, "")),
-        _ => Err(ExitError::new(exit_code::FAILED, format!("the run failed: {}", str_at(run, "reason")))),
+    let reason = str_at(run, "reason");
+    let code = run.get("exitCode").and_then(Value::as_u64).and_then(|code| u8::try_from(code).ok());
+    match code.filter(|code| *code > 0) {
+        Some(code) if OWN_EXIT_REASONS.iter().any(|start| reason.starts_with(start)) => {
+            Err(ExitError::new(code, ""))
+        }
+        code => Err(ExitError::new(code.unwrap_or(exit_code::FAILED), format!("the run failed: {reason}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn gives_reason_unless_command_exited_by_itself() {
+        let error = |code: u8, reason: &str| {
+            outcome(&json!({"status": "FAILED", "exitCode": code, "reason": reason})).unwrap_err()
+        };
+        assert_eq!(error(3, "Command exited with status 3: no space"), ExitError::new(3, ""));
+        assert_eq!(error(137, "Container exited with status 137"), ExitError::new(137, ""));
+        assert_eq!(
+            error(137, "Killed by the kernel"),
+            ExitError::new(137, "the run failed: Killed by the kernel")
+        );
+        assert_eq!(error(0, "stopped"), ExitError::new(exit_code::FAILED, "the run failed: stopped"));
     }
 }

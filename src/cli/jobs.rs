@@ -7,6 +7,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::client::{now, print};
+use super::deploy::read_input;
 use super::http::{MasterClient, Response, encode_segment, send, send_request};
 use super::job_logs::logs;
 use super::job_run::start;
@@ -90,7 +91,7 @@ pub enum JobCommand {
         /// Name of the job
         name: String,
         /// Cron expression, such as '0 3 * * *' for each night at 3, or @hourly, @daily, @weekly, @monthly, @yearly
-        #[arg(required_unless_present = "remove", value_parser = parse_cron)]
+        #[arg(required_unless_present_any = ["remove", "enable", "disable"], value_parser = parse_cron)]
         cron: Option<String>,
         /// Time zone of the cron expression [default: unchanged, or UTC]
         #[arg(long, value_name = "ZONE")]
@@ -99,8 +100,14 @@ pub enum JobCommand {
         /// unchanged, or allow]
         #[arg(long, value_name = "POLICY", value_parser = ["allow", "forbid", "replace"])]
         concurrency: Option<String>,
+        /// Enable a disabled schedule
+        #[arg(long)]
+        enable: bool,
+        /// Keep the schedule, but start no runs
+        #[arg(long, conflicts_with = "enable")]
+        disable: bool,
         /// Remove the schedule; the job stays
-        #[arg(long, conflicts_with_all = ["cron", "image", "command"])]
+        #[arg(long, conflicts_with_all = ["cron", "image", "command", "enable", "disable"])]
         remove: bool,
         #[command(flatten)]
         flags: TaskFlags,
@@ -109,7 +116,7 @@ pub enum JobCommand {
     Deploy {
         #[command(flatten)]
         master: MasterAddress,
-        /// Files with a job or a list of jobs
+        /// Files with a job or a list of jobs; '-' is the standard input
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
@@ -248,9 +255,11 @@ pub async fn run(
         JobCommand::Schedule { master, name, remove: true, .. } => {
             remove_schedule(&connect(master)?, &name).await
         }
-        JobCommand::Schedule { master, name, cron, timezone, concurrency, flags, .. } => {
+        JobCommand::Schedule {
+            master, name, cron, timezone, concurrency, enable, disable, flags, ..
+        } => {
             let schedule = json!({
-                "cron": cron, "timezone": timezone,
+                "cron": cron, "timezone": timezone, "enabled": (enable || disable).then_some(enable),
                 "concurrencyPolicy": concurrency.map(|policy| policy.to_uppercase()),
             });
             schedule_job(&connect(master)?, &name, &flags, schedule).await
@@ -434,10 +443,13 @@ async fn schedule_job(
     }
     if let Some(fields) = schedule.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
-        for name in ["id", "timezone", "concurrencyPolicy", "startingDeadlineSeconds"] {
+        for name in ["id", "cron", "timezone", "concurrencyPolicy", "startingDeadlineSeconds", "enabled"] {
             if let Some(earlier) = job.pointer(&format!("/schedules/0/{name}")) {
                 fields.entry(name).or_insert_with(|| earlier.clone());
             }
+        }
+        if !fields.contains_key("cron") {
+            return Err(ExitError::new(exit_code::USAGE, format!("job {name} has no schedule; pass CRON")));
         }
         fields.entry("id").or_insert_with(|| json!(SCHEDULE));
     }
@@ -450,6 +462,9 @@ async fn schedule_job(
     };
     send_request(master, method, &path, Some(job)).await?;
     let schedules = send_job_request(master, Method::GET, name, "/schedules", None).await?;
+    if schedules.pointer("/0/enabled") == Some(&Value::Bool(false)) {
+        return print(&format!("{name}: the schedule is disabled; pass --enable to start runs\n"));
+    }
     print(&format!("{name}: next run at {}\n", text(&schedules, "/0/nextRunAt").replace("+0000", "Z")))
 }
 
@@ -465,8 +480,8 @@ async fn remove_schedule(master: &MasterClient, name: &str) -> Result<(), ExitEr
 async fn deploy(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
     let invalid =
         |error: String| ExitError::new(exit_code::USAGE, format!("cannot read {}: {error}", file.display()));
-    let content = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
-    let content: Value = serde_json::from_slice(&content).map_err(|error| invalid(error.to_string()))?;
+    let content = read_input(file).map_err(|error| invalid(error.to_string()))?;
+    let content: Value = serde_json::from_str(&content).map_err(|error| invalid(error.to_string()))?;
     let jobs = match content {
         Value::Array(jobs) => jobs,
         job => vec![job],

@@ -75,6 +75,25 @@ fn keeps_settings_of_schedule_that_flags_do_not_name() {
 }
 
 #[test]
+fn keeps_schedule_from_standard_input_disabled_until_enabled() {
+    let cluster = Cluster::start(1, 1, "process");
+    let (api, file) = (&cluster.http[0], cluster.data_dir("job.json"));
+    let job = json!({"id": "report", "run": {"cmd": "true", "cpus": 0.1, "mem": 32, "disk": 0},
+        "schedules": [{"id": "default", "cron": "0 3 * * *", "enabled": false}]});
+    std::fs::write(&file, job.to_string()).unwrap();
+    let input = std::fs::File::open(&file).unwrap();
+    let deployed =
+        platformd(&["job", "deploy", "-"]).env("PLATFORMD_URL", api).stdin(input).output().unwrap();
+    assert!(deployed.status.success(), "{deployed:?}");
+    for (argument, enabled) in [("@weekly", false), ("--enable", true), ("--disable", false)] {
+        let (code, output, errors) = run(api, &["job", "schedule", "report", argument]);
+        assert_eq!((code, output.contains("is disabled")), (0, !enabled), "{output}{errors}");
+        let schedules = get(api, "/v1/jobs/report/schedules").unwrap().json();
+        assert_eq!(json!([schedules[0]["cron"], schedules[0]["enabled"]]), json!(["0 0 * * 0", enabled]));
+    }
+}
+
+#[test]
 fn runs_job_on_every_agent_and_fails_if_one_run_fails() {
     let cluster = Cluster::start(1, 1, "process");
     let (api, dir, file) = (&cluster.http[0], cluster.data_dir("other"), cluster.data_dir("job.json"));
