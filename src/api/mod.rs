@@ -115,6 +115,7 @@ pub fn router(context: Context) -> Router {
         .layer(middleware::from_fn(response_memory::limit))
         .layer(middleware::from_fn(within_deadline))
         .layer(middleware::from_fn_with_state(context.clone(), leader_proxy::forward_unless_leader))
+        .layer(middleware::from_fn(write_request::reject_unsupported_dry_run))
         .layer(middleware::from_fn(reject_large_bodies))
         .layer(middleware::from_fn(cross_origin::reject_writes))
         .layer(compression())

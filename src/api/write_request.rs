@@ -6,6 +6,7 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -88,6 +89,26 @@ impl WriteRequest {
     pub fn location_of(&self, id: &str) -> Option<HeaderValue> {
         HeaderValue::try_from(format!("http://{}{id}", self.host)).ok()
     }
+}
+
+/// `/v2` ignores unknown parameters, as Marathon does. A write that ignored `dryRun` would make a change that the client
+/// only wanted to preview.
+pub(super) async fn reject_unsupported_dry_run(query: Query, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    let is_write = path.starts_with("/v2/") && !request.method().is_safe();
+    let has_dry_run =
+        request.method() == Method::PUT && (path == "/v2/groups" || path.starts_with("/v2/groups/"));
+    let is_unsupported =
+        |name: &str| name.eq_ignore_ascii_case("dryRun") && !(has_dry_run && name == "dryRun");
+    if is_write && query.names().any(is_unsupported) {
+        let message = if has_dry_run {
+            "The parameter is spelled 'dryRun'. Nothing was changed."
+        } else {
+            "This request has no dry run; only PUT /v2/groups supports 'dryRun'. Nothing was changed."
+        };
+        return ApiError::new(StatusCode::BAD_REQUEST, message).into_response();
+    }
+    next.run(request).await
 }
 
 /// The idempotency key of a request, if it has one.

@@ -48,6 +48,20 @@ async fn dry_run(api: &TestApi, uri: &str, group: Value) -> String {
 }
 
 #[tokio::test]
+async fn rejects_unsupported_or_misspelt_dry_run() {
+    let api = api_with_shop().await;
+    api.settle();
+    let index = api.state().index;
+    api.delete("/v2/groups/shop?dryRun=true").await.expect_status(400);
+    api.delete("/v2/apps/shop/db?DRYRUN").await.expect_status(400);
+    api.post("/v2/groups?dryRun=true", json!({"id": "/new"})).await.expect_status(400);
+    api.put("/v2/apps/shop/db?dryRun=true", json!({"mem": 64})).await.expect_status(400);
+    api.put("/v2/groups/shop?dryrun=true", json!({"apps": []})).await.expect_status(400);
+    api.get("/v2/groups/shop?dryRun=true").await.expect_status(200);
+    assert_eq!(api.state().index, index);
+}
+
+#[tokio::test]
 async fn shows_nested_groups_with_plain_apps() {
     let api = api_with_shop().await;
     let version = "2020-09-13T12:26:40.000Z";
