@@ -294,6 +294,24 @@ mod tests {
     }
 
     #[test]
+    fn key_that_is_corrected_during_failing_upgrade_is_deployed_after_rollback() {
+        let mut cluster = TestCluster::with_agents(1);
+        put(&mut cluster, "db", "good");
+        let mut spec = RunSpec { env_keys: env_keys("db"), ..an_app("/web").spec() };
+        resolve_keys(&cluster.state, &web(), None, &mut spec).unwrap();
+        deploy(&mut cluster, spec, SpecSource::Edited);
+        cluster.settle();
+        put(&mut cluster, "db", "bad");
+        let start = update_keys(&cluster.state, &web(), DeploymentId::new("d"), cluster.state.now).unwrap();
+        cluster.record(vec![Command::StartDeployment(Box::new(start))]);
+        put(&mut cluster, "db", "corrected");
+        let index = cluster.state.index;
+        cluster.advance_time(2 * crate::domain::PROGRESS_DEADLINE);
+        cluster.settle();
+        assert_eq!((value(&current(&cluster).spec), changed(&cluster)), (Some("good"), Some(index)));
+    }
+
+    #[test]
     fn rolled_back_value_stays_when_another_key_changes() {
         let mut cluster = TestCluster::with_agents(1);
         put(&mut cluster, "db", "good");

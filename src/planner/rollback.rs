@@ -140,7 +140,11 @@ fn roll_back(
     let version = next_version(state, now);
     let mut spec = earlier.spec.clone();
     fit_to_agents(state, &mut spec);
-    let change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
+    let mut change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
+    if let Some((restored, current)) = change.content.as_mut().zip(state.current(app)) {
+        // A key that was corrected while the upgrade failed is deployed after the rollback.
+        restored.keys_index = current.keys_index.max(earlier.keys_index);
+    }
     let force_replace = true;
     let plan =
         plan_deployment(state, &[(app.clone(), Some((spec, force_replace)))], &GroupChanges::new()).ok()?;
