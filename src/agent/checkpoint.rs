@@ -16,7 +16,7 @@ const DAMAGED_SUFFIX: &str = ".damaged";
 const RESERVE_FILE: &str = "reserved-space";
 /// Space for about 100 records.
 const RESERVE_BYTES: usize = 256 << 10;
-/// With less free space, the agent reports disk pressure. Enough for the tasks that are just being started.
+/// Below this free space, the agent reports disk pressure. The margin is for tasks that are already starting.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Checkpoints {
         }
     }
 
-    /// Also writes a test file, and reserves space if there is enough.
+    /// Returns the free space after a test write. Creates the reserve file if there is enough space.
     fn probe_free_bytes(&self) -> io::Result<u64> {
         // Only a write detects exceeded quotas and read-only file systems.
         let probe = self.directory.join(".probe.tmp");

@@ -30,13 +30,13 @@ const LIST_INTERVAL: Duration = Duration::from_secs(20);
 const ORPHANS_LIST_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Tasks or volumes per message. Others are reported after the next search.
+/// Maximum number of orphaned tasks or unused volumes per message. The rest wait for a later search.
 const ORPHANED_TASKS_MAX: usize = 512;
 
 /// Number of removed tasks whose final status is kept, so that a late assignment does not start them again.
 const REMOVED_TASKS_MAX: usize = 4096;
 
-/// Failed tasks whose evidence is kept while the agent has no leader.
+/// Maximum number of failed tasks whose evidence is kept while the agent has no leader.
 const UNSENT_EVIDENCE_MAX: usize = 16;
 
 /// Task ids are used as names of files and containers.
@@ -63,7 +63,7 @@ pub(crate) struct AgentCore {
     /// Tasks without a record that must be stopped, with reasons. Handled once the drivers have listed their tasks.
     pending_stops: BTreeMap<TaskId, String>,
     removed_tasks: VecDeque<(TaskId, TaskStatus)>,
-    /// Collected while the agent was not registered.
+    /// Evidence that was collected while the agent was not registered.
     unsent_evidence: VecDeque<(TaskId, Evidence)>,
     /// Tasks that were removed while a listing was in progress. Its result may still contain them.
     removed_while_listing: BTreeSet<TaskId>,
@@ -487,7 +487,7 @@ impl AgentCore {
     }
 
     fn on_port_conflict(&mut self, task: &TaskId, ports: &[PortInUse], batch: &mut EffectBatch) {
-        // First, so that the ports of the ended task no longer count as ports of this agent's tasks.
+        // End the task first, because `set_held_ports` ignores the ports of live tasks.
         self.with_task(task, |task| task.on_port_conflict(ports, batch));
         let in_use = PortRanges::of(ports.iter().map(|conflict| conflict.port));
         self.set_held_ports(&self.held_ports.plus(&in_use), batch);
@@ -525,7 +525,7 @@ impl AgentCore {
     /// The leader ignores evidence that precedes the status update about the failure.
     fn send_evidence(&mut self, task: TaskId, evidence: Evidence, batch: &mut EffectBatch) {
         if self.is_registered() {
-            // After the status updates of this batch.
+            // Unlike `send`, `act` puts the message after the status updates of this batch.
             return batch.act(Effect::Send(FromAgent::Evidence { task, evidence }));
         }
         self.unsent_evidence.push_back((task, evidence));

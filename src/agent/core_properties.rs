@@ -207,8 +207,8 @@ impl Simulation {
         self.send(FromMaster::Assign { fence, full: true, tasks });
     }
 
-    /// Like the dispatcher: records the loss of tasks that the agent has not registered, and stops those that it
-    /// should not have.
+    /// Like the dispatcher, marks tasks that are missing from the agent's registration as lost, and stops registered
+    /// tasks that should not run.
     fn reconcile(&mut self) {
         for (task, (_, state)) in &mut self.desired {
             if !self.registered.contains(task) && *state > TaskState::Staging && !state.is_terminal() {
@@ -389,7 +389,7 @@ impl Simulation {
             Step::LoseRecord(at) => {
                 if let Some(task) = nth(self.disk.keys().cloned().collect(), at) {
                     self.disk.remove(&task);
-                    self.last_update.remove(&task); // The numbers of its updates start again.
+                    self.last_update.remove(&task); // Its sequence numbers restart.
                 }
                 self.crash();
             }

@@ -1,7 +1,7 @@
 //! The agent's data directory: the agent's identity, the latest fence, and a lock that excludes other processes.
 //!
-//! An agent with a copy of the directory has the same agent id, but another boot id or data directory in its [`Incarnation`].
-//! Masters refuse it while the original agent is connected.
+//! An agent with a copy of the directory has the same agent id, but a different boot id or directory id in its
+//! [`Incarnation`]. Masters refuse it while the original agent is connected.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -127,7 +127,8 @@ pub(crate) enum Effect {
         /// Time from TERM to KILL.
         grace: Duration,
     },
-    /// Replaces the files of keys and sends SIGHUP, so that the task reads its configuration again.
+    /// Rewrites the task's files from the key-value store and sends SIGHUP, so that the task reads its configuration
+    /// again.
     ReloadTask {
         handle: TaskHandle,
         launch: Box<TaskLaunch>,
@@ -146,7 +147,7 @@ pub(crate) enum Effect {
     RemoveVolumes(InstanceId),
     StartHealthChecks {
         task: TaskId,
-        /// Each with what it checks: the task, or a container of a pod.
+        /// Each check with its target: the task, or a container of a pod.
         checks: Vec<(TaskHandle, LaunchCheck)>,
         /// `None` if the task has none, or has passed it.
         readiness_check: Option<LaunchReadinessCheck>,

@@ -93,7 +93,7 @@ impl EventLoop {
             self.handle(Input::ProxyReported(report)).await;
         }
         self.handle(Input::AgentStarted).await;
-        self.close_task_ports();
+        self.exclude_task_ports_from_proxy();
         let mut shutdown_deadline: Option<Instant> = None;
         loop {
             match self.next_event(&mut connection_events, &mut checks, &shutdown, shutdown_deadline).await {
@@ -156,7 +156,7 @@ impl EventLoop {
     }
 
     async fn run_periodic_checks(&mut self) {
-        self.close_task_ports();
+        self.exclude_task_ports_from_proxy();
         let proxy_ports = self.proxy.as_ref().map(|proxy| proxy.listening_ports()).unwrap_or_default();
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
         self.operations.check_runtime();
@@ -165,7 +165,7 @@ impl EventLoop {
     }
 
     /// Keeps the proxy from listening on ports that tasks of this agent use.
-    fn close_task_ports(&self) {
+    fn exclude_task_ports_from_proxy(&self) {
         if let Some(proxy) = &self.proxy {
             proxy.set_task_ports(self.data_dir.agent_id(), self.core.task_ports());
         }
@@ -175,7 +175,7 @@ impl EventLoop {
         let is_runtime_unavailable =
             matches!(&input, Input::TaskStarted { result: Err(DriverError::Unavailable { .. }), .. });
         if is_runtime_unavailable && self.core.conditions().runtime_unavailable.is_none() {
-            // At once, since the leader assigns containers until the condition is reported.
+            // Check immediately, since the leader keeps assigning containers until the condition is reported.
             self.operations.check_runtime();
         }
         let previous = self.core.conditions().clone();
@@ -269,7 +269,7 @@ impl EventLoop {
                 self.outbox = None;
             }
             Effect::StartTask { launch, check_ports } => {
-                self.close_task_ports();
+                self.exclude_task_ports_from_proxy();
                 self.operations.start(launch, check_ports);
             }
             Effect::CancelStart(task) => self.operations.cancel_start(&task),

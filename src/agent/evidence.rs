@@ -1,4 +1,4 @@
-//! Collects what explains a failed task.
+//! Collects diagnostics about a failed task.
 
 use std::time::Duration;
 

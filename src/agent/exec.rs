@@ -21,7 +21,8 @@ use crate::transport::{Connection, ConnectionReceiver, ConnectionSender, Securit
 const COMMANDS_MAX: usize = 64;
 /// Longest wait for the request after the connection was upgraded.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that has sent nothing for this long is lost. Clients send [`ExecInput::KeepAlive`] more often.
+/// A client that has sent nothing for this long counts as disconnected. Clients send [`ExecInput::KeepAlive`] more
+/// often.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Longest wait for the client to close the connection after the end of the command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,7 +75,7 @@ impl CommandRunner {
     }
 }
 
-/// Copies input and output until the command ends or the client is lost.
+/// Copies input and output until the command ends or the client disconnects.
 async fn relay(connection: Connection, command: RunningCommand) {
     let (sender, receiver) = connection.split();
     let RunningCommand { input, output, control } = command;
@@ -108,7 +109,7 @@ async fn send_output(
     sender.close().await
 }
 
-/// Returns when the client is lost.
+/// Returns when the client disconnects or times out.
 async fn receive_input(
     mut receiver: ConnectionReceiver,
     mut input: Option<Box<dyn tokio::io::AsyncWrite + Send + Unpin>>,
@@ -117,7 +118,7 @@ async fn receive_input(
     while let Ok(Ok(Some(message))) = timeout(CLIENT_TIMEOUT, receiver.receive::<ExecInput>()).await {
         match message {
             ExecInput::Data(data) => {
-                // The command may have closed its input. It still runs then.
+                // The command may have closed its stdin and still be running.
                 if let Some(open) = &mut input
                     && open.write_all(&data).await.is_err()
                 {

@@ -16,7 +16,7 @@ use crate::domain::{HealthProtocol, LaunchCheck, TaskId};
 
 /// Concurrent probes of one agent, as in Marathon.
 pub(super) const PROBES_MAX: usize = 256;
-/// Longest delay of the first scheduled probe of Marathon's checks.
+/// Maximum delay before the first scheduled probe of a non-Mesos check (`HTTP`, `HTTPS`, `TCP`).
 const FIRST_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Interval of the early probes, which precede the scheduled ones and end with the first success.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
@@ -76,8 +76,8 @@ pub(super) async fn probe_repeatedly(probe: HealthProbe) {
 }
 
 impl HealthProbe {
-    /// Probes at short intervals until the first success, but not longer than `limit`. So deployments need not wait for
-    /// the first scheduled probe. Returns the delay of that probe.
+    /// Probes at short intervals until the first success, but not longer than `limit`. This way, deployments need not
+    /// wait for the first scheduled probe. Returns the delay until that probe.
     async fn probe_until_success(&self, limit: Duration) -> Duration {
         let deadline = Instant::now() + limit;
         while Instant::now() < deadline {

@@ -29,11 +29,11 @@ pub(super) struct HttpTarget<'a> {
 pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) content_type: String,
-    /// The first bytes, or empty if `needs_body` rejects the status.
+    /// The beginning of the body. Empty if `needs_body` returned false for the status.
     pub(super) body: String,
 }
 
-/// Requests `target`. Reads at most `body_max` bytes of the body of responses whose status `needs_body` accepts.
+/// Requests `target`. If `needs_body` returns true for the status, reads up to `body_max` bytes of the body.
 ///
 /// # Errors
 /// If there is no HTTP response.

@@ -26,7 +26,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// heartbeat in that time may be `quiet`, which requests no response.
 const HEARTBEATS_MISSED_MAX: u32 = 4;
 const SILENCE_MARGIN: Duration = Duration::from_millis(500);
-/// Minimum and maximum of the interval that a master may request.
+/// Lower and upper bound of the heartbeat interval that a master may request.
 const HEARTBEAT_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
 /// Time without a leader after which a warning is logged. Longer than an election usually takes.
 const WARN_DELAY: Duration = Duration::from_secs(2);

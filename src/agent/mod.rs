@@ -92,7 +92,7 @@ pub struct AgentSettings {
     pub hostname: String,
     /// Advertised address of the agent's HTTP server.
     pub http: String,
-    /// Address of this machine for other machines.
+    /// IP address at which other machines reach this one.
     pub ip_address: Option<String>,
     /// Host that health checks connect to, usually `127.0.0.1`.
     pub probe_host: String,
@@ -108,7 +108,7 @@ pub struct AgentSettings {
     pub boot_id: String,
     /// Set by `platformd dev`. Otherwise, tasks keep running after a shutdown.
     pub stop_tasks_on_shutdown: bool,
-    /// Whether this agent connects the proxy of its host with the leader. True for at most one agent per host.
+    /// Whether this agent relays between the leader and the proxy of its host. True for at most one agent per host.
     pub feeds_proxy: bool,
 }
 
@@ -136,22 +136,22 @@ pub trait PortProbe: Send + Sync + 'static {
 
 /// The traffic proxy of this host.
 pub trait HostProxy: Send + Sync + 'static {
-    /// Passes on a message of the leader.
+    /// Applies a routing table or changes to it from the leader.
     fn update_routes(&self, routes: Routes);
 
     /// Sets the host ports of an agent's tasks. The proxy closes its listeners on them.
     fn set_task_ports(&self, agent: &AgentId, ports: PortRanges);
 
-    /// Waits until no listener is left on `ports`, which must be task ports. Returns after some seconds in any case.
+    /// Waits until no listener is left on `ports`, which must be task ports. Times out after a few seconds.
     fn wait_until_closed<'a>(&'a self, ports: &'a PortRanges) -> BoxFuture<'a, ()>;
 
     /// Ports on which the proxy listens.
     fn listening_ports(&self) -> PortRanges;
 
-    /// The report for the leader.
+    /// Watches the report that tells the leader which routing table the proxy has applied.
     fn report(&self) -> watch::Receiver<RoutesApplied>;
 
-    /// Requests of the last seconds, of one app or of all.
+    /// Request statistics of the last few seconds, for one app or for all apps.
     fn recent_traffic(&self, app: Option<&str>) -> RecentTraffic;
 
     /// Adds the proxy's metrics.
@@ -160,7 +160,7 @@ pub trait HostProxy: Send + Sync + 'static {
 
 /// The DNS server of this host.
 pub trait HostDns: Send + Sync + 'static {
-    /// Passes on a message of the leader.
+    /// Applies catalog changes from the leader.
     fn update_catalog(&self, changes: CatalogChanges);
 }
 
@@ -189,7 +189,7 @@ impl Agent {
     pub fn open(
         data_dir: AgentDataDir,
         settings: AgentSettings,
-        parts: AgentDependencies,
+        dependencies: AgentDependencies,
     ) -> Result<Self, AgentError> {
         let path = data_dir.path().to_owned();
         let (checkpoints, records) = Checkpoints::load(&path)
@@ -197,10 +197,10 @@ impl Agent {
         let view = Arc::new(AgentView::default());
         records.iter().for_each(|record| view.set_task(record));
         let (results, inputs) = mpsc::channel(INPUTS_MAX);
-        let clock = Arc::clone(&parts.clock);
-        let (proxy, dns) = (parts.proxy.clone(), parts.dns.clone());
+        let clock = Arc::clone(&dependencies.clock);
+        let (proxy, dns) = (dependencies.proxy.clone(), dependencies.dns.clone());
         let proxy_report = proxy.as_ref().filter(|_| settings.feeds_proxy).map(|proxy| proxy.report());
-        let operations = Operations::new(parts, settings.probe_host, results);
+        let operations = Operations::new(dependencies, settings.probe_host, results);
         let port_ranges = settings.totals.ports.clone();
         let info = AgentInfo {
             id: data_dir.agent_id().clone(),

@@ -27,12 +27,12 @@ use crate::domain::{
 use crate::env;
 use crate::telemetry::RuntimeMetrics;
 
-/// Concurrent starts. More would only slow down the container runtime.
+/// Maximum number of concurrent starts. More would only slow down the container runtime.
 const STARTS_MAX: usize = 32;
-/// Concurrent stops and removals. Separate from starts, which may wait for images.
+/// Maximum number of concurrent stops and removals. Separate from starts, which may wait for images.
 const STOPS_MAX: usize = 32;
 
-/// Ended tasks whose output is read at the same time.
+/// Maximum number of ended tasks whose output is read concurrently.
 const OUTPUTS_MAX: usize = 4;
 
 /// Dropping this value cancels the operations. Tasks keep running.
@@ -53,12 +53,16 @@ pub(super) struct Operations {
 }
 
 impl Operations {
-    pub(super) fn new(parts: AgentDependencies, probe_host: String, results: mpsc::Sender<Input>) -> Self {
+    pub(super) fn new(
+        dependencies: AgentDependencies,
+        probe_host: String,
+        results: mpsc::Sender<Input>,
+    ) -> Self {
         Self {
-            driver: parts.driver,
-            port_probe: parts.ports,
-            proxy: parts.proxy,
-            metrics: parts.metrics,
+            driver: dependencies.driver,
+            port_probe: dependencies.ports,
+            proxy: dependencies.proxy,
+            metrics: dependencies.metrics,
             probe_host,
             results,
             running: JoinSet::new(),

@@ -40,7 +40,7 @@ impl ProcessIdentity {
 
     /// Also true for zombies.
     pub(crate) fn exists(&self) -> bool {
-        stat(self.pid).is_some_and(|now| now.started == self.started) && self.boot == boot_id()
+        stat(self.pid).is_some_and(|current| current.started == self.started) && self.boot == boot_id()
     }
 
     pub(crate) fn as_pid(&self) -> Option<Pid> {
@@ -67,14 +67,14 @@ impl ProcessIdentity {
 
     /// Kills all processes of the session that this process started, including itself, even if it has already ended.
     ///
-    /// The kernel does not reuse a session id while the session has members. So the members belong to this session,
-    /// unless another process has this id.
+    /// The kernel does not reuse a session id while the session has members. So processes with this session id belong
+    /// to this process's session, unless another process now has its pid.
     pub(crate) fn kill_session(&self) {
-        if self.boot != boot_id() || stat(self.pid).is_some_and(|now| now.started != self.started) {
+        if self.boot != boot_id() || stat(self.pid).is_some_and(|current| current.started != self.started) {
             return;
         }
         let members = all_pids().filter(|pid| {
-            stat(*pid).is_some_and(|now| now.session == self.pid && now.started >= self.started)
+            stat(*pid).is_some_and(|current| current.session == self.pid && current.started >= self.started)
         });
         for pid in members {
             kill(pid);
@@ -89,10 +89,10 @@ pub(crate) fn kill(pid: i32) {
 }
 
 pub(crate) fn children_of(parent: i32) -> Vec<i32> {
-    all_pids().filter(|pid| stat(*pid).is_some_and(|now| now.parent == parent)).collect()
+    all_pids().filter(|pid| stat(*pid).is_some_and(|current| current.parent == parent)).collect()
 }
 
-/// What the processes of a session use. `None` if there are none.
+/// Total CPU time and memory of the processes in a session. `None` if it has no processes.
 pub(crate) fn session_usage(session: i32) -> Option<Usage> {
     let members: Vec<(i32, Stat)> = all_pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
     let members = members.into_iter().filter(|(_, stat)| stat.session == session);
@@ -103,7 +103,7 @@ pub(crate) fn session_usage(session: i32) -> Option<Usage> {
     })
 }
 
-/// From a line such as `VmRSS:      1234 kB`. Kernel threads and zombies have none.
+/// Parses a line such as `VmRSS:      1234 kB`. Kernel threads and zombies have no such line.
 fn resident_bytes(pid: i32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kibibytes =

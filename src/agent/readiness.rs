@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Task {
-    /// Whether the latest result of each health check that the agent runs is good, and the readiness check has passed.
+    /// Whether each health check that the agent runs passed last time, and the readiness check has passed.
     pub(super) fn passes_checks(&self) -> bool {
         let results = &self.record.status.health;
         let passes = |index: u32| results.iter().any(|result| result.check == index && result.alive);
@@ -50,7 +50,7 @@ impl Task {
         self.set_status(TaskState::Running, &message, batch);
     }
 
-    /// Checks the ports of a task without checks after `min_ready`.
+    /// If the task has no health or readiness checks, schedules a check of its ports after `min_ready`.
     pub(super) fn schedule_readiness_check(&self, batch: &mut EffectBatch) {
         if self.can_become_ready() {
             let delay = self.record.launch.min_ready.saturating_sub(self.running_for(batch));

@@ -14,7 +14,7 @@ use crate::domain::{LaunchReadinessCheck, ReadinessCheck, ReadinessResponse, Rea
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
 const EARLY_TIME: Duration = Duration::from_secs(5);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Bytes of a response that are shown by the API.
+/// Maximum number of bytes of a response body that the API shows.
 const BODY_BYTES_MAX: usize = 4 << 10;
 /// HTTP status that is reported if the task does not respond, as in Marathon.
 const NO_RESPONSE: u16 = 504;

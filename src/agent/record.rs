@@ -23,7 +23,7 @@ pub struct TaskRecord {
     pub status: TaskStatus,
     #[serde(default)]
     pub running_since: Option<Timestamp>,
-    /// Number of the latest status update.
+    /// Sequence number of the latest status update.
     #[serde(default)]
     pub seq: u64,
     /// Status updates that no leader has acknowledged, oldest first. At most one per state.

@@ -30,7 +30,7 @@ use crate::transport::Security;
 /// Maximum number of bytes of output per response.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Default for `limit`.
-const OUTPUT_BYTES: u64 = 64 << 10;
+const OUTPUT_BYTES_DEFAULT: u64 = 64 << 10;
 
 /// Renders metrics in the format that the `Accept` header requests.
 pub type MetricsPage = Arc<dyn Fn(Option<&str>) -> RenderedMetrics + Send + Sync>;
@@ -164,7 +164,8 @@ async fn stream_logs(
     match context.driver.output(&handle, range).await {
         Ok(output) => {
             let mut is_new_line = true;
-            let text = output.map(move |lines| lines.map(|lines| text(&lines, with_times, &mut is_new_line)));
+            let text = output
+                .map(move |lines| lines.map(|lines| format_lines(&lines, with_times, &mut is_new_line)));
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
         }
         Err(DriverError::Missing) => {
@@ -174,8 +175,8 @@ async fn stream_logs(
     }
 }
 
-/// `is_new_line` is whether the text before ended with a line break.
-fn text(lines: &[OutputLine], with_times: bool, is_new_line: &mut bool) -> Bytes {
+/// `is_new_line` tracks whether the previous output ended with a line break.
+fn format_lines(lines: &[OutputLine], with_times: bool, is_new_line: &mut bool) -> Bytes {
     let mut text = Vec::with_capacity(lines.iter().map(|line| line.text.len() + 32).sum());
     for line in lines {
         if with_times && *is_new_line {
@@ -227,15 +228,15 @@ async fn read_file(
             not_found(format!("{path:?} does not exist in the sandbox of task {id}"))
         }
         Err(error) => {
-            let leads_out = error.kind() == std::io::ErrorKind::CrossesDevices;
-            let reason = if leads_out { "it is outside".to_owned() } else { error.to_string() };
+            let is_outside_sandbox = error.kind() == std::io::ErrorKind::CrossesDevices;
+            let reason = if is_outside_sandbox { "it is outside".to_owned() } else { error.to_string() };
             let text = format!("cannot read {path:?} in the sandbox of task {id}: {reason}\n");
             (StatusCode::FORBIDDEN, text).into_response()
         }
     }
 }
 
-/// Upgrades the connection of a master to one for a command in a task.
+/// Upgrades a master's connection to the exec protocol, which runs a command in a task.
 async fn run_command(State(context): State<Context>, mut request: Request) -> Response {
     let Some(commands) = context.commands else {
         let text = "commands in tasks are not allowed; start the agent with --allow exec\n";
@@ -303,7 +304,7 @@ fn read_range(
     offset: Option<u64>,
     limit: Option<u64>,
 ) -> std::io::Result<(u64, Vec<u8>)> {
-    let limit = limit.unwrap_or(OUTPUT_BYTES).min(OUTPUT_BYTES_MAX);
+    let limit = limit.unwrap_or(OUTPUT_BYTES_DEFAULT).min(OUTPUT_BYTES_MAX);
     let start = offset.unwrap_or(length.saturating_sub(limit)).min(length);
     let size = usize::try_from(limit.min(length - start)).unwrap_or(0);
     let mut bytes = vec![0; size];
@@ -319,7 +320,7 @@ fn read_range(
     Ok((start, bytes))
 }
 
-/// Each container of a pod has its own sandbox and output files.
+/// Returns an error response if the task is a pod, since each of its containers has its own sandbox and output files.
 fn refuse_pod(record: &TaskRecord) -> Option<Response> {
     let container = record.launch.containers.first()?.task();
     let task = record.task();

@@ -17,9 +17,9 @@ use rustix::net::{
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Source: the kernel's `netlink_dump`.
+/// Maximum size of one part of the kernel's response. Source: the kernel's `netlink_dump`.
 const PART_BYTES_MAX: usize = 32 << 10;
-/// Enough for every port of a machine on some hundred addresses.
+/// Enough for every port of a machine on a few hundred addresses.
 const PARTS_MAX: usize = 100_000;
 
 /// Local ports of the IPv4 sockets of a protocol in the given states, or of the IPv6 sockets if `is_v6`.

@@ -1,4 +1,4 @@
-//! Lifecycle of one task: stop, end and removal. `task_start` handles the start, `task_reload` changed keys.
+//! Lifecycle of one task: stop, end and removal. `task_start` handles the start, and `task_reload` handles reloads.
 //!
 //! A [`Task`] consists of the record on disk and the operations in progress.
 
@@ -16,8 +16,8 @@ use crate::domain::{Exit, FailedResponse, TaskLaunch, TaskState, TaskStatus};
 /// First delay after a failed driver call. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// Attempts to remove an ended task, over about five minutes. While the runtime is unavailable, attempts count only up
-/// to half of this.
+/// Maximum number of attempts to remove an ended task, which take about five minutes. While the runtime is
+/// unavailable, the counter stops at half of this, so the agent keeps trying.
 const REMOVE_ATTEMPTS_MAX: u32 = 15;
 
 pub(super) struct Task {
@@ -164,7 +164,7 @@ impl Task {
                 let message = if was_rebooted { exit_text::HOST_REBOOTED } else { exit_text::MISSING };
                 self.finish(TaskState::Lost, message, None, batch);
             }
-            // Unlike `Lost`, does not delay the next launch.
+            // Unlike `Lost`, `Killed` does not delay the next launch.
             Err(DriverError::Interrupted(reason)) => self.finish(TaskState::Killed, reason, None, batch),
             Ok(ended) => {
                 let is_success = ended.exit.code == Some(0) && !ended.exit.out_of_memory;
@@ -201,7 +201,7 @@ impl Task {
         }
     }
 
-    /// A failure in the grace period is no health result, but it explains why a deployment waits.
+    /// A failure in the grace period does not count as a health result, but it explains why a deployment waits.
     fn report_ignored_failure(&mut self, cause: &str, grace_period: Duration, batch: &mut EffectBatch) {
         let seconds = grace_period.as_secs();
         let message =

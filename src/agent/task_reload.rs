@@ -1,5 +1,5 @@
-//! Reloads a running task after a change of a key whose value it uses: replaces the files that contain such values, and sends
-//! SIGHUP.
+//! Reloads a running task when a key that it uses changes in the key/value store: rewrites the files that contain the
+//! value, and sends SIGHUP.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::domain::TaskLaunch;
 const SIGNAL_DELAY: Duration = Duration::from_secs(5);
 
 impl Task {
-    /// Does nothing unless the leader announces a later configuration than before.
+    /// Does nothing unless `launch` is newer than every configuration received so far.
     pub(super) fn reload(&mut self, launch: TaskLaunch, batch: &mut EffectBatch) {
         let latest = self.newer_launch.as_deref().unwrap_or(&self.record.launch);
         if launch.reload_index > latest.reload_index {
@@ -40,7 +40,7 @@ impl Task {
         batch.act(Effect::ReloadTask { handle: handle.clone(), launch: launch.clone() });
     }
 
-    /// Saves the new configuration only after the reload. An agent that restarts earlier reloads the task again.
+    /// Saves the new configuration only after the reload. If the agent restarts before that, it reloads the task again.
     pub(super) fn on_reloaded(
         &mut self,
         index: u64,

@@ -12,7 +12,7 @@ use crate::domain::TaskState;
 
 /// Time after which a start is reported as `TASK_STARTING`. Usually an image is being pulled.
 const SLOW_START_DELAY: Duration = Duration::from_secs(1);
-/// Attempts while the runtime is unavailable, within 7.5 s. A Docker engine restarts within about 2 s.
+/// Maximum number of attempts while the runtime is unavailable. They span 7.5 s; Docker restarts within about 2 s.
 const START_ATTEMPTS_MAX: u32 = 5;
 
 impl Task {
@@ -87,7 +87,7 @@ impl Task {
         }
         if !self.may_exist && self.failed_attempts + 1 >= START_ATTEMPTS_MAX {
             let message = format!("could not be started: {reason}");
-            // Not the fault of the task.
+            // `Dropped` rather than `Failed`, since the task did not cause this.
             return self.finish(TaskState::Dropped, &message, None, batch);
         }
         let message = if self.may_exist {

@@ -15,7 +15,7 @@ use crate::domain::{TaskId, TaskState};
 
 /// Time between the two measurements from which CPU usage is computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Tasks that are measured at the same time.
+/// Maximum number of tasks that are measured concurrently.
 const CONCURRENT_MAX: usize = 16;
 
 /// `{"tasks": [{"id": …, "cpus": 0.25, "mem": 12.5}], "traffic": …}`, with the memory in MiB.

@@ -46,7 +46,7 @@ impl PathId {
 
     /// The id, if it is valid.
     pub fn app(&self) -> Option<AppId> {
-        // `parse` resolves dots in app ids. Remaining ones come from the name of a task or version.
+        // `parse` resolves dots in app ids. Any remaining `.` or `..` comes from the name of a task or version.
         let is_dots = |segment: &str| matches!(segment, "." | "..");
         AppId::parse(&self.0).ok().filter(|_| !self.0.split('/').any(is_dots))
     }

@@ -1,6 +1,6 @@
-//! Memory for request bodies, limited for all requests together.
+//! Limits the total memory for request bodies.
 //!
-//! When it is exhausted, the body that began first is given up. Bodies that arrive slowly therefore cannot keep
+//! When it is exhausted, the oldest incomplete body is evicted. Bodies that arrive slowly therefore cannot keep
 //! others from being read.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ struct Usage {
 
 struct Incomplete {
     bytes: usize,
-    given_up: Arc<Notify>,
+    evicted: Arc<Notify>,
 }
 
 impl Usage {
@@ -49,18 +49,18 @@ impl BodyMemory {
     }
 }
 
-/// The memory of this body is needed for others.
+/// The body was discarded to free memory for other requests.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct GivenUp;
+pub(super) struct Evicted;
 
-/// A request body as far as it has arrived.
+/// The part of a request body that has arrived so far.
 pub(super) struct BodyBuffer {
     memory: &'static BodyMemory,
     bytes: Vec<u8>,
     /// Set once the body is larger than [`SMALL_BYTES_MAX`].
     number: Option<u64>,
     is_complete: bool,
-    given_up: Arc<Notify>,
+    evicted: Arc<Notify>,
 }
 
 impl BodyBuffer {
@@ -69,7 +69,7 @@ impl BodyBuffer {
     }
 
     fn within(memory: &'static BodyMemory) -> Self {
-        Self { memory, bytes: Vec::new(), number: None, is_complete: false, given_up: Arc::default() }
+        Self { memory, bytes: Vec::new(), number: None, is_complete: false, evicted: Arc::default() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -77,8 +77,8 @@ impl BodyBuffer {
     }
 
     /// # Errors
-    /// If there is no memory even after giving up all older bodies, or if this body was already given up.
-    pub(super) fn extend(&mut self, data: &[u8]) -> Result<(), GivenUp> {
+    /// If there is no memory even after evicting all older bodies, or if this body was already evicted.
+    pub(super) fn extend(&mut self, data: &[u8]) -> Result<(), Evicted> {
         let before = self.bytes.capacity();
         let needed = self.bytes.len() + data.len();
         if needed > before {
@@ -94,34 +94,34 @@ impl BodyBuffer {
         Ok(())
     }
 
-    fn reserve(&mut self, more: usize) -> Result<(), GivenUp> {
+    fn reserve(&mut self, more: usize) -> Result<(), Evicted> {
         let mut usage = self.memory.usage();
         let usage = &mut *usage;
         let number = *self.number.get_or_insert_with(|| {
             usage.last_number += 1;
-            let body = Incomplete { bytes: 0, given_up: Arc::clone(&self.given_up) };
+            let body = Incomplete { bytes: 0, evicted: Arc::clone(&self.evicted) };
             usage.incomplete.insert(usage.last_number, body);
             usage.last_number
         });
-        usage.incomplete.get_mut(&number).ok_or(GivenUp)?.bytes += more;
+        usage.incomplete.get_mut(&number).ok_or(Evicted)?.bytes += more;
         usage.bytes += more;
         while usage.bytes > self.memory.max {
             let Some((_, oldest)) = usage.incomplete.pop_first() else { break };
             usage.bytes -= oldest.bytes;
-            oldest.given_up.notify_one();
+            oldest.evicted.notify_one();
         }
-        if usage.incomplete.contains_key(&number) { Ok(()) } else { Err(GivenUp) }
+        if usage.incomplete.contains_key(&number) { Ok(()) } else { Err(Evicted) }
     }
 
-    /// Completes when this body is given up.
-    pub(super) async fn given_up(&self) {
-        self.given_up.notified().await;
+    /// Completes when this body is evicted.
+    pub(super) async fn evicted(&self) {
+        self.evicted.notified().await;
     }
 
     /// The complete body. Its memory counts until the last clone is dropped.
-    pub(super) fn into_bytes(mut self) -> Result<Bytes, GivenUp> {
+    pub(super) fn into_bytes(mut self) -> Result<Bytes, Evicted> {
         if let Some(number) = self.number {
-            self.memory.usage().incomplete.remove(&number).ok_or(GivenUp)?;
+            self.memory.usage().incomplete.remove(&number).ok_or(Evicted)?;
         }
         self.is_complete = true;
         Ok(Bytes::from_owner(self))
@@ -155,22 +155,22 @@ mod tests {
         Box::leak(Box::new(BodyMemory { max, usage: Mutex::new(Usage::new()) }))
     }
 
-    fn body(memory: &'static BodyMemory, size: usize) -> Result<BodyBuffer, GivenUp> {
+    fn body(memory: &'static BodyMemory, size: usize) -> Result<BodyBuffer, Evicted> {
         let mut body = BodyBuffer::within(memory);
         body.extend(&vec![0; size]).map(|()| body)
     }
 
     #[test]
-    fn gives_up_oldest_incomplete_body_when_memory_is_exhausted() {
+    fn evicts_oldest_incomplete_body_when_memory_is_exhausted() {
         let memory = memory(100 * KIB);
         let complete = body(memory, 30 * KIB).unwrap().into_bytes().unwrap();
         let mut oldest = body(memory, 30 * KIB).unwrap();
         let second = body(memory, 30 * KIB).unwrap();
-        assert!(oldest.given_up().now_or_never().is_none());
+        assert!(oldest.evicted().now_or_never().is_none());
         let latest = body(memory, 30 * KIB).unwrap();
-        assert!(oldest.given_up().now_or_never().is_some());
-        assert_eq!(oldest.extend(&[0; 60 * KIB]), Err(GivenUp));
-        assert!(second.given_up().now_or_never().is_none());
+        assert!(oldest.evicted().now_or_never().is_some());
+        assert_eq!(oldest.extend(&[0; 60 * KIB]), Err(Evicted));
+        assert!(second.evicted().now_or_never().is_none());
         assert_eq!(complete.len(), 30 * KIB);
         assert_eq!(memory.usage().bytes, 90 * KIB);
         drop((oldest, second, latest, complete));
@@ -181,7 +181,7 @@ mod tests {
     fn accepts_small_bodies_while_complete_ones_use_all_memory() {
         let memory = memory(100 * KIB);
         let complete = body(memory, 90 * KIB).unwrap().into_bytes().unwrap();
-        assert_eq!(body(memory, 20 * KIB).err(), Some(GivenUp));
+        assert_eq!(body(memory, 20 * KIB).err(), Some(Evicted));
         assert!(body(memory, 10 * KIB).unwrap().into_bytes().is_ok());
         drop(complete);
         assert!(body(memory, 20 * KIB).is_ok());

@@ -1,4 +1,4 @@
-//! The socket and the request bodies of a client, which record when the client is active.
+//! Wrappers for a client's socket and request bodies that record when the client is active.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -18,7 +18,7 @@ use crate::env::net::TcpStream;
 /// A connection fails if a write makes no progress for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes of a rejected body that are discarded after the response. Without that, clients that send the whole
+/// Maximum bytes of a rejected body that are discarded after the response. Otherwise, clients that send the whole
 /// body before they read would get a reset connection instead of the response.
 const DISCARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 
@@ -63,7 +63,7 @@ impl ClientStream {
         timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Completes when the client has closed the connection, or at a limit.
+    /// Completes when the client has closed the connection, or when a time or size limit is reached.
     fn poll_discard(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let new = || Discard { until: Instant::now() + DISCARD_TIMEOUT, bytes_left: DISCARDED_BYTES_MAX };
         let discard = self.discard.get_or_insert_with(new);

@@ -17,20 +17,20 @@ const CLOSE_BATCH_DIVISOR: usize = 32;
 pub(super) struct Connections {
     max: usize,
     started_at: Instant,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
     /// Requests that are being handled.
-    handled: AtomicUsize,
+    in_flight: AtomicUsize,
     /// Responses that continue until the client closes them.
     streams: AtomicUsize,
-    /// Requests that wait for a change of the state.
-    held: AtomicUsize,
-    /// Handled requests that wait for the rest of their body.
+    /// Blocking queries that are waiting for a state change.
+    blocking_queries: AtomicUsize,
+    /// Requests in flight that wait for the rest of their body.
     awaiting_body: AtomicUsize,
     closed: Notify,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenConnections {
     last_number: u64,
     by_number: BTreeMap<u64, Arc<Activity>>,
 }
@@ -40,7 +40,7 @@ struct Open {
 struct Activity {
     /// Time of the last received or sent byte, in milliseconds since the start of the server.
     last_io_millis: AtomicU64,
-    is_handled: AtomicBool,
+    has_request: AtomicBool,
     awaits_body: AtomicBool,
     has_unread_body: AtomicBool,
     has_stream: AtomicBool,
@@ -51,26 +51,26 @@ impl Activity {
     /// Whether the server works on a request. The connection must stay open then: without a response, the
     /// client could not know whether a change happened.
     fn is_busy(&self) -> bool {
-        self.is_handled.load(Ordering::Acquire) && !self.awaits_body.load(Ordering::Acquire)
+        self.has_request.load(Ordering::Acquire) && !self.awaits_body.load(Ordering::Acquire)
     }
 }
 
 impl Connections {
     pub(super) fn new(max: usize) -> Arc<Self> {
-        let (open, handled, streams, held, awaiting_body, closed) = Default::default();
+        let (open, in_flight, streams, blocking_queries, awaiting_body, closed) = Default::default();
         Arc::new(Self {
             max,
             started_at: Instant::now(),
             open,
-            handled,
+            in_flight,
             streams,
-            held,
+            blocking_queries,
             awaiting_body,
             closed,
         })
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn open(&self) -> MutexGuard<'_, OpenConnections> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -159,21 +159,23 @@ impl Connection {
 
     /// Marks the connection as busy until the result is dropped. A quarter of the connections is kept for
     /// reserved requests. For any other request, returns `None` if three quarters are busy.
-    pub(super) fn begin_request(self: &Arc<Self>, is_reserved: bool) -> Option<Handling> {
+    pub(super) fn begin_request(self: &Arc<Self>, is_reserved: bool) -> Option<RequestGuard> {
         let table = &self.table;
-        let busy =
-            table.handled.load(Ordering::Relaxed).saturating_sub(table.awaiting_body.load(Ordering::Relaxed));
+        let busy = table
+            .in_flight
+            .load(Ordering::Relaxed)
+            .saturating_sub(table.awaiting_body.load(Ordering::Relaxed));
         if !is_reserved && busy >= table.max - table.max / 4 {
             return None;
         }
-        table.handled.fetch_add(1, Ordering::Relaxed);
+        table.in_flight.fetch_add(1, Ordering::Relaxed);
         self.set_unread_body(false);
-        self.activity.is_handled.store(true, Ordering::Release);
-        Some(Handling(Arc::clone(self)))
+        self.activity.has_request.store(true, Ordering::Release);
+        Some(RequestGuard(Arc::clone(self)))
     }
 
     /// Keeps the connection open until the result is dropped, although nothing may be sent for a long time. Returns
-    /// `None` if a quarter of all connections are used like this.
+    /// `None` if streams already use a quarter of the connection limit.
     pub(super) fn open_stream(self: &Arc<Self>) -> Option<OpenStream> {
         let has_room = |count: usize| (count < self.table.max.div_ceil(4)).then(|| count + 1);
         self.table.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).ok()?;
@@ -181,12 +183,12 @@ impl Connection {
         Some(OpenStream(Arc::clone(self)))
     }
 
-    /// Counts the request as held until the result is dropped. Returns `None` at the limit of blocking queries:
+    /// Counts the request as a blocking query until the result is dropped. Returns `None` at the limit of such queries:
     /// 10,240 by default, or five eighths of the connection limit.
-    pub(super) fn hold(self: &Arc<Self>) -> Option<HeldConnection> {
+    pub(super) fn begin_blocking_query(self: &Arc<Self>) -> Option<BlockingQueryGuard> {
         let has_room = |count: usize| (count < self.table.max * 5 / 8).then(|| count + 1);
-        self.table.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).ok()?;
-        Some(HeldConnection(Arc::clone(&self.table)))
+        self.table.blocking_queries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).ok()?;
+        Some(BlockingQueryGuard(Arc::clone(&self.table)))
     }
 
     /// Marks the connection as idle until the result is dropped, since the client has to send more of a body.
@@ -198,25 +200,25 @@ impl Connection {
 }
 
 /// A request that is being handled.
-pub(super) struct Handling(Arc<Connection>);
+pub(super) struct RequestGuard(Arc<Connection>);
 
-impl Drop for Handling {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.activity.is_handled.store(false, Ordering::Release);
-        self.0.table.handled.fetch_sub(1, Ordering::Relaxed);
+        self.0.activity.has_request.store(false, Ordering::Release);
+        self.0.table.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A request that waits for a change of the state.
-pub(super) struct HeldConnection(Arc<Connections>);
+/// A blocking query that is waiting for a state change.
+pub(super) struct BlockingQueryGuard(Arc<Connections>);
 
-impl Drop for HeldConnection {
+impl Drop for BlockingQueryGuard {
     fn drop(&mut self) {
-        self.0.held.fetch_sub(1, Ordering::Relaxed);
+        self.0.blocking_queries.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A response without an end.
+/// A streaming response that continues until the client closes it.
 pub(super) struct OpenStream(Arc<Connection>);
 
 impl Drop for OpenStream {
@@ -273,12 +275,12 @@ mod tests {
     }
 
     #[test]
-    fn holds_ten_thousand_requests_and_keeps_connections_for_others() {
+    fn allows_ten_thousand_blocking_queries_and_keeps_connections_for_others() {
         let connection = Connections::new(16 * 1024).add();
-        let held: Vec<_> = std::iter::from_fn(|| connection.hold()).collect();
-        assert_eq!(held.len(), 10_240);
-        drop(held);
-        assert!(connection.hold().is_some());
+        let blocking_queries: Vec<_> = std::iter::from_fn(|| connection.begin_blocking_query()).collect();
+        assert_eq!(blocking_queries.len(), 10_240);
+        drop(blocking_queries);
+        assert!(connection.begin_blocking_query().is_some());
     }
 
     #[tokio::test]

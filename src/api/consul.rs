@@ -28,22 +28,22 @@ use error::ConsulError;
 use super::context::Context;
 use super::extract::Query;
 
-/// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, also `/v1/status` without a final slash.
+/// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
 const PREFIXES: [&str; 7] =
     ["/v1/agent/", "/v1/catalog/", "/v1/health/", "/v1/kv/", "/v1/session/", "/v1/status/", "/v1/txn"];
 
 pub(super) fn routes() -> Router<Context> {
-    let keys = || allowing("GET,PUT,DELETE", get(kv::get).put(kv::put).delete(kv::delete));
+    let keys = || allow_methods("GET,PUT,DELETE", get(kv::get).put(kv::put).delete(kv::delete));
     Router::new()
         .route("/v1/kv/", keys())
         .route("/v1/kv/{*key}", keys())
-        .route("/v1/txn", allowing("PUT", put(kv::transaction)))
-        .route("/v1/session/create", allowing("PUT", put(session::create)))
-        .route("/v1/session/destroy/{id}", allowing("PUT", put(session::destroy)))
-        .route("/v1/session/renew/{id}", allowing("PUT", put(session::renew)))
-        .route("/v1/session/info/{id}", allowing("GET", get(session::info)))
-        .route("/v1/session/node/{node}", allowing("GET", get(session::of_node)))
-        .route("/v1/session/list", allowing("GET", get(session::list)))
+        .route("/v1/txn", allow_methods("PUT", put(kv::transaction)))
+        .route("/v1/session/create", allow_methods("PUT", put(session::create)))
+        .route("/v1/session/destroy/{id}", allow_methods("PUT", put(session::destroy)))
+        .route("/v1/session/renew/{id}", allow_methods("PUT", put(session::renew)))
+        .route("/v1/session/info/{id}", allow_methods("GET", get(session::info)))
+        .route("/v1/session/node/{node}", allow_methods("GET", get(session::of_node)))
+        .route("/v1/session/list", allow_methods("GET", get(session::list)))
         .merge(agent::routes())
         .merge(catalog::routes())
         .layer(middleware::from_fn(check_path))
@@ -60,7 +60,7 @@ pub(super) fn is_read(request: &Request) -> bool {
     request.method().is_safe() && is_consul_path(request.uri().path())
 }
 
-/// The token of a request to Consul's API. Clients of Consul have no field for a user name, so it is `NAME:PASSWORD`.
+/// The token of a request to Consul's API. Consul clients cannot send a user name, so the token is `NAME:PASSWORD`.
 pub(super) fn token_of(request: &Request) -> Option<String> {
     if !is_consul_path(request.uri().path()) {
         return None;
@@ -81,7 +81,7 @@ pub(super) fn permission_denied() -> Response {
 }
 
 /// Adds Consul's responses to `OPTIONS` and to methods other than `allowed`, which is a list such as `GET,PUT`.
-fn allowing(allowed: &'static str, routes: MethodRouter<Context>) -> MethodRouter<Context> {
+fn allow_methods(allowed: &'static str, routes: MethodRouter<Context>) -> MethodRouter<Context> {
     routes.fallback(move |method: Method| async move {
         let allow = format!("OPTIONS,{allowed}");
         if method == Method::OPTIONS {

@@ -41,7 +41,7 @@ pub struct Context {
     pub encoded_apps: Arc<EncodedApps>,
     pub events: Arc<EventFeed>,
     pub blocking_queries: Arc<BlockingQueries>,
-    /// Authenticates agents that run commands of clients.
+    /// Authenticates agents on the connections for `exec` commands.
     pub security: Security,
 }
 
@@ -139,7 +139,7 @@ pub struct Member {
     pub is_voter: bool,
     /// Whether it answers this master.
     pub is_reachable: bool,
-    /// Log entries that it has not received yet. Only the leader knows.
+    /// Number of log entries that it has not received yet. `None` unless this master is the leader.
     pub entries_behind: Option<u64>,
 }
 
@@ -176,6 +176,6 @@ pub trait AvailabilitySource: Send + Sync + 'static {
     /// Service ports on which the proxies of agents do not listen.
     fn closed_ports(&self) -> Vec<(AgentId, ClosedPort)>;
 
-    /// Agents whose proxies have not applied the routing table of a state index.
+    /// Agents whose proxies have not yet applied the routing table for the log index `index`.
     fn proxies_behind(&self, state: &ClusterState, index: u64) -> Vec<AgentId>;
 }

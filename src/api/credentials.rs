@@ -18,14 +18,14 @@ use super::{ApiError, consul};
 use crate::env::private_file::{PrivateFileError, read_private};
 use crate::service::as_user;
 
-/// Users per file. Larger organizations need a proxy with a user directory.
+/// Maximum number of users per file. Larger organizations need a proxy with a user directory.
 const USERS_MAX: usize = 100;
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"platformd\", charset=\"UTF-8\"");
 
 const PUBLIC_PATHS: &[&str] = &["/ping", "/ready"];
 
-/// Why a credentials file is invalid. The text follows the flag and the path.
+/// Why a credentials file is invalid. The message is printed after the flag and the file's path.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(transparent)]
@@ -41,9 +41,9 @@ pub enum CredentialsError {
 
 /// Users of the API. Only digests are compared, so that timing reveals nothing about a password.
 pub struct Credentials {
-    /// Names, and digests of names with passwords.
+    /// Each user's name, and the digest of `NAME:PASSWORD`.
     users: Vec<(Arc<str>, Digest)>,
-    /// `Authorization` header for programs that use the same file.
+    /// `Authorization` header of the first user, for clients that read the same file.
     first: String,
 }
 
@@ -108,7 +108,7 @@ pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>
     }
 }
 
-/// Attributes changes by requests without credentials to `user`, if set.
+/// Records `user`, if set, as the author of changes by requests without credentials.
 pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
     match user {
         None => router,

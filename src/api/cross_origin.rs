@@ -1,7 +1,7 @@
 //! Rejects changes that a page of another site makes through a user's browser.
 //!
-//! Browsers send the user's credentials for this API, and reach masters behind a firewall, whichever page makes the request.
-//! They also say where a request comes from; other clients do not send these headers. Source: the Fetch standard, and Fetch
+//! Any page can make a browser send a request with the user's credentials, even to masters behind a firewall. Browsers
+//! name the origin of a request in headers that other clients do not send. Source: the Fetch standard, and Fetch
 //! Metadata Request Headers.
 
 use axum::extract::Request;
@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use super::error::ApiError;
 use super::headers::VIA;
 
-/// Browsers send it to HTTPS and localhost only.
+/// Browsers send this header only over HTTPS or to localhost.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(super) async fn reject_writes(request: Request, next: Next) -> Response {

@@ -18,7 +18,7 @@ const TEMPLATE: &str = include_str!("docs/page.html");
 /// A Markdown file.
 #[derive(Debug)]
 struct Page {
-    /// In the repository.
+    /// Path in the repository.
     path: &'static str,
     /// Address below `/ui/docs/`.
     name: &'static str,
@@ -31,7 +31,7 @@ macro_rules! pages {
     };
 }
 
-/// The order of the navigation.
+/// All pages by group, in the order in which the navigation lists them.
 const GROUPS: &[(&str, &[Page])] = &[
     (
         "Start",
@@ -83,7 +83,7 @@ macro_rules! files {
     ($($path:literal)*) => { &[$(($path, include_bytes!(concat!("../../", $path)))),*] };
 }
 
-/// What the pages show or link to, by path in the repository.
+/// Images and other files that the pages show or link to, by path in the repository.
 const FILES: &[(&str, &[u8])] = files! {
     "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// All pages and files together, compressed.
+    /// Limit for the compressed size of all pages and files together.
     const TOTAL_BYTES_MAX: usize = 400_000;
 
     #[test]
@@ -230,7 +230,9 @@ mod tests {
         let mut broken = Vec::new();
         for page in pages() {
             let document = Document::parse(page);
-            broken.extend(document.unknown.into_iter().filter(|path| !path.starts_with("docs/decisions")));
+            broken.extend(
+                document.unresolved_links.into_iter().filter(|path| !path.starts_with("docs/decisions")),
+            );
             for part in document.html.split("href=\"").skip(1) {
                 let link = part.split('"').next().unwrap();
                 let link =

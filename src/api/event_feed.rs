@@ -18,15 +18,15 @@ const PAUSE_PER_READER: Duration = Duration::from_micros(10);
 /// Shorter pauses are skipped, because timers would round them up to this.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Maximum number of encoded parts that are cached for other readers.
-const PARTS_MAX: usize = 64;
+/// Maximum number of encoded batches that are cached for other readers.
+const BATCHES_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct EventFeed {
     /// Log index of the latest events.
     latest: watch::Sender<u64>,
     is_running: Mutex<bool>,
-    parts: Mutex<VecDeque<EncodedEvents>>,
+    batches: Mutex<VecDeque<EncodedEvents>>,
 }
 
 /// Encoded events for all readers with the same position and filter.
@@ -34,7 +34,7 @@ pub struct EventFeed {
 pub(super) struct EncodedEvents {
     pub(super) filter: Arc<str>,
     pub(super) from: EventId,
-    /// Position after this part.
+    /// Position after this batch.
     pub(super) to: EventId,
     pub(super) text: Bytes,
 }
@@ -44,7 +44,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl EventFeed {
-    /// Notifies of new events.
+    /// Returns a receiver that is notified of new events.
     pub(super) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>) -> watch::Receiver<u64> {
         let receiver = self.latest.subscribe();
         let mut is_running = lock(&self.is_running);
@@ -83,16 +83,16 @@ impl EventFeed {
         }
     }
 
-    pub(super) fn part(&self, filter: &str, from: EventId) -> Option<EncodedEvents> {
-        let parts = lock(&self.parts);
-        parts.iter().rev().find(|part| part.from == from && *part.filter == *filter).cloned()
+    pub(super) fn cached_batch(&self, filter: &str, from: EventId) -> Option<EncodedEvents> {
+        let batches = lock(&self.batches);
+        batches.iter().rev().find(|batch| batch.from == from && *batch.filter == *filter).cloned()
     }
 
-    pub(super) fn add_part(&self, part: EncodedEvents) {
-        let mut parts = lock(&self.parts);
-        if parts.len() == PARTS_MAX {
-            parts.pop_front();
+    pub(super) fn cache_batch(&self, batch: EncodedEvents) {
+        let mut batches = lock(&self.batches);
+        if batches.len() == BATCHES_MAX {
+            batches.pop_front();
         }
-        parts.push_back(part);
+        batches.push_back(batch);
     }
 }

@@ -31,25 +31,25 @@ const EVENT_STREAM: &str = "text/event-stream";
 /// Idle time after which a keep-alive comment is sent. Marathon's clients expect one every 10 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// Largest part that is encoded at once, except for a single event.
-const PART_BYTES_MAX: usize = 64 * 1024;
+/// A batch of encoded events ends once it reaches this size.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// Events that are looked at for one part.
-const PART_EVENTS_MAX: usize = 1_024;
+/// Maximum number of events that are scanned for one batch.
+const BATCH_EVENTS_MAX: usize = 1_024;
 
 /// A stream ends after this many keep-alive intervals without a leader, since this master may be partitioned.
-const LEADERLESS_PAUSES_MAX: u32 = 2;
+const LEADERLESS_INTERVALS_MAX: u32 = 2;
 
 /// Encodes an event, if the client wants it.
 pub(super) type Encode = Box<dyn Fn(&PastEvent, &ClusterState, &mut String) + Send>;
 
 /// What a client wants to read.
 pub(super) struct Subscription {
-    /// Continues after this event; `None` starts with the next one.
+    /// The stream continues after this event. With `None`, it contains only new events.
     pub(super) after: Option<EventId>,
-    /// Sent first.
+    /// Encoded events that are sent before all others.
     pub(super) initial_events: String,
-    /// Readers with equal filters get equal responses.
+    /// Cache key: readers with equal filters share encoded events.
     pub(super) filter: String,
     pub(super) encode: Encode,
 }
@@ -75,7 +75,7 @@ struct Reader {
     cursor: EventId,
     filter: Arc<str>,
     encode: Encode,
-    leaderless_pauses: u32,
+    leaderless_intervals: u32,
     has_ended: bool,
     _open: Option<OpenStream>,
 }
@@ -104,14 +104,14 @@ pub(super) async fn respond(
         cursor: after.unwrap_or_else(|| EventId::end_of(view.history.latest_index())),
         filter: filter.into(),
         encode,
-        leaderless_pauses: 0,
+        leaderless_intervals: 0,
         has_ended: false,
         _open: open,
     };
     let initial_events = stream::iter((!initial_events.is_empty()).then(|| Bytes::from(initial_events)));
-    let parts = stream::unfold(reader, async |mut reader| Some((reader.next().await?, reader)));
+    let batches = stream::unfold(reader, async |mut reader| Some((reader.next().await?, reader)));
     let headers = [(header::CONTENT_TYPE, "text/event-stream;charset=utf-8")];
-    Ok((headers, Body::from_stream(initial_events.chain(parts).map(Ok::<_, Infallible>))).into_response())
+    Ok((headers, Body::from_stream(initial_events.chain(batches).map(Ok::<_, Infallible>))).into_response())
 }
 
 impl Reader {
@@ -122,10 +122,10 @@ impl Reader {
         }
         loop {
             self.new_events.borrow_and_update();
-            while let Some(part) = self.next_part() {
-                self.cursor = part.to;
-                if !part.text.is_empty() {
-                    return Some(part.text);
+            while let Some(batch) = self.next_batch() {
+                self.cursor = batch.to;
+                if !batch.text.is_empty() {
+                    return Some(batch.text);
                 }
                 tokio::task::yield_now().await;
             }
@@ -142,8 +142,8 @@ impl Reader {
                 }
                 () = tokio::time::sleep(KEEP_ALIVE) => {
                     let has_leader = self.store.leadership().borrow().leader.is_some();
-                    self.leaderless_pauses = if has_leader { 0 } else { self.leaderless_pauses + 1 };
-                    if self.leaderless_pauses >= LEADERLESS_PAUSES_MAX {
+                    self.leaderless_intervals = if has_leader { 0 } else { self.leaderless_intervals + 1 };
+                    if self.leaderless_intervals >= LEADERLESS_INTERVALS_MAX {
                         return self.end_because("this master has no contact with a leader");
                     }
                     return Some(Bytes::from_static(b":\r\n"));
@@ -154,9 +154,9 @@ impl Reader {
 
     /// Events after the cursor. Most readers are at the same position, so one of them encodes for all. `None` if there
     /// are no more, or if some are missing.
-    fn next_part(&mut self) -> Option<EncodedEvents> {
-        if let Some(part) = self.feed.part(&self.filter, self.cursor) {
-            return Some(part);
+    fn next_batch(&mut self) -> Option<EncodedEvents> {
+        if let Some(batch) = self.feed.cached_batch(&self.filter, self.cursor) {
+            return Some(batch);
         }
         let view = self.store.snapshot();
         if self.cursor.index < view.history.complete_after() {
@@ -164,20 +164,20 @@ impl Reader {
             return None;
         }
         let (mut text, mut to) = (String::new(), self.cursor);
-        for past in view.history.after(self.cursor).take(PART_EVENTS_MAX) {
+        for past in view.history.after(self.cursor).take(BATCH_EVENTS_MAX) {
             (self.encode)(&past, &view, &mut text);
             to = past.id;
-            if text.len() >= PART_BYTES_MAX {
+            if text.len() >= BATCH_BYTES_MAX {
                 break;
             }
         }
         if to == self.cursor {
             return None;
         }
-        let part =
+        let batch =
             EncodedEvents { filter: Arc::clone(&self.filter), from: self.cursor, to, text: text.into() };
-        self.feed.add_part(part.clone());
-        Some(part)
+        self.feed.cache_batch(batch.clone());
+        Some(batch)
     }
 
     fn end_because(&mut self, reason: &str) -> Option<Bytes> {
@@ -186,7 +186,7 @@ impl Reader {
     }
 }
 
-/// Address of the client, also if another master has forwarded the request.
+/// Address of the client, even if another master has forwarded the request.
 pub(super) fn client_ip(request: &Parts) -> String {
     let forwarded = request.headers.get(FORWARDED_FOR).filter(|_| request.headers.contains_key(VIA));
     if let Some(first) = forwarded.and_then(|value| value.to_str().ok()?.split(',').next()) {

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
-use super::body_memory::{BodyBuffer, GivenUp};
+use super::body_memory::{BodyBuffer, Evicted};
 use super::error::ApiError;
 
 pub const JSON: &str = "application/json";
@@ -97,7 +97,7 @@ impl<S: Sync> FromRequest<S> for JsonBytes {
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         if !is_json(request.headers()) {
             let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-            // Marathon's message is fixed.
+            // Outside `/v1`, the message must match Marathon's.
             return Err(if request.uri().path().starts_with("/v1/") {
                 ApiError::new(
                     status,
@@ -136,7 +136,7 @@ pub(super) async fn read_body(mut body: Body) -> Result<Bytes, ApiError> {
             let frame = tokio::select! {
                 biased;
                 frame = body.frame() => frame,
-                () = buffer.given_up() => return Err(GivenUp.into()),
+                () = buffer.evicted() => return Err(Evicted.into()),
             };
             let Some(frame) = frame else { return Ok(buffer.into_bytes()?) };
             let frame = frame.map_err(|_| incomplete())?;
@@ -153,13 +153,13 @@ pub(super) async fn read_body(mut body: Body) -> Result<Bytes, ApiError> {
     })
 }
 
-/// The client closed the connection within the body, or sent invalid chunks.
+/// The client closed the connection in the middle of the body, or sent invalid chunks.
 pub(super) fn incomplete() -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "The request body ended early.")
 }
 
-impl From<GivenUp> for ApiError {
-    fn from(_: GivenUp) -> Self {
+impl From<Evicted> for ApiError {
+    fn from(_: Evicted) -> Self {
         let message = "This master receives too many large request bodies. Nothing was changed; try again.";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }

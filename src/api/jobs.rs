@@ -1,4 +1,4 @@
-//! Metronome's API: jobs, schedules and runs. Also below `/service/metronome`, where its clients expect it.
+//! Metronome's API: jobs, schedules and runs. It is also served below `/service/metronome`, where its clients expect it.
 
 use axum::Json;
 use axum::extract::{Request, State};
@@ -28,33 +28,33 @@ const PREFIX: &str = "/service/metronome";
 const METRONOME_VERSION: &str = "0.6.48";
 const METRONOME_LIB_VERSION: &str = "1.7.202";
 
-/// A response that is an error of this API, or of the server.
-enum Failure {
-    /// A request that is wrong, whatever the state is. The body also contains the path.
+/// An error response, either specific to Metronome's API or a general [`ApiError`].
+enum JobApiError {
+    /// The request is invalid, regardless of the cluster state. The response also contains the request path.
     Request(StatusCode, String),
     Job(JobError),
     Other(ApiError),
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for JobApiError {
     fn from(error: ApiError) -> Self {
         Self::Other(error)
     }
 }
 
-impl From<AppError> for Failure {
+impl From<AppError> for JobApiError {
     fn from(error: AppError) -> Self {
         Self::Other(error.into())
     }
 }
 
-impl From<JobError> for Failure {
+impl From<JobError> for JobApiError {
     fn from(error: JobError) -> Self {
         Self::Job(error)
     }
 }
 
-type JobResponse = Result<Response, Failure>;
+type JobResponse = Result<Response, JobApiError>;
 
 struct JobRequest {
     context: Context,
@@ -126,7 +126,7 @@ impl JobRequest {
                 Some(leader) => Ok(Json(json!({ "leader": leader.http })).into_response()),
                 None => Err(ApiError::new(StatusCode::NOT_FOUND, "There is no leader").into()),
             },
-            _ => Err(Failure::Request(StatusCode::NOT_FOUND, "Unknown route.".to_owned())),
+            _ => Err(JobApiError::Request(StatusCode::NOT_FOUND, "Unknown route.".to_owned())),
         }
     }
 
@@ -134,27 +134,27 @@ impl JobRequest {
         self.context.read(self.query.is_stale()).await
     }
 
-    fn embeds(&self) -> Result<Embeds, Failure> {
+    fn embeds(&self) -> Result<Embeds, JobApiError> {
         let embeds = Embeds::parse(self.query.all("embed")).ok_or_else(|| {
             let options = "activeRuns, schedules, history, historySummary";
             let message = format!("Unknown embed options. Valid options are: {options}");
-            Failure::Request(StatusCode::BAD_REQUEST, message)
+            JobApiError::Request(StatusCode::BAD_REQUEST, message)
         })?;
         // Not part of Metronome's API.
         let history_limit = self.query.get("historyLimit").and_then(|limit| limit.parse().ok());
         Ok(Embeds { history_limit: history_limit.unwrap_or_default(), ..embeds })
     }
 
-    fn json(&self) -> Result<Value, Failure> {
+    fn json(&self) -> Result<Value, JobApiError> {
         let kind = self.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let kind = kind.unwrap_or(JSON).split(';').next().unwrap_or_default().trim();
         if ![JSON, "text/json"].iter().any(|json| kind.eq_ignore_ascii_case(json)) {
             let message = "Expecting text/json or application/json body".to_owned();
-            return Err(Failure::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+            return Err(JobApiError::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
         }
         parse_body(&self.body).map_err(|error| {
             let (BodyError::NotJson(details) | BodyError::Empty(details)) = error;
-            Failure::Request(StatusCode::BAD_REQUEST, format!("Invalid Json: {}", escape(&details)))
+            JobApiError::Request(StatusCode::BAD_REQUEST, format!("Invalid Json: {}", escape(&details)))
         })
     }
 
@@ -264,7 +264,7 @@ impl JobRequest {
             return Err(JobError::UnknownJob(id).into());
         }
         let run = self.query.get("run").map(RunId::new);
-        let work = self.explaining(&view, move |view, explain_context| {
+        let work = self.with_explain_context(&view, move |view, explain_context| {
             run_list_json(view, &id, run.as_ref(), explain_context)
         });
         Ok(Json(work.await).into_response())
@@ -275,14 +275,14 @@ impl JobRequest {
         let (id, view) = (job_id(id)?, self.view().await?);
         let job = view.jobs.get(&id).cloned().ok_or(JobError::UnknownJob(id))?;
         let run = self.query.get("run").map(RunId::new);
-        let work = self.explaining(&view, move |view, explain_context| {
+        let work = self.with_explain_context(&view, move |view, explain_context| {
             job_explanation_json(view, &job, run.as_ref(), explain_context)
         });
         Ok(Json(work.await).into_response())
     }
 
-    /// Runs `work`, which checks agents, on a thread for blocking work.
-    async fn explaining(
+    /// Runs `work`, which evaluates agents for placement, on the blocking thread pool.
+    async fn with_explain_context(
         &self,
         view: &View,
         work: impl FnOnce(&View, &ExplainContext<'_>) -> Value + Send + 'static,
@@ -314,18 +314,19 @@ impl JobRequest {
     }
 }
 
-fn job_id(raw: &str) -> Result<JobId, Failure> {
-    JobId::parse(raw)
-        .map_err(|_| Failure::Request(StatusCode::BAD_REQUEST, format!("Not a valid id: {}", escape(raw))))
+fn job_id(raw: &str) -> Result<JobId, JobApiError> {
+    JobId::parse(raw).map_err(|_| {
+        JobApiError::Request(StatusCode::BAD_REQUEST, format!("Not a valid id: {}", escape(raw)))
+    })
 }
 
-/// Metronome escapes what clients may show on a page.
+/// Escapes HTML, as Metronome does for text that clients may show on a web page.
 fn escape(text: &str) -> String {
     let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     escaped.replace('"', "&quot;").replace('\'', "&#x27;")
 }
 
-impl Failure {
+impl JobApiError {
     fn into_response(self, path: &str) -> Response {
         let error = match self {
             Self::Other(error) => return error.into_response(),

@@ -79,7 +79,7 @@ enum Responder {
 enum ForwardError {
     /// The leader failed or was replaced before it responded.
     Lost,
-    /// Another leader would fail, too.
+    /// Retrying with another leader would not help.
     Final(ApiError),
 }
 
@@ -90,8 +90,8 @@ pub(super) async fn forward_unless_leader(
     next: Next,
 ) -> Response {
     if request.uri().path() == "/v1/members"
-        && let Some(copy) = repeatable(&request)
-        && let Some(response) = response_of_leader(&context, copy).await
+        && let Some(copy) = copy_if_repeatable(&request)
+        && let Some(response) = try_forward_read(&context, copy).await
     {
         return response;
     }
@@ -141,7 +141,7 @@ async fn leader_index(context: &Context, client: &HeaderMap) -> Result<u64, ApiE
         Ok(response) => response,
         Err(ForwardError::Final(error)) => return Err(error),
         Err(ForwardError::Lost) => {
-            return Err(failed("The leader failed while it handled the request.", true));
+            return Err(leader_failure("The leader failed while it handled the request.", true));
         }
     };
     let index = response.headers().get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
@@ -150,7 +150,7 @@ async fn leader_index(context: &Context, client: &HeaderMap) -> Result<u64, ApiE
 
 /// The leader's response to a read that this master can also answer. `None` if this master is the leader or cannot reach
 /// it.
-async fn response_of_leader(context: &Context, request: Request) -> Option<Response> {
+async fn try_forward_read(context: &Context, request: Request) -> Option<Response> {
     let Leadership { term, leader, .. } = context.leadership();
     let is_forwarded = request.headers().contains_key(VIA);
     let master = leader.filter(|leader| !is_forwarded && leader.node != context.local_master.node)?;
@@ -171,7 +171,7 @@ async fn respond(context: &Context, mut request: Request, next: Next) -> Result<
     let mut until = Instant::now() + LEADER_WAIT;
     let mut was_lost = false;
     loop {
-        let repeat = repeatable(&request).filter(|_| !is_forwarded);
+        let repeat = copy_if_repeatable(&request).filter(|_| !is_forwarded);
         let (leader, response) = match find_responder(context, until).await? {
             Responder::Local(leader) => (leader, Ok(next.clone().run(request).await)),
             Responder::Remote(leader, sender) => {
@@ -179,7 +179,7 @@ async fn respond(context: &Context, mut request: Request, next: Next) -> Result<
                 (leader, response)
             }
         };
-        // The response if there is no next leader.
+        // Returned to the client if the request cannot be repeated on a new leader.
         let last_response = match response {
             Ok(response) if !response.headers().contains_key(FORMER_LEADER) => return Ok(response),
             Ok(response) => Ok(response),
@@ -190,14 +190,14 @@ async fn respond(context: &Context, mut request: Request, next: Next) -> Result<
                 Err(bad_gateway(message))
             }
             Err(ForwardError::Lost) => {
-                Err(failed("The leader failed while it handled the request.", is_read))
+                Err(leader_failure("The leader failed while it handled the request.", is_read))
             }
         };
         let Some(repeat) = repeat else { return last_response };
         if !was_lost {
             (was_lost, until) = (true, Instant::now() + LEADER_WAIT);
         }
-        if !has_successor(context, &leader, until).await {
+        if !wait_for_new_leader(context, &leader, until).await {
             return last_response;
         }
         request = repeat;
@@ -205,7 +205,7 @@ async fn respond(context: &Context, mut request: Request, next: Next) -> Result<
 }
 
 /// A copy of the request, if it is a read without a body.
-fn repeatable(request: &Request) -> Option<Request> {
+fn copy_if_repeatable(request: &Request) -> Option<Request> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if !is_read || !request.body().is_end_stream() {
         return None;
@@ -225,7 +225,7 @@ pub(super) fn is_read(request: &Request) -> bool {
 }
 
 /// The leader failed after it had received the request.
-fn failed(what_happened: &str, is_read: bool) -> ApiError {
+fn leader_failure(what_happened: &str, is_read: bool) -> ApiError {
     let outcome = if is_read { "Try again." } else { "The change may or may not have happened." };
     bad_gateway(format!("{what_happened} {outcome}"))
 }
@@ -237,7 +237,7 @@ fn bad_gateway(message: impl Into<String>) -> ApiError {
 /// Whether every master handles the request itself: information about the master, streams, and stale reads.
 fn is_local_route(request: &Request) -> bool {
     let path = request.uri().path();
-    let is_own = matches!(path, "/" | "/ui" | "/ping" | "/ready" | "/metrics" | "/v1/members")
+    let is_local = matches!(path, "/" | "/ui" | "/ping" | "/ready" | "/metrics" | "/v1/members")
         || path.starts_with("/ui/")
         || path.starts_with("/v1/tasks/")
         || (path.starts_with("/v1/apps/") && path.ends_with("/logs"))
@@ -245,7 +245,7 @@ fn is_local_route(request: &Request) -> bool {
         || path == "/v2/openapi.json"
         || path.trim_end_matches('/') == "/v2/events"
         || (path == "/v1/events" && event_stream::accepts_event_stream(request.headers()));
-    is_own || consul::is_read(request) || (is_read(request) && Query::of(request.uri()).is_stale())
+    is_local || consul::is_read(request) || (is_read(request) && Query::of(request.uri()).is_stale())
 }
 
 /// This master's entry in the via header.
@@ -276,7 +276,7 @@ async fn find_responder(context: &Context, until: Instant) -> Result<Responder, 
                 },
                 () = wait_until_replaced(context, &leader.master) => continue,
             };
-            if !has_successor(context, &leader, until).await {
+            if !wait_for_new_leader(context, &leader, until).await {
                 return Err(error);
             }
         }
@@ -289,14 +289,14 @@ async fn find_responder(context: &Context, until: Instant) -> Result<Responder, 
 async fn find_leader(context: &Context, until: Instant) -> Result<Leader, ApiError> {
     let mut watch = context.leadership_watch();
     let local_master = context.local_master.node;
-    let has_leader = |known: &Leadership| {
-        known.is_leader || known.leader.as_ref().is_some_and(|it| it.node != local_master)
+    let has_leader = |leadership: &Leadership| {
+        leadership.is_leader || leadership.leader.as_ref().is_some_and(|it| it.node != local_master)
     };
     let waiting = watch.wait_for(has_leader);
     let found = tokio::time::timeout_at(until, waiting).await.ok().and_then(Result::ok);
-    match found.map(|known| known.clone()) {
-        Some(known) if known.is_leader => {
-            Ok(Leader { master: context.local_master.clone(), term: known.term })
+    match found.map(|leadership| leadership.clone()) {
+        Some(leadership) if leadership.is_leader => {
+            Ok(Leader { master: context.local_master.clone(), term: leadership.term })
         }
         Some(Leadership { leader: Some(master), term, .. }) => Ok(Leader { master, term }),
         _ if context.leadership().leader.is_some() => {
@@ -313,20 +313,23 @@ async fn find_leader(context: &Context, until: Instant) -> Result<Leader, ApiErr
     }
 }
 
-/// Waits until `until` for another leader than `lost`, or for the same master in a later term.
-async fn has_successor(context: &Context, lost: &Leader, until: Instant) -> bool {
+/// Returns whether a new leader is elected before `until`: a master other than `lost`, or the same one in a later term.
+async fn wait_for_new_leader(context: &Context, lost: &Leader, until: Instant) -> bool {
     let mut watch = context.leadership_watch();
-    let another = |known: &Leadership| {
-        known.leader.as_ref().is_some_and(|it| it.node != lost.master.node || known.term > lost.term)
+    let another = |leadership: &Leadership| {
+        leadership
+            .leader
+            .as_ref()
+            .is_some_and(|it| it.node != lost.master.node || leadership.term > lost.term)
     };
     let found = tokio::time::timeout_at(until, watch.wait_for(another)).await;
     found.is_ok_and(|found| found.is_ok())
 }
 
-/// Completes when another master than `leader` is the leader.
+/// Completes when a master other than `leader` is the leader.
 async fn wait_until_replaced(context: &Context, leader: &Master) {
     let mut watch = context.leadership_watch();
-    let other = |known: &Leadership| known.leader.as_ref().is_some_and(|it| it.node != leader.node);
+    let other = |leadership: &Leadership| leadership.leader.as_ref().is_some_and(|it| it.node != leader.node);
     if watch.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -336,10 +339,10 @@ async fn wait_until_replaced(context: &Context, leader: &Master) {
 async fn wait_until_leaderless(context: &Context) {
     let mut watch = context.leadership_watch();
     loop {
-        if watch.wait_for(|known| known.leader.is_none()).await.is_err() {
+        if watch.wait_for(|leadership| leadership.leader.is_none()).await.is_err() {
             return std::future::pending().await;
         }
-        let found = watch.wait_for(|known| known.leader.is_some());
+        let found = watch.wait_for(|leadership| leadership.leader.is_some());
         if tokio::time::timeout(LEADER_WAIT, found).await.is_err() {
             return;
         }
@@ -368,11 +371,11 @@ async fn forward(
         () = was_replaced => return Err(ForwardError::Lost),
         () = wait_until_leaderless(context) => {
             let what_happened = "The leader stopped responding, and no new leader was elected.";
-            return Err(ForwardError::Final(failed(what_happened, is_read)));
+            return Err(ForwardError::Final(leader_failure(what_happened, is_read)));
         }
         () = tokio::time::sleep(RESPONSE_TIMEOUT) => {
             let what_happened = format!("The leader did not respond within {} s.", RESPONSE_TIMEOUT.as_secs());
-            return Err(ForwardError::Final(failed(&what_happened, is_read)));
+            return Err(ForwardError::Final(leader_failure(&what_happened, is_read)));
         }
     };
     Ok(client_response(response, &context.local_master))
@@ -410,7 +413,7 @@ async fn connect(leader: &Master) -> Result<SendRequest<Body>, ApiError> {
     Ok(sender)
 }
 
-/// Has the same method, path, host and body as the client's request.
+/// Builds the request to the leader, with the same method, path, host and body as the client's request.
 fn leader_request(request: Request, local_master: &Master) -> Result<Request, ApiError> {
     let (parts, body) = request.into_parts();
     let peer =

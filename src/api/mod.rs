@@ -60,7 +60,7 @@ pub use openapi::openapi;
 pub use serve::serve;
 pub use v2::AppLists;
 
-/// Size from which responses are compressed.
+/// Minimum size of responses that are compressed.
 const COMPRESSED_BYTES_MIN: u64 = 2_048;
 
 pub fn router(context: Context) -> Router {

@@ -230,16 +230,16 @@ const OPERATIONS: &[Operation] = &[
         200,
         "IsDone",
     ),
-    operation("GET /v1/session/info/{session}", "Show a session", HOLD_PARAMETERS, "", 200, "Sessions"),
+    operation("GET /v1/session/info/{session}", "Show a session", BLOCKING_PARAMETERS, "", 200, "Sessions"),
     operation(
         "GET /v1/session/node/{node}",
         "List the sessions of a node",
-        HOLD_PARAMETERS,
+        BLOCKING_PARAMETERS,
         "",
         200,
         "Sessions",
     ),
-    operation("GET /v1/session/list", "List sessions", HOLD_PARAMETERS, "", 200, "Sessions"),
+    operation("GET /v1/session/list", "List sessions", BLOCKING_PARAMETERS, "", 200, "Sessions"),
     operation("GET /v1/catalog/datacenters", "Show the name of the datacenter", "", "", 200, "AsInConsul"),
     operation(
         "GET /v1/catalog/services",
@@ -261,7 +261,7 @@ const OPERATIONS: &[Operation] = &[
     operation(
         "GET /v1/catalog/node/{node}",
         "List the services on a node",
-        HOLD_PARAMETERS,
+        BLOCKING_PARAMETERS,
         "",
         200,
         "AsInConsul",
@@ -282,7 +282,14 @@ const OPERATIONS: &[Operation] = &[
         200,
         "AsInConsul",
     ),
-    operation("GET /v1/health/node/{node}", "List checks on a node", HOLD_PARAMETERS, "", 200, "AsInConsul"),
+    operation(
+        "GET /v1/health/node/{node}",
+        "List checks on a node",
+        BLOCKING_PARAMETERS,
+        "",
+        200,
+        "AsInConsul",
+    ),
     operation(
         "GET /v1/health/state/{state}",
         "List checks in a state",
@@ -341,68 +348,68 @@ const OTHER_RESPONSES: &[(&str, &str, &str, &str)] = &[
 ];
 
 const LOG_PARAMETERS: &str = "follow tail since previous timestamps";
-const HOLD_PARAMETERS: &str = "index wait stale";
+const BLOCKING_PARAMETERS: &str = "index wait stale";
 const KEY_PARAMETERS: &str = "raw recurse keys separator index wait stale";
 const NODE_PARAMETERS: &str = "node-meta index wait stale";
 const SERVICE_PARAMETERS: &str = "tag node-meta index wait stale";
 
 const FLAG: &str = "boolean";
-const WORD: &str = "string";
+const STRING: &str = "string";
 const NUMBER: &str = "integer";
 
 /// Query parameters with type and description.
 const QUERY: &[(&str, &str, &str)] = &[
-    ("acquire", WORD, "Only if this session has the lock of the key, or gets it"),
-    ("app", WORD, "Only this app; for events also a group"),
+    ("acquire", STRING, "Only if this session has the lock of the key, or gets it"),
+    ("app", STRING, "Only this app; for events also a group"),
     ("cas", NUMBER, "Only if the key has this ModifyIndex; 0: only if it does not exist"),
-    ("cmd", WORD, "Only apps whose command contains this"),
+    ("cmd", STRING, "Only apps whose command contains this"),
     ("dryRun", FLAG, "Return the steps of the deployment, and change nothing"),
     (
         "embed",
-        WORD,
+        STRING,
         "Further parts of the response, such as apps.tasks, or apps.pods to list pods, too. May be repeated",
     ),
     ("ended", FLAG, "Show the latest that have ended instead of the running ones"),
-    ("event_type", WORD, "Only events of this type. May be repeated"),
+    ("event_type", STRING, "Only events of this type. May be repeated"),
     ("flags", NUMBER, "A number for clients, stored with the value"),
     ("follow", FLAG, "Continue with new output"),
     ("force", FLAG, "Replace running deployments of the same apps. On by default to delete an app"),
-    ("format", WORD, "'text' returns only the state"),
-    ("host", WORD, "Only tasks on this host"),
-    ("id", WORD, "Only apps whose path contains this"),
+    ("format", STRING, "'text' returns only the state"),
+    ("host", STRING, "Only tasks on this host"),
+    ("id", STRING, "Only apps whose path contains this"),
     ("index", NUMBER, "Wait until the result is newer than this X-Consul-Index"),
     ("keys", FLAG, "Only the names of all keys with this prefix"),
-    ("kind", WORD, "Only events of these kinds, separated by commas"),
-    ("label", WORD, "Only apps with these labels, such as tier==web,team in (a,b)"),
+    ("kind", STRING, "Only events of these kinds, separated by commas"),
+    ("label", STRING, "Only apps with these labels, such as tier==web,team in (a,b)"),
     ("limit", NUMBER, "Maximum number of events"),
     ("maxMoves", NUMBER, "Maximum number of concurrent moves"),
     ("maxMovesPerApp", NUMBER, "The same per app"),
-    ("node", WORD, "Only on this agent"),
-    ("node-meta", WORD, "Only agents with this attribute, such as rack:r1. May be repeated"),
+    ("node", STRING, "Only on this agent"),
+    ("node-meta", STRING, "Only agents with this attribute, such as rack:r1. May be repeated"),
     ("partialUpdate", FLAG, "On by default: keep fields that the body does not contain"),
     ("passing", FLAG, "Only instances that get requests"),
-    ("path", WORD, "File or directory in the sandbox"),
-    ("plan-format", WORD, "'light' omits the empty groups in plans, which old clients need"),
+    ("path", STRING, "File or directory in the sandbox"),
+    ("plan-format", STRING, "'light' omits the empty groups in plans, which old clients need"),
     ("previous", FLAG, "The output of the last failed task"),
     ("raw", FLAG, "The value alone"),
     ("recurse", FLAG, "All keys with this prefix"),
-    ("release", WORD, "Release the lock of this session"),
-    ("run", WORD, "Only this run"),
+    ("release", STRING, "Release the lock of this session"),
+    ("run", STRING, "Only this run"),
     ("scale", FLAG, "Reduce the number of instances instead of replacing the tasks"),
-    ("separator", WORD, "With keys: cut names after the next separator"),
-    ("since", WORD, "Only what is newer: a time, for events also an id, for output a number of seconds"),
+    ("separator", STRING, "With keys: cut names after the next separator"),
+    ("since", STRING, "Only what is newer: a time, for events also an id, for output a number of seconds"),
     (
         "stale",
         FLAG,
         "Let this master answer from its own copy of the state, which may be older than the leader's",
     ),
-    ("status", WORD, "Only tasks with this status: running or staging. May be repeated"),
+    ("status", STRING, "Only tasks with this status: running or staging. May be repeated"),
     ("stopCurrentJobRuns", FLAG, "Stop active runs; otherwise they prevent the deletion"),
-    ("tag", WORD, "Only instances with this tag. May be repeated"),
+    ("tag", STRING, "Only instances with this tag. May be repeated"),
     ("tail", NUMBER, "Only the last lines"),
     ("timestamps", FLAG, "Start each line with its time"),
-    ("user", WORD, "Also say whether flags with a share are on for this user"),
-    ("wait", WORD, "With index: longest wait, such as 30s. 5m by default"),
+    ("user", STRING, "Also say whether flags with a share are on for this user"),
+    ("wait", STRING, "With index: longest wait, such as 30s. 5m by default"),
     ("wipe", FLAG, "Replace the instances by new ones"),
 ];
 

@@ -1,4 +1,4 @@
-//! Memory for large responses, limited for all clients together.
+//! Limits the total memory for large responses.
 //!
 //! A client that reads slowly keeps its response in memory. When the limit is reached, such clients are disconnected.
 
@@ -24,7 +24,7 @@ const TOTAL_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Responses up to this size do not count toward the limit. The connection limit bounds their total size.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 
-/// Time that a client always has to read a response.
+/// Minimum time that a client gets to read a response before it may be disconnected.
 const READ_TIME_MIN: Duration = Duration::from_secs(20);
 
 static LARGE_RESPONSES: Mutex<LargeResponses> = Mutex::new(LargeResponses::new());
@@ -111,7 +111,7 @@ pub(super) async fn limit(request: Request, next: Next) -> Response {
         return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };
     let (parts, body) = response.into_parts();
-    // The body has one piece, so this neither waits nor copies.
+    // The body is a single buffer, so this neither waits nor copies.
     let bytes = body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
     Response::from_parts(parts, Body::from(Bytes::from_owner(CountedBytes { bytes, number })))
 }

@@ -109,7 +109,7 @@ async fn serve_one(
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        // The header would contain the real time, which makes simulations irreproducible.
+        // The `Date` header would contain the real time, which makes simulations irreproducible.
         .auto_date_header(!cfg!(feature = "sim"))
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
@@ -148,7 +148,7 @@ async fn respond(
     router.oneshot(request).await
 }
 
-/// Whether a request is handled even if there are too many others: from another master, or for monitoring.
+/// Whether a request is handled even under overload: requests from other masters, and monitoring requests.
 fn is_reserved(request: &Request<Incoming>) -> bool {
     let path = request.uri().path();
     matches!(path, "/ping" | "/ready") || path.starts_with("/metrics") || request.headers().contains_key(VIA)

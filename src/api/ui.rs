@@ -60,7 +60,7 @@ fn respond_file(path: &str, headers: &HeaderMap) -> Response {
     }
 }
 
-/// The end of `path` tells the type of `content`.
+/// The extension of `path` determines the media type of `content`.
 pub(super) fn respond(path: &str, content: &[u8], headers: &HeaderMap) -> Response {
     let media_type = match path.rsplit_once('.') {
         Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    /// All files together, uncompressed.
+    /// Limit for the uncompressed size of all files together.
     const TOTAL_BYTES_MAX: usize = 200_000;
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn loads_nothing_from_elsewhere() {
+    fn loads_no_external_resources() {
         for (path, content) in FILES {
             let text = std::str::from_utf8(content).unwrap();
             for mark in ["src=\"http", "src=\"//", "url(http", "from 'http", "@import"] {

@@ -26,7 +26,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Longest idempotency key. Masters keep keys in memory for a day.
 const KEY_BYTES_MAX: usize = 255;
 
-/// Warnings per response.
+/// Maximum number of warnings per response.
 const WARNINGS_MAX: usize = 10;
 
 /// Longest text of one warning, in characters.
@@ -71,7 +71,7 @@ impl WriteRequest {
         &self.body
     }
 
-    /// `force` is the default of the query parameter.
+    /// `force` applies if the request has no `force` query parameter.
     pub fn options(&self, force: bool) -> WriteOptions {
         WriteOptions {
             force: self.query.flag("force", force),
@@ -91,17 +91,17 @@ impl WriteRequest {
     }
 }
 
-/// `/v2` ignores unknown parameters, as Marathon does. A write that ignored `dryRun` would make a change that the client
-/// only wanted to preview.
+/// Rejects `dryRun` on writes that do not support it. `/v2` ignores other unknown parameters, as Marathon does, but
+/// ignoring this one would make a change that the client only wanted to preview.
 pub(super) async fn reject_unsupported_dry_run(query: Query, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_write = path.starts_with("/v2/") && !request.method().is_safe();
-    let has_dry_run =
+    let supports_dry_run =
         request.method() == Method::PUT && (path == "/v2/groups" || path.starts_with("/v2/groups/"));
     let is_unsupported =
-        |name: &str| name.eq_ignore_ascii_case("dryRun") && !(has_dry_run && name == "dryRun");
+        |name: &str| name.eq_ignore_ascii_case("dryRun") && !(supports_dry_run && name == "dryRun");
     if is_write && query.names().any(is_unsupported) {
-        let message = if has_dry_run {
+        let message = if supports_dry_run {
             "The parameter is spelled 'dryRun'. Nothing was changed."
         } else {
             "This request has no dry run; only PUT /v2/groups supports 'dryRun'. Nothing was changed."
@@ -126,7 +126,7 @@ pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, 
 fn origin(request: &Parts) -> Origin {
     let path = request.uri.path();
     let is_below = |prefix: &str| path.strip_prefix(prefix).is_some_and(|id| !id.is_empty());
-    let is_of_one_app = match request.method {
+    let targets_one_app = match request.method {
         Method::POST => matches!(path.trim_end_matches('/'), "/v2/apps" | "/v2/pods"),
         Method::PUT | Method::PATCH => is_below("/v2/apps/") || is_below("/v2/pods/"),
         Method::DELETE => is_below("/v2/pods/"),
@@ -135,7 +135,7 @@ fn origin(request: &Parts) -> Origin {
     Origin {
         user: current_user(),
         client_ip: client_ip(request),
-        app_uri: is_of_one_app.then(|| path.to_owned()),
+        app_uri: targets_one_app.then(|| path.to_owned()),
     }
 }
 

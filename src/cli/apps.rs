@@ -9,7 +9,7 @@ use super::table::{number_at, rows, str_at};
 use super::{ExitError, exit_code};
 use crate::domain::AppId;
 
-/// Least similarity of a suggested name, from 0 to 1.
+/// Minimum similarity of a suggested name, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.6;
 
 /// Fields that masters add to the definition of an app.
@@ -69,7 +69,7 @@ pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
     ExitError::new(exit_code::FAILED, format!("app {app} not found; {advice}"))
 }
 
-/// The name with the same last segment, or else the most similar one.
+/// The only one of `names` with the same last segment as `name`, or else the most similar one.
 fn closest<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
     let last = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     let mut same_end = names.iter().filter(|other| last(other) == last(name));
@@ -84,15 +84,15 @@ fn closest<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
 
 /// The status of an app in a response of `/v2/apps` with `embed=apps.lastTaskFailure`.
 pub(super) fn status(app: &Value) -> &'static str {
-    let (wanted, running) = (number_at(app, "instances"), number_at(app, "tasksRunning"));
+    let (desired, running) = (number_at(app, "instances"), number_at(app, "tasksRunning"));
     let is_deploying = rows(app, "deployments").next().is_some();
-    let is_failing = failure_of_current_version(app).is_some() && (is_deploying || running < wanted);
+    let is_failing = failure_of_current_version(app).is_some() && (is_deploying || running < desired);
     match () {
         () if is_failing => "failing",
         () if is_deploying => "deploying",
-        () if wanted == 0 && running == 0 => "stopped",
+        () if desired == 0 && running == 0 => "stopped",
         () if number_at(app, "tasksUnhealthy") > 0 => "unhealthy",
-        () if running < wanted => "pending",
+        () if running < desired => "pending",
         () => "running",
     }
 }

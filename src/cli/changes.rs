@@ -19,10 +19,10 @@ use super::table::{count_of, number_at, rows, str_at};
 use super::{ExitError, FollowFlags, exit_code};
 use crate::domain::AppId;
 
-/// Versions that `rollback` compares with the current one.
+/// Maximum number of earlier versions that `rollback` and `start` examine.
 const COMPARED_VERSIONS_MAX: usize = 20;
 
-/// Events that `rollback` reads: enough for the deployments of the versions that it compares.
+/// Maximum number of events that `rollback` reads: enough for the deployments of the versions that it compares.
 const DEPLOYMENT_EVENTS_MAX: usize = 1_000;
 
 /// How often `wait` checks whether the deployment of a changed key has started.
@@ -66,7 +66,7 @@ pub(super) async fn start(
     change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
 }
 
-/// Instances of the latest version that had any, or 1.
+/// The number of instances in the latest version that had any, or 1 if there is no such version.
 async fn instances_before_stop(master: &MasterClient, id: &AppId) -> Result<u64, ExitError> {
     for version in versions(master, id).await?.iter().take(COMPARED_VERSIONS_MAX) {
         let definition = apps::get(master, id, &format!("{}/versions/{version}", api_path(id))).await?;
@@ -134,7 +134,7 @@ pub(super) fn confirm_several(action: &str, names: &[String], is_confirmed: bool
     confirm(&format!("{action} {} apps: {}?", names.len(), names.join(", ")))
 }
 
-/// The named apps. Call it before anything changes, so that a typing error in the last name has no effect.
+/// Looks up all named apps. Call it before changing any of them, so that nothing changes if a name is misspelled.
 async fn find_each(master: &MasterClient, names: &[String]) -> Result<Vec<(AppId, Value)>, ExitError> {
     let mut found = Vec::new();
     for name in names {
@@ -145,7 +145,7 @@ async fn find_each(master: &MasterClient, names: &[String]) -> Result<Vec<(AppId
     Ok(found)
 }
 
-/// Scales, restarts or deletes each app by a request with this body, then waits for all of them.
+/// Sends one request per app to scale, restart or delete it, then waits for all the deployments.
 async fn change_each(
     master: &MasterClient,
     requests: Vec<(AppId, Option<Value>)>,
@@ -201,7 +201,7 @@ pub(super) async fn accepted(
     Ok(Change { app, deployment, version, kind })
 }
 
-/// An app whose upgrade by one of the deployments is paused.
+/// Finds an app with a paused upgrade in one of `deployments`.
 async fn paused_app(master: &MasterClient, deployments: &[&str]) -> Option<String> {
     for id in deployments {
         let path = format!("/v1/deployments/{id}");
@@ -214,7 +214,7 @@ async fn paused_app(master: &MasterClient, deployments: &[&str]) -> Option<Strin
     None
 }
 
-/// Ends the waiting phase of the app's upgrade.
+/// Ends the canary or baking phase of the app's upgrade.
 pub(super) async fn promote(
     master: &MasterClient,
     name: &str,
@@ -239,7 +239,7 @@ pub(super) async fn pause(master: &MasterClient, name: &str) -> Result<(), ExitE
     print(&format!("{}: upgrade paused; 'platformd resume {}' continues\n", change.app, change.app))
 }
 
-/// Sends a request about the current upgrade of an app.
+/// Promotes, pauses or resumes the current upgrade of an app, as `what` says.
 async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result<Change, ExitError> {
     let id = parse_name(name)?;
     let app = apps::find(master, &id).await?;
@@ -275,7 +275,7 @@ async fn wait_for_pending_keys(
     Ok(rest)
 }
 
-/// Waits for the latest deployment of an app, apart from rollbacks. If it has already ended, reports how. A deployment
+/// Waits for the latest deployment of an app, apart from rollbacks. If it has ended, reports its outcome. A deployment
 /// that a changed key is about to start counts as the latest.
 pub(super) async fn wait(
     master: &MasterClient,
@@ -320,8 +320,8 @@ async fn unsuccessful_versions(master: &MasterClient, id: &AppId) -> Result<BTre
     Ok(rows(&events, "events").filter(is_end).map(|event| str_at(event, "version").to_owned()).collect())
 }
 
-/// Restores the latest definition that worked and differs from the current one, or restores `version`. The number of
-/// instances stays. Replaces a deployment under way, since that is usually the one to undo. Without `version`, does nothing
+/// Restores the latest definition that worked and differs from the current one, or restores `version`. Keeps the number
+/// of instances. Replaces a running deployment, since that is usually the one to undo. Without `version`, does nothing
 /// if the latest upgrade has already been undone.
 pub(super) async fn rollback(
     master: &MasterClient,
@@ -339,9 +339,9 @@ pub(super) async fn rollback(
             let text = format!("{id} has no version {version:?}; it has {}", versions.join(", "));
             return Err(ExitError::new(exit_code::USAGE, text));
         }
-        None => match previous(master, &id, str_at(&app, "version"), &versions).await? {
-            Previous::Version(version, definition) => (version, definition),
-            Previous::IsCurrent { undone } => {
+        None => match find_rollback_target(master, &id, str_at(&app, "version"), &versions).await? {
+            RollbackTarget::Version(version, definition) => (version, definition),
+            RollbackTarget::AlreadyRolledBack { undone } => {
                 print(&format!(
                     "{id}: already rolled back after the failed upgrade at {undone}; --to VERSION goes further back\n"
                 ))?;
@@ -369,7 +369,7 @@ fn is_pod(app: &Value) -> bool {
     app.get("containers").is_some()
 }
 
-/// Gives `app` another definition. The number of instances stays.
+/// Replaces the definition of `app`, and keeps its number of instances.
 pub(super) async fn replace(
     master: &MasterClient,
     id: &AppId,
@@ -389,22 +389,22 @@ pub(super) async fn replace(
     accepted(master, id.clone(), response, ChangeKind::Definition).await
 }
 
-/// Where `rollback` goes back to.
-enum Previous<'a> {
+/// The result of searching for the version that `rollback` restores.
+enum RollbackTarget<'a> {
     Version(&'a str, Value),
-    /// The current definition is the one before the upgrade `undone`, which did not work.
-    IsCurrent {
+    /// The unsuccessful upgrade to version `undone` has already been rolled back.
+    AlreadyRolledBack {
         undone: &'a str,
     },
 }
 
 /// The latest working version whose definition differs from `current`. Restarts and scaling create versions, too.
-async fn previous<'a>(
+async fn find_rollback_target<'a>(
     master: &MasterClient,
     id: &AppId,
     current: &str,
     versions: &[&'a str],
-) -> Result<Previous<'a>, ExitError> {
+) -> Result<RollbackTarget<'a>, ExitError> {
     let latest = definition(master, id, current).await?;
     let unsuccessful = unsuccessful_versions(master, id).await?;
     let mut undone = None;
@@ -412,10 +412,10 @@ async fn previous<'a>(
     for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
         match (earlier == latest, unsuccessful.contains(*version), undone) {
-            (true, false, Some(undone)) => return Ok(Previous::IsCurrent { undone }),
+            (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
             (true, ..) => {}
             (false, true, _) => undone = undone.or(Some(*version)),
-            (false, false, _) => return Ok(Previous::Version(version, earlier)),
+            (false, false, _) => return Ok(RollbackTarget::Version(version, earlier)),
         }
     }
     let text = format!(

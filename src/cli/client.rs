@@ -120,12 +120,12 @@ async fn is_replaced(master: &MasterClient, members: &Value, old: &str, new: &st
     if !is_voter(found) {
         return false;
     }
-    // For some seconds a replaced master is still listed, without a vote.
+    // A replaced master is still listed as a non-voter for a few seconds.
     if !all.iter().any(|member| has_name(member, old) && is_voter(member)) {
         return true;
     }
-    // `old` and `new` are the same address, where a master that lost its disk came back. The voter found may still be
-    // its old id. The new master is ready only once it is a member.
+    // If `old` and `new` are the same address, a master that lost its disk has restarted there, and `found` may still be
+    // its old id. `/ready` tells the two apart: the new master is ready only once it is a member.
     let Some(http) = text(found, "http").filter(|_| old == new && text(found, "id") != Some(new)) else {
         return false;
     };
@@ -134,7 +134,7 @@ async fn is_replaced(master: &MasterClient, members: &Value, old: &str, new: &st
 }
 
 /// The id of the master with this id or cluster address. A master that lost its disk has its old
-/// address and a new id, so `voter` selects one of the two.
+/// address and a new id, so an address may match two masters; `voter` selects one of them.
 fn find_member(members: &Value, id_or_address: &str, voter: bool) -> Result<String, ExitError> {
     let matching = members_in(members).iter().filter(|member| {
         text(member, "id") == Some(id_or_address)

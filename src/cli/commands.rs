@@ -349,7 +349,7 @@ pub struct RunFlags {
 /// A port as `docker run --publish` takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortFlag {
-    /// Before the colon.
+    /// The service port, which precedes the colon.
     pub service: Option<u16>,
     pub port: u16,
 }

@@ -18,9 +18,9 @@ use super::task_flags::{check_not_command, command_field, ports, variables};
 use super::{ExitError, FollowFlags, RunFlags, exit_code};
 use crate::domain::AppId;
 
-/// Largest input: more than a master accepts.
+/// Maximum size of an input file, which exceeds the largest request that a master accepts.
 const INPUT_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Levels of nested groups.
+/// Maximum nesting depth of groups.
 const GROUP_DEPTH_MAX: u32 = 32;
 
 pub(super) async fn deploy(
@@ -42,7 +42,7 @@ pub(super) async fn deploy(
     let mut apps = Vec::new();
     for definition in &mut definitions {
         let id = parse_name(str_at(definition, "id"))?;
-        keep_instances(master, &id, definition).await?;
+        keep_instance_count(master, &id, definition).await?;
         apps.push(id);
     }
     if apps.is_empty() {
@@ -57,7 +57,7 @@ pub(super) async fn deploy(
         print(&format!("Warning: {warning}\n"))?;
     }
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
-        return Err(ExitError::new(exit_code::USAGE, invalid_definition(&apps, &response.body)));
+        return Err(ExitError::new(exit_code::USAGE, format_validation_error(&apps, &response.body)));
     }
     let Some(first) = apps.first().cloned() else { return Ok(()) };
     let change = accepted(master, first, response, ChangeKind::Definition).await?;
@@ -116,8 +116,8 @@ pub(super) async fn is_stuck(master: &MasterClient, ids: &[AppId]) -> bool {
     !stuck_by_deployment.is_empty() && stuck_by_deployment.values().all(|is_stuck| *is_stuck)
 }
 
-/// Replaces the positions in paths, such as `/(1)/cpus`, by the apps' names.
-fn invalid_definition(apps: &[AppId], body: &Value) -> String {
+/// Formats a validation error. List positions in field paths, such as `/(1)/cpus`, are replaced by the apps' names.
+fn format_validation_error(apps: &[AppId], body: &Value) -> String {
     let mut text = error_message(body);
     for (position, app) in apps.iter().enumerate() {
         // Positions elsewhere, as in `/container/volumes(0)/kv`, do not refer to apps.
@@ -129,7 +129,11 @@ fn invalid_definition(apps: &[AppId], body: &Value) -> String {
 }
 
 /// A definition without `instances` keeps the current number, so that it does not undo `platformd scale`.
-async fn keep_instances(master: &MasterClient, id: &AppId, definition: &mut Value) -> Result<(), ExitError> {
+async fn keep_instance_count(
+    master: &MasterClient,
+    id: &AppId,
+    definition: &mut Value,
+) -> Result<(), ExitError> {
     let Some(fields) = definition.as_object_mut().filter(|fields| !fields.contains_key("instances")) else {
         return Ok(());
     };
@@ -194,7 +198,7 @@ impl Group {
         self.resolve(fields.get("id").and_then(Value::as_str).ok_or("an app has no \"id\"")?)
     }
 
-    /// A group in this one.
+    /// Builds a subgroup, which inherits the dependencies of this group.
     fn child(&self, fields: &Map<String, Value>) -> Result<Self, String> {
         let Some(depth_left) = self.depth_left.checked_sub(1) else {
             return Err(format!("groups must not nest deeper than {GROUP_DEPTH_MAX}"));
@@ -243,7 +247,7 @@ pub(super) async fn run(
     flags: &RunFlags,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let (id, definition) = quick_app(flags)?;
+    let (id, definition) = app_from_flags(flags)?;
     let response = send_change(master, Method::POST, "/v2/apps", Some(definition)).await?;
     if response.status == StatusCode::CONFLICT {
         let text = format!("app {id} exists; change it with 'platformd update {id}', or pass another --name");
@@ -258,7 +262,7 @@ pub(super) async fn run(
 }
 
 /// The definition of an app with an image, a command, or both.
-fn quick_app(flags: &RunFlags) -> Result<(AppId, Value), ExitError> {
+fn app_from_flags(flags: &RunFlags) -> Result<(AppId, Value), ExitError> {
     if let Some(image) = &flags.image {
         check_not_command(image, "an image", "run")?;
     }
@@ -339,13 +343,19 @@ mod tests {
     fn names_apps_in_errors_about_lists() {
         let apps = ["/a", "/b"].map(|id| AppId::parse(id).unwrap());
         let body = json!({"message": "Object is not valid", "details": [{"path": "/(1)/cpus", "errors": ["must be positive"]}]});
-        assert_eq!(invalid_definition(&apps, &body), "Object is not valid\n  /b: /cpus: must be positive");
+        assert_eq!(
+            format_validation_error(&apps, &body),
+            "Object is not valid\n  /b: /cpus: must be positive"
+        );
         let body = json!({"message": "Object is not valid", "details": [{"path": "/container/volumes(0)/kv", "errors": ["x"]}]});
-        assert_eq!(invalid_definition(&apps, &body), "Object is not valid\n  /container/volumes(0)/kv: x");
+        assert_eq!(
+            format_validation_error(&apps, &body),
+            "Object is not valid\n  /container/volumes(0)/kv: x"
+        );
     }
 
     #[test]
-    fn names_quick_app_after_its_image_or_command() {
+    fn names_app_after_its_image_or_command() {
         let flags = |image: Option<&str>, command: &[&str]| RunFlags {
             image: image.map(str::to_owned),
             command: command.iter().map(|part| (*part).to_owned()).collect(),
@@ -354,16 +364,16 @@ mod tests {
             env_key: vec!["B=shop/b".to_owned()],
             ..RunFlags::default()
         };
-        let (id, app) = quick_app(&flags(Some("registry:5000/library/nginx:1.27"), &[])).unwrap();
+        let (id, app) = app_from_flags(&flags(Some("registry:5000/library/nginx:1.27"), &[])).unwrap();
         assert_eq!(id.as_str(), "/nginx");
         assert_eq!(app["container"]["portMappings"], json!([{"containerPort": 80}]));
-        let (id, app) = quick_app(&flags(None, &["/usr/bin/sleep", "100"])).unwrap();
+        let (id, app) = app_from_flags(&flags(None, &["/usr/bin/sleep", "100"])).unwrap();
         assert_eq!((id.as_str(), &app["args"]), ("/sleep", &json!(["/usr/bin/sleep", "100"])));
-        let (_, app) = quick_app(&flags(None, &["sleep 100"])).unwrap();
+        let (_, app) = app_from_flags(&flags(None, &["sleep 100"])).unwrap();
         assert_eq!(app["cmd"], "sleep 100");
         assert_eq!(app["env"], json!({"A": "kv:x", "B": {"kv": "shop/b"}}));
-        assert_eq!(quick_app(&flags(None, &[])).unwrap_err().code, exit_code::USAGE);
-        let error = quick_app(&flags(Some("exec sleep 9"), &[])).unwrap_err().message;
+        assert_eq!(app_from_flags(&flags(None, &[])).unwrap_err().code, exit_code::USAGE);
+        let error = app_from_flags(&flags(Some("exec sleep 9"), &[])).unwrap_err().message;
         assert!(error.ends_with("platformd run -- 'exec sleep 9'"), "{error}");
     }
 
@@ -374,10 +384,10 @@ mod tests {
             port: vec![PortFlag { service: Some(8080), port: 80 }],
             ..RunFlags::default()
         };
-        let (_, app) = quick_app(&flags).unwrap();
+        let (_, app) = app_from_flags(&flags).unwrap();
         let expected = json!([{"containerPort": 80, "servicePort": 8080}]);
         assert_eq!(app["container"]["portMappings"], expected);
         (flags.image, flags.command) = (None, vec!["serve".to_owned()]);
-        assert!(quick_app(&flags).unwrap_err().message.contains("$PORT0"));
+        assert!(app_from_flags(&flags).unwrap_err().message.contains("$PORT0"));
     }
 }

@@ -20,7 +20,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait after a drain for replacements of its last instances.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Latest deadline; masters have the same limit.
+/// Maximum of `--deadline`. Masters have the same limit.
 const DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// When to stop tasks that are still on a draining agent.
@@ -33,7 +33,7 @@ pub enum Deadline {
 /// Parses `--deadline`.
 ///
 /// # Errors
-/// What was expected.
+/// If the value is invalid. The message describes the expected format.
 pub fn parse_deadline(raw: &str) -> Result<Deadline, String> {
     if raw == "never" {
         return Ok(Deadline::Never);
@@ -65,12 +65,12 @@ pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), Exit
     if !flags.wait {
         return print(&format!("'platformd agents activate {agents}' ends the drain\n"));
     }
-    let goes_on = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
+    let cancel_hint = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
     let mut masters = Masters::find(master).await;
     tokio::select! {
-        end = follow(&mut masters, drains, &goes_on) => end,
+        end = follow(&mut masters, drains, &cancel_hint) => end,
         _ = tokio::signal::ctrl_c() => {
-            Err(ExitError::new(exit_code::FAILED, format!("interrupted; {goes_on}")))
+            Err(ExitError::new(exit_code::FAILED, format!("interrupted; {cancel_hint}")))
         }
     }
 }
@@ -84,7 +84,7 @@ pub async fn activate(master: &MasterClient, agents: &[String]) -> Result<(), Ex
     Ok(())
 }
 
-/// Removes agents that do not return.
+/// Removes agents that are permanently gone.
 pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Result<(), ExitError> {
     for agent in agents {
         let path = format!("/v1/agents/{}?force={force}", encode_segment(agent));
@@ -107,10 +107,10 @@ struct Masters {
 }
 
 impl Masters {
-    /// `first` and the members that it reports.
+    /// Creates clients for `first` and for the members that it reports.
     async fn find(first: &MasterClient) -> Self {
         if first.https.is_some() {
-            // A load balancer, which chooses a master itself. The members may only be reachable through it.
+            // An HTTPS URL names a load balancer, which chooses a master. The members may only be reachable through it.
             return Self { clients: vec![first.clone()], current: 0 };
         }
         let client = |url: &str| MasterClient { url: url.to_owned(), ..first.clone() };
@@ -135,7 +135,11 @@ impl Masters {
     }
 }
 
-async fn follow(masters: &mut Masters, mut drains: Vec<Progress>, goes_on: &str) -> Result<(), ExitError> {
+async fn follow(
+    masters: &mut Masters,
+    mut drains: Vec<Progress>,
+    cancel_hint: &str,
+) -> Result<(), ExitError> {
     let mut last_response = Instant::now();
     while drains.iter().any(|progress| !progress.is_drained) {
         sleep(POLL_INTERVAL).await;
@@ -150,7 +154,7 @@ async fn follow(masters: &mut Masters, mut drains: Vec<Progress>, goes_on: &str)
                     return Err(ExitError::new(exit_code::FAILED, text));
                 }
                 Err(error) if last_response.elapsed() >= RETRY_TIMEOUT => {
-                    return Err(ExitError::new(error.code, format!("{}; {goes_on}", error.message)));
+                    return Err(ExitError::new(error.code, format!("{}; {cancel_hint}", error.message)));
                 }
                 Err(_) => {}
             }
@@ -208,7 +212,7 @@ impl Replacement {
     }
 }
 
-/// The latest printed values of one agent.
+/// The progress of one agent's drain, as it was last printed.
 struct Progress {
     /// Id of the agent.
     agent: String,

@@ -17,7 +17,7 @@ use crate::domain::Timestamp;
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
-const LIMIT: u32 = 100;
+const DEFAULT_LIMIT: u32 = 100;
 /// Default limit with `--since`: the maximum number of events that a master sends.
 const SINCE_LIMIT: u32 = 10_000;
 
@@ -31,7 +31,7 @@ pub(super) async fn events(master: &MasterClient, flags: &EventFlags) -> Result<
         let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
         format!("&since={}", Timestamp::from_millis(now().as_millis().saturating_sub(age).max(0)))
     });
-    let limit = flags.limit.unwrap_or(if since.is_some() { SINCE_LIMIT } else { LIMIT });
+    let limit = flags.limit.unwrap_or(if since.is_some() { SINCE_LIMIT } else { DEFAULT_LIMIT });
     let path = format!("/v1/events?limit={limit}{filter}{}", since.unwrap_or_default());
     let list = send_request(master, Method::GET, &path, None).await?;
     let events: Vec<&Value> = rows(&list, "events").collect();
@@ -52,7 +52,7 @@ async fn follow(
 ) -> Result<(), ExitError> {
     let mut retry_until = Instant::now();
     loop {
-        match copy(master, &format!("/v1/events?since={last}{filter}"), &mut last, output).await {
+        match print_events(master, &format!("/v1/events?since={last}{filter}"), &mut last, output).await {
             Ok(()) => retry_until = Instant::now() + RECONNECT_TIMEOUT,
             Err(error) if Instant::now() >= retry_until || error.code != exit_code::FAILED => {
                 return Err(error);
@@ -63,8 +63,8 @@ async fn follow(
     }
 }
 
-/// Prints the events of one connection. `last` becomes the id of the latest.
-async fn copy(
+/// Prints the events of one connection. Sets `last` to the id of the latest event.
+async fn print_events(
     master: &MasterClient,
     path: &str,
     last: &mut String,
@@ -77,7 +77,7 @@ async fn copy(
         return Err(ExitError::new(exit_code::FAILED, text));
     }
     let mut rest = Vec::new();
-    // A lost connection ends the stream like a master that stops.
+    // A lost connection counts as a normal end of the stream, so that the caller reconnects.
     while let Ok(Some(part)) = stream.next_chunk().await {
         rest.extend_from_slice(&part);
         let complete = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);

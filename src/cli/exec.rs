@@ -19,11 +19,11 @@ use crate::domain::TaskId;
 use crate::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 use crate::transport::{Connection, ConnectionReceiver, ConnectionSender};
 
-/// Interval of messages that prove that this client is alive, also to load balancers.
+/// Interval of keep-alive messages. They also stop load balancers from closing an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
-const INPUT_BYTES: usize = 16 << 10;
-/// Parts of the input that wait for the connection.
-const INPUT_PARTS_MAX: usize = 4;
+const INPUT_CHUNK_BYTES: usize = 16 << 10;
+/// Maximum number of input chunks that are queued for sending.
+const INPUT_CHUNKS_MAX: usize = 4;
 
 /// If the exit code of the command is not 0, returns an error with that code and no message.
 pub(super) async fn exec(master: &MasterClient, flags: &ExecFlags) -> Result<(), ExitError> {
@@ -60,7 +60,7 @@ fn lost(error: io::Error) -> ExitError {
     )
 }
 
-/// A task that runs, by the name of its app, its id or the short id of its instance.
+/// Finds a running task by the name of its app, by its id, or by the short id of its instance.
 pub(super) async fn find_task(master: &MasterClient, name: &str) -> Result<String, ExitError> {
     let app = match logs::find(master, name).await? {
         Source::Task(task) => return Ok(task),
@@ -72,7 +72,7 @@ pub(super) async fn find_task(master: &MasterClient, name: &str) -> Result<Strin
         return Err(ExitError::new(exit_code::FAILED, text));
     };
     if tasks.len() > 1 {
-        logs::eprint(&format!("{app} has {} instances; using {}", tasks.len(), short_id(first)));
+        logs::print_note(&format!("{app} has {} instances; using {}", tasks.len(), short_id(first)));
     }
     Ok(first.clone())
 }
@@ -83,7 +83,7 @@ async fn run(stream: Upgraded, request: &ExecRequest) -> io::Result<ExecOutput> 
     connection.send(request).await?;
     let (sender, receiver) = connection.split();
     let sending = async {
-        // If the connection is lost, the other direction reports it.
+        // If the connection is lost, `print_output` reports it.
         let _lost = send_input(sender, request).await;
         std::future::pending::<io::Result<ExecOutput>>().await
     };
@@ -124,10 +124,10 @@ async fn send_input(mut sender: ConnectionSender, request: &ExecRequest) -> io::
 
 /// Reads the standard input in a thread of its own, which ends with the process: a read cannot be cancelled.
 fn read_input(has_input: bool) -> mpsc::Receiver<ExecInput> {
-    let (parts, received) = mpsc::channel(INPUT_PARTS_MAX);
+    let (parts, received) = mpsc::channel(INPUT_CHUNKS_MAX);
     if has_input {
         std::thread::spawn(move || {
-            let mut buffer = vec![0; INPUT_BYTES];
+            let mut buffer = vec![0; INPUT_CHUNK_BYTES];
             loop {
                 let part = match io::stdin().read(&mut buffer) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,

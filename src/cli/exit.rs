@@ -92,7 +92,7 @@ impl ExitError {
         if self.message.is_empty() {
             return ExitCode::from(self.code);
         }
-        // A closed output is no reason to lose the exit code.
+        // Write errors are ignored, so that a closed output does not change the exit code.
         let _ = if self.code == exit_code::OK {
             writeln!(std::io::stdout(), "{}", self.text_to_print())
         } else {

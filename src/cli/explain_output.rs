@@ -53,7 +53,7 @@ fn details(response: &Value) -> Vec<String> {
     lines.extend(list(response, "reasons").map(|reason| format!("  {}", text(reason, "message"))));
     if let Some(closest) = response.get("closestAgent") {
         let reasons: Vec<&str> = list(closest, "reasons").map(|reason| text(reason, "message")).collect();
-        // A single reason is in the line above.
+        // A single reason is already part of the lines above.
         if reasons.len() > 1 {
             lines.push(format!("  Closest: {} {}", text(closest, "hostname"), reasons.join(", ")));
         }

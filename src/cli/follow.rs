@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long failed requests are repeated, for example while masters elect another leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A deployment counts as failed after this number of failed tasks without a single instance that is ready.
+/// A deployment counts as failed after this number of failed tasks if no instance is ready.
 const FAILURES_MAX: u32 = 3;
 
 /// Delay before printing why no agent fits. A shorter wait is normal while instances are replaced.
@@ -42,7 +42,7 @@ const UNREADY_NOTICE: Duration = Duration::from_secs(15);
 pub(super) struct Change {
     pub(super) app: AppId,
     pub(super) deployment: String,
-    /// Version of the app after the change, unless there was nothing to change.
+    /// Version of the change. The app has this version afterwards, unless there was nothing to change.
     pub(super) version: String,
     pub(super) kind: ChangeKind,
 }
@@ -73,23 +73,23 @@ pub(super) enum ChangeKind {
 /// What `explain` and `GET /v2/apps/{id}` say about one app.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Rollout {
-    wanted: u64,
-    /// Running the current definition and healthy.
+    desired: u64,
+    /// Number of healthy instances that run the current definition.
     ready: u64,
     /// Further instances by state, such as `2 starting`.
     others: Vec<String>,
     is_settled: bool,
     /// All instances are ready or outdated, and only a deployment would replace the outdated instances.
-    has_only_old_left: bool,
+    has_only_outdated_left: bool,
 }
 
 impl Rollout {
     fn of(explanation: &Value, kind: ChangeKind) -> Self {
         let count = |key: &str| number_at(explanation, key);
-        let (wanted, unhealthy) = (count("desired"), count("unhealthy"));
+        let (desired, unhealthy) = (count("desired"), count("unhealthy"));
         let outdated = if kind == ChangeKind::Scale { 0 } else { count("outdated") };
         let running = count("running").saturating_sub(outdated + unhealthy);
-        let ready = running.min(wanted);
+        let ready = running.min(desired);
         let states = [
             (count("starting"), "starting"),
             (unhealthy, "not healthy yet"),
@@ -103,13 +103,13 @@ impl Rollout {
             .filter(|(count, _)| *count > 0)
             .map(|(count, state)| format!("{count} {state}"))
             .collect();
-        let is_settled = ready == wanted && others.is_empty();
-        let has_only_old_left = outdated > 0 && others.len() == 1 && ready + outdated >= wanted;
-        Self { wanted, ready, others, is_settled, has_only_old_left }
+        let is_settled = ready == desired && others.is_empty();
+        let has_only_outdated_left = outdated > 0 && others.len() == 1 && ready + outdated >= desired;
+        Self { desired, ready, others, is_settled, has_only_outdated_left }
     }
 
     fn describe(&self) -> String {
-        let ready = format!("{} of {} instances ready", self.ready, self.wanted);
+        let ready = format!("{} of {} instances ready", self.ready, self.desired);
         std::iter::once(ready).chain(self.others.iter().cloned()).collect::<Vec<_>>().join(", ")
     }
 }
@@ -120,16 +120,17 @@ struct Problems {
     failures: u32,
     /// Time of the latest failure.
     failed_at: String,
+    /// Description of the latest problem, for error messages.
     latest: String,
     /// Time of a failure whose output has not arrived yet.
-    awaited: String,
+    output_awaited_for: String,
     /// The failure details that were printed last.
     details: Vec<String>,
-    /// Since when the change has taken effect.
+    /// When the rollout settled. A failure resets it.
     settled_since: Option<Instant>,
     unplaceable_since: Option<Instant>,
     is_unplaceable_reported: bool,
-    /// Whether the reason why the upgrade does not run as configured was printed.
+    /// Whether the upgrade's note was printed. The note explains why the upgrade does not run as configured.
     is_note_reported: bool,
     /// Why new instances are not ready, and since when.
     unready: Option<(String, Instant)>,
@@ -301,8 +302,8 @@ async fn step(
         let details = explanation.get("lastFailure").filter(|it| {
             str_at(it, "taskId") == str_at(failure, "taskId") && it.get("output").is_some_and(Value::is_array)
         });
-        if details.is_none() && problems.awaited != str_at(failure, "timestamp") {
-            str_at(failure, "timestamp").clone_into(&mut problems.awaited);
+        if details.is_none() && problems.output_awaited_for != str_at(failure, "timestamp") {
+            str_at(failure, "timestamp").clone_into(&mut problems.output_awaited_for);
             return Ok((rollout.describe(), false));
         }
         str_at(failure, "timestamp").clone_into(&mut problems.failed_at);
@@ -319,7 +320,7 @@ async fn step(
         report_details(details.map(failure_details).unwrap_or_default(), problems, progress)?;
     }
     let can_roll_back = deployment.get("rollsBackTo").is_some_and(Value::is_string);
-    if rollout.ready == 0 && rollout.wanted > 0 && problems.failures >= FAILURES_MAX && !can_roll_back {
+    if rollout.ready == 0 && rollout.desired > 0 && problems.failures >= FAILURES_MAX && !can_roll_back {
         let mut text = format!("{id} does not start: {}", problems.latest);
         if problems.has_output {
             text.push_str(&format!("; 'platformd logs --previous {id}' shows its output"));
@@ -336,7 +337,7 @@ async fn step(
     report_unplaceable(&explanation, problems, progress)?;
     // The deployment may have ended after the explanation was read.
     let had_ended = str_at(&deployment, "status") != "running";
-    if had_ended && !is_deploying && rollout.has_only_old_left {
+    if had_ended && !is_deploying && rollout.has_only_outdated_left {
         let text = format!(
             "the deployment was cancelled, and instances of {id} still run an earlier definition; 'platformd restart {id}' \
              replaces them"
@@ -352,12 +353,12 @@ async fn step(
         return Ok((line, false));
     }
     let since = *problems.settled_since.get_or_insert_with(Instant::now);
-    let must_run = match change.kind {
+    let min_run_time = match change.kind {
         ChangeKind::Definition => min_ready(&app),
         _ => Duration::ZERO,
     };
-    let must_run = if problems.failures > 0 { must_run.max(STABLE_TIME) } else { must_run };
-    Ok((line, since.elapsed().max(shortest_run(&app, now())) >= must_run))
+    let min_run_time = if problems.failures > 0 { min_run_time.max(STABLE_TIME) } else { min_run_time };
+    Ok((line, since.elapsed().max(shortest_run(&app, now())) >= min_run_time))
 }
 
 /// # Errors
@@ -377,7 +378,7 @@ fn check_not_rolled_back(
     Err(ExitError::new(exit_code::NOT_RUNNING, text))
 }
 
-/// How long instances must run, since nothing else checks that they work. Many apps crash only after a second.
+/// How long instances without health or readiness checks must run to count as ready. Many apps crash only after a second.
 fn min_ready(app: &Value) -> Duration {
     if ["healthChecks", "readinessChecks"].iter().any(|checks| rows(app, checks).next().is_some()) {
         return Duration::ZERO;
@@ -405,7 +406,7 @@ fn report_details(
     Ok(())
 }
 
-/// A running deployment, or one that has ended lately. Empty if the master no longer knows it.
+/// Fetches a running or recently ended deployment. Returns null if the master no longer has it.
 async fn deployment(master: &MasterClient, id: &str) -> Result<Value, ExitError> {
     let response = send(master, Method::GET, &format!("/v1/deployments/{id}"), None).await?;
     if response.status == StatusCode::NOT_FOUND {
@@ -414,15 +415,15 @@ async fn deployment(master: &MasterClient, id: &str) -> Result<Value, ExitError>
     response.into_result(master)
 }
 
-/// Who has paused the upgrade of an app, and when.
+/// Describes who paused the upgrade of an app, and when.
 pub(super) fn describe_pause(upgrade: &Value) -> Option<String> {
     let since = upgrade.get("pausedSince").and_then(Value::as_str)?;
     let by = upgrade.get("pausedBy").and_then(Value::as_str).map(|user| format!(" by {user}"));
     Some(format!("paused{} since {since}", by.unwrap_or_default()))
 }
 
-/// The share of the requests that the new version gets, and with `has_times` how long the phase takes.
-fn describe_upgrade(upgrade: &Value, has_times: bool) -> Option<String> {
+/// Describes the share of requests that the new version gets. With `shows_countdown`, adds the time left in the phase.
+fn describe_upgrade(upgrade: &Value, shows_countdown: bool) -> Option<String> {
     upgrade.get("phase").and_then(Value::as_str)?;
     let share = upgrade.pointer("/new/share").and_then(Value::as_f64).unwrap_or_default() * 100.0;
     let mut text = format!("; {share:.0}% of requests to the new version");
@@ -433,7 +434,7 @@ fn describe_upgrade(upgrade: &Value, has_times: bool) -> Option<String> {
         text.push_str(&format!("; 'platformd promote {}' continues", str_at(upgrade, "app")));
     }
     let times = [("phaseEndsInSeconds", "continues"), ("failsInSeconds", "fails")];
-    for (name, what) in times.iter().filter(|_| has_times) {
+    for (name, what) in times.iter().filter(|_| shows_countdown) {
         if let Some(seconds) = upgrade.get(name).and_then(Value::as_u64) {
             text.push_str(&format!("; {what} in {seconds} s"));
         }
@@ -564,16 +565,16 @@ mod tests {
         let upgrade = json!({"desired": 3, "running": 4, "outdated": 3, "unhealthy": 1, "starting": 0});
         let rollout = Rollout::of(&upgrade, ChangeKind::Definition);
         assert_eq!(rollout.describe(), "0 of 3 instances ready, 1 not healthy yet, 3 old");
-        assert!(!rollout.is_settled && !rollout.has_only_old_left);
+        assert!(!rollout.is_settled && !rollout.has_only_outdated_left);
         let stuck =
             json!({"app": "/web", "desired": 1, "running": 1, "outdated": 1, "pendingReplacements": 1});
         let rollout = Rollout::of(&stuck, ChangeKind::Definition);
         assert_eq!(rollout.describe(), "0 of 1 instances ready, 1 pending, 1 old");
-        assert!(!rollout.has_only_old_left && unplaceable(&stuck).is_some());
+        assert!(!rollout.has_only_outdated_left && unplaceable(&stuck).is_some());
         let mixed = json!({"desired": 3, "running": 3, "outdated": 2});
         let rollout = Rollout::of(&mixed, ChangeKind::Definition);
         assert_eq!(rollout.describe(), "1 of 3 instances ready, 2 old");
-        assert!(!rollout.is_settled && rollout.has_only_old_left);
+        assert!(!rollout.is_settled && rollout.has_only_outdated_left);
         assert!(Rollout::of(&mixed, ChangeKind::Scale).is_settled);
         let fewer = Rollout::of(&json!({"desired": 1, "running": 3}), ChangeKind::Scale);
         assert_eq!(fewer.describe(), "1 of 1 instances ready, 2 stopping");

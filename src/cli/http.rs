@@ -67,7 +67,7 @@ pub(super) struct Response {
     pub(super) status: StatusCode,
     /// A string if the body is not JSON.
     pub(super) body: Value,
-    /// What the master ignored, such as unknown fields.
+    /// Warnings about input that the master ignored, such as unknown fields.
     pub(super) warnings: Vec<String>,
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn send(
     send_with_key(master, method, path, body, None).await
 }
 
-/// As [`send`], for a change of apps. Repeats the request while masters elect another leader; a key ensures
+/// Like [`send`], but retries the request while masters elect another leader. An idempotency key ensures
 /// that the change happens only once.
 pub(super) async fn send_change(
     master: &MasterClient,
@@ -147,10 +147,10 @@ async fn send_with_key(
         request = request.header("Idempotency-Key", key);
     }
     let exchange = async { open(&address, master, request, path, encode(body)).await?.into_response().await };
-    within(limit, master, exchange).await
+    with_timeout(limit, master, exchange).await
 }
 
-/// A response whose body may be anything.
+/// A response with an unparsed body.
 pub(super) struct RawResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
@@ -172,10 +172,10 @@ pub(super) async fn send_bytes(
         let body = read_body(&mut stream.body).await?;
         Ok(RawResponse { status: stream.status, headers: std::mem::take(&mut stream.headers), body })
     };
-    within(limit, master, exchange).await
+    with_timeout(limit, master, exchange).await
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     master: &MasterClient,
     exchange: impl Future<Output = anyhow::Result<T>>,
@@ -198,10 +198,10 @@ pub(super) async fn get_events(master: &MasterClient, path: &str) -> Result<Resp
 async fn get_as(master: &MasterClient, path: &str, accept: &str) -> Result<ResponseStream, ExitError> {
     let address = address(master)?;
     let request = Request::builder().method(Method::GET).header(header::ACCEPT, accept);
-    within(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await
+    with_timeout(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await
 }
 
-/// Sends a POST request that changes the protocol of the connection.
+/// Sends a POST request that upgrades the connection to `protocol`.
 pub(super) async fn upgrade(
     master: &MasterClient,
     path: &str,
@@ -211,11 +211,11 @@ pub(super) async fn upgrade(
     let request = Request::builder().method(Method::POST);
     let request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
     let mut response =
-        within(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await?;
+        with_timeout(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await?;
     let status = response.status;
     if status == StatusCode::SWITCHING_PROTOCOLS {
         let upgraded = async { Ok((&mut response.upgrade).await?) };
-        return within(READ_TIMEOUT, master, upgraded).await;
+        return with_timeout(READ_TIMEOUT, master, upgraded).await;
     }
     response.into_result(master).await?;
     Err(no_response(master, &format!("{status}, expected a change to {protocol}")))
@@ -255,7 +255,7 @@ pub(super) struct ResponseStream {
     pub(super) status: StatusCode,
     headers: HeaderMap,
     body: Incoming,
-    /// The connection after a change of its protocol.
+    /// Yields the connection after a protocol upgrade.
     upgrade: OnUpgrade,
     connection: JoinHandle<hyper::Result<()>>,
 }
@@ -274,7 +274,7 @@ impl ResponseStream {
 
     /// The JSON of a successful response.
     pub(super) async fn into_result(self, master: &MasterClient) -> Result<Value, ExitError> {
-        within(READ_TIMEOUT, master, self.into_response()).await?.into_result(master)
+        with_timeout(READ_TIMEOUT, master, self.into_response()).await?.into_result(master)
     }
 
     pub(super) fn is_json(&self) -> bool {
@@ -363,7 +363,7 @@ pub(super) fn error_message(body: &Value) -> String {
     format!("{message}{}", details.collect::<String>())
 }
 
-/// Adds what was expected to the codes of Marathon's JSON library.
+/// Appends the expected type of value to an error code of Marathon's JSON library.
 fn explain_code(path: &str, code: &str) -> String {
     let expected = match (code, path.rsplit('/').next().unwrap_or_default()) {
         ("error.expected.jsnumber", "mem" | "disk") => "a number of MiB, such as 64",

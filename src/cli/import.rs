@@ -29,7 +29,7 @@ const COLUMNS: &[Column] = &[
 /// Fields of a definition that are derived from other fields.
 const DERIVED: [&str; 2] = ["ports", "uris"];
 
-/// `here` is the cluster that gets the apps, and `marathon` the one that has them.
+/// Copies apps from `marathon` to the cluster `here`.
 pub(super) async fn import(
     here: &MasterClient,
     marathon: &MasterClient,
@@ -106,7 +106,7 @@ struct Plan {
     apps: Vec<ImportedApp>,
     /// Request bodies for groups that are missing in this cluster or have different settings.
     groups: BTreeMap<String, Value>,
-    /// Apps and pods that cannot be imported.
+    /// Number of apps and pods that cannot be imported.
     refused: usize,
     /// Path of an app or pod, and a note: what changes in this cluster, or why it is refused.
     notes: Vec<(String, String)>,
@@ -208,7 +208,7 @@ impl Plan {
     /// Decodes an app or pod and replaces what exists only in Mesos.
     ///
     /// # Errors
-    /// Why it cannot run here.
+    /// The reasons why the app or pod cannot run in this cluster.
     fn adapt(
         &mut self,
         name: &str,
@@ -296,7 +296,7 @@ impl<'a> Content<'a> {
     }
 }
 
-/// A body that gives a group the same settings and does not change what is in it.
+/// Builds a request body that copies the settings of `group` and leaves the target group's contents unchanged.
 fn settings(group: &Value) -> Value {
     let dependencies: BTreeSet<&str> = rows(group, "dependencies").filter_map(Value::as_str).collect();
     let mut settings = json!({ "dependencies": dependencies });
@@ -334,7 +334,7 @@ fn remove_empty_operands(app: &mut Value) {
     }
 }
 
-/// Settings of agents that an app needs, as notes.
+/// Returns notes about the agent settings that an app needs.
 fn needed_settings(spec: &RunSpec) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(container) = &spec.container {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn names_fields_that_differ_and_nothing_twice() {
+    fn lists_changed_fields_without_derived_ones() {
         let app =
             |cmd: &str| json!({"id": "/a", "cmd": cmd, "ports": [80], "version": "2020-01-01T00:00:00Z"});
         let changes = |plan: Plan| (plan.apps[0].is_new, plan.apps[0].changes.join(" "));

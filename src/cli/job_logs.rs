@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::http::{MasterClient, encode_segment, get_stream};
 use super::jobs::{POLL_INTERVAL, send_job_request};
-use super::logs::{eprint, print_rest, print_stream, query};
+use super::logs::{print_note, print_rest, print_stream, query};
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
 
@@ -20,7 +20,7 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of retries for incomplete output after a run has ended.
 const ATTEMPTS_AFTER_END: u32 = 5;
 
-/// What was printed of a task.
+/// How much of a task's output was printed.
 #[derive(Default)]
 struct Printed {
     bytes: usize,
@@ -58,7 +58,9 @@ pub(super) async fn logs(
         let path = format!("/v1/tasks/{}/logs?{}", encode_segment(task), query(range));
         match print_stream(master, get_stream(master, &path).await?).await {
             // Later attempts may have output.
-            Err(error) if error.code == exit_code::FAILED && tasks.peek().is_some() => eprint(&error.message),
+            Err(error) if error.code == exit_code::FAILED && tasks.peek().is_some() => {
+                print_note(&error.message)
+            }
             result => result?,
         }
     }
@@ -79,7 +81,7 @@ pub(super) async fn follow(
     range: &LogRange,
 ) -> Result<Value, ExitError> {
     let (started_at, mut failing_since) = (Instant::now(), None);
-    let (mut outputs, mut noted) = (BTreeMap::<String, Printed>::new(), String::new());
+    let (mut outputs, mut printed_reason) = (BTreeMap::<String, Printed>::new(), String::new());
     let mut attempts_left = ATTEMPTS_AFTER_END;
     let path = format!("/history?run={}", encode_segment(id));
     loop {
@@ -112,22 +114,22 @@ pub(super) async fn follow(
                 // The agent keeps the output, so a retry can get the rest.
                 Some(_) if attempts_left > 0 => attempts_left -= 1,
                 Some((task, why)) => {
-                    eprint(&format!("the output of {task} is not complete: {why}"));
+                    print_note(&format!("the output of {task} is not complete: {why}"));
                     return Ok(run);
                 }
                 None => return Ok(run),
             }
         }
         let reason = str_at(&run, "reason");
-        if !reason.is_empty() && reason != noted && started_at.elapsed() > WAITING_NOTE_AFTER {
-            eprint(&format!("run {id} waits: {reason}"));
-            reason.clone_into(&mut noted);
+        if !reason.is_empty() && reason != printed_reason && started_at.elapsed() > WAITING_NOTE_AFTER {
+            print_note(&format!("run {id} waits: {reason}"));
+            reason.clone_into(&mut printed_reason);
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Prints the output of a task until it ends, without the `printed` bytes of an earlier attempt.
+/// Prints the output of a task until it ends. Skips the `printed` bytes that an earlier request returned.
 async fn follow_task(
     master: &MasterClient,
     task: &str,

@@ -10,13 +10,13 @@ use super::client::print;
 use super::http::{MasterClient, encode_segment, send_change};
 use super::job_logs::follow;
 use super::jobs::{path, result_of, send_job_request};
-use super::logs::eprint;
+use super::logs::print_note;
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
 use crate::domain::Timestamp;
 
-/// How the messages of drivers start if a task exited by itself.
-const OWN_EXIT_REASONS: [&str; 2] = ["Command exited with status ", "Container exited with status "];
+/// Prefixes of a driver's message about a task that exited by itself.
+const OWN_EXIT_PREFIXES: [&str; 2] = ["Command exited with status ", "Container exited with status "];
 
 /// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
 pub(super) async fn start(master: &MasterClient, job: &str, detach: bool) -> Result<(), ExitError> {
@@ -78,7 +78,7 @@ async fn follow_all(master: &MasterClient, job: &str, started: &Value) -> Result
 /// with the same outcome displaced it.
 fn report(run: &Value) -> Option<Result<(), ExitError>> {
     let (host, result) = (run.get("host")?.as_str()?, outcome(run));
-    eprint(&match result {
+    print_note(&match result {
         Ok(()) => format!("succeeded on {host}"),
         Err(_) => format!("failed on {host}: {}", str_at(run, "reason")),
     });
@@ -107,7 +107,7 @@ fn outcome(run: &Value) -> Result<(), ExitError> {
     let reason = str_at(run, "reason");
     let code = run.get("exitCode").and_then(Value::as_u64).and_then(|code| u8::try_from(code).ok());
     match code.filter(|code| *code > 0) {
-        Some(code) if OWN_EXIT_REASONS.iter().any(|start| reason.starts_with(start)) => {
+        Some(code) if OWN_EXIT_PREFIXES.iter().any(|start| reason.starts_with(start)) => {
             Err(ExitError::new(code, ""))
         }
         code => Err(ExitError::new(code.unwrap_or(exit_code::FAILED), format!("the run failed: {reason}"))),

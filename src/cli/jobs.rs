@@ -160,7 +160,7 @@ pub struct TaskFlags {
 }
 
 impl TaskFlags {
-    fn is_new_job(&self) -> bool {
+    fn has_image_or_command(&self) -> bool {
         self.image.is_some() || !self.command.is_empty()
     }
 
@@ -198,7 +198,7 @@ impl TaskFlags {
         let Some((name, command)) = command_field(&self.command, has_image, &env)? else { return Ok(()) };
         fields.retain(|name, _| name != "cmd" && name != "args");
         if name == "args" && !has_image {
-            // Jobs have arguments only for images.
+            // Jobs support `args` only together with an image.
             let quoted: Vec<String> = self.command.iter().map(|argument| quote(argument)).collect();
             fields.insert("cmd".to_owned(), json!(format!("exec {}", quoted.join(" "))));
         } else {
@@ -232,7 +232,7 @@ pub async fn run(
                 check_run(name, &flags, retry)?;
             }
             let master = connect(master)?;
-            if !flags.is_new_job() {
+            if !flags.has_image_or_command() {
                 let missing =
                     || ExitError::new(exit_code::USAGE, "missing command, --image or the name of a job");
                 return start(&master, &name.ok_or_else(missing)?, detach).await;
@@ -286,7 +286,7 @@ pub async fn run(
 /// Refuses flags that would have no effect on an existing job, and a command in place of its name.
 fn check_run(name: &str, flags: &TaskFlags, retry: Option<Duration>) -> Result<(), ExitError> {
     check_not_command(name, "the name of a job", "job run")?;
-    if flags.is_new_job() || (retry.is_none() && *flags == TaskFlags::default()) {
+    if flags.has_image_or_command() || (retry.is_none() && *flags == TaskFlags::default()) {
         return Ok(());
     }
     let change = how_to_change(name);
@@ -382,7 +382,7 @@ async fn list(master: &MasterClient, output: OutputFormat) -> Result<(), ExitErr
 fn last_run(job: &Value, now: Timestamp) -> String {
     let summary = job.get("historySummary").cloned().unwrap_or_default();
     let (success, failure) = (str_at(&summary, "lastSuccessAt"), str_at(&summary, "lastFailureAt"));
-    // Both times have the same format, so they sort as texts.
+    // Both times have the same format, so they can be compared as strings.
     match success.max(failure) {
         "" => "-".to_owned(),
         last if last == failure => format!("failed {} ago", age(last, now)),
@@ -431,12 +431,12 @@ async fn schedule_job(
     flags: &TaskFlags,
     mut schedule: Value,
 ) -> Result<(), ExitError> {
-    let known = send(master, Method::GET, &path(name, "?embed=schedules"), None).await?;
-    let is_new = known.status == StatusCode::NOT_FOUND;
+    let existing_job = send(master, Method::GET, &path(name, "?embed=schedules"), None).await?;
+    let is_new = existing_job.status == StatusCode::NOT_FOUND;
     let mut job = match is_new {
-        true if flags.is_new_job() => flags.job(name, None)?,
+        true if flags.has_image_or_command() => flags.job(name, None)?,
         true => return Err(not_found(name)),
-        false => known.into_result(master)?,
+        false => existing_job.into_result(master)?,
     };
     if let Some(run) = job.get_mut("run").filter(|_| !is_new) {
         flags.change(run)?;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::client::{print, print_bytes};
 use super::http::{MasterClient, RawResponse, encode_segment, send_bytes, send_request};
-use super::logs::eprint;
+use super::logs::print_note;
 use super::table::{rows, str_at};
 use super::{ExitError, MasterAddress, exit_code};
 
@@ -28,8 +28,8 @@ const WATCH_SECONDS: u64 = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Limits of the API for one transaction.
-const IMPORTED_KEYS_MAX: usize = 64;
-const IMPORTED_BYTES_MAX: usize = 512 * 1024;
+const TRANSACTION_KEYS_MAX: usize = 64;
+const TRANSACTION_BYTES_MAX: usize = 512 * 1024;
 
 /// Largest file that `import` reads: more than the store holds.
 const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -225,7 +225,7 @@ async fn get(master: &MasterClient, key: &str) -> Result<(), ExitError> {
         return Err(missing(key));
     }
     print_bytes(&response.body)?;
-    // A file or another program gets exactly the value.
+    // Only a terminal gets a final newline, so that files and pipes receive the exact value.
     if std::io::stdout().is_terminal() && !response.body.ends_with(b"\n") { print("\n") } else { Ok(()) }
 }
 
@@ -238,22 +238,22 @@ async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>)
         request(master, Method::PUT, &format!("{}{condition}", key_path(key)), value, TIMEOUT).await?;
     if response.body == "true" {
         if !is_same {
-            note_apps(master, key).await;
+            print_affected_apps(master, key).await;
         }
         return Ok(());
     }
     Err(failed(format!("key '{key}' was changed by somebody else; nothing was written")))
 }
 
-/// Tells which apps get the new value of a key as environment variable or file.
-async fn note_apps(master: &MasterClient, key: &str) {
+/// Prints which apps get the new value of a key as environment variable or file.
+async fn print_affected_apps(master: &MasterClient, key: &str) {
     // Errors are ignored, since the key has already been written.
     let apps = send_request(master, Method::GET, "/v2/apps", None).await.unwrap_or_default();
     for app in rows(&apps, "apps") {
         if uses_key(app, key) {
             let is_signalled = app.pointer("/upgradeStrategy/onKeyChange").is_some_and(|it| it == "signal");
             let what = if is_signalled { "gets SIGHUP" } else { "restarts" };
-            eprint(&format!("{} {what}, because it uses key {key}", str_at(app, "id")));
+            print_note(&format!("{} {what}, because it uses key {key}", str_at(app, "id")));
         }
     }
 }
@@ -314,14 +314,14 @@ async fn watch(master: &MasterClient, key: &str) -> Result<(), ExitError> {
         let now: BTreeMap<String, Entry> =
             found.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         print(&changes(&known, &now))?;
-        let next = index_of(&response);
+        let next = consul_index(&response);
         // After a restore of the cluster, the index starts again.
         (index, known, is_first) = (if next < index { 0 } else { next }, now, false);
     }
 }
 
-/// Index for the next request that waits for a change.
-pub(super) fn index_of(response: &RawResponse) -> u64 {
+/// Returns the index to pass to the next blocking query.
+pub(super) fn consul_index(response: &RawResponse) -> u64 {
     let index = response.headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
     index.unwrap_or(0)
 }
@@ -371,16 +371,16 @@ async fn import(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
     print(&format!("{done} keys written\n"))
 }
 
-/// Parts that fit into one transaction each. Base64 takes more bytes than the values.
+/// Splits entries into batches that each fit into one transaction. The size limit applies to the decoded values.
 fn batches(entries: &[ImportedEntry]) -> Vec<&[ImportedEntry]> {
     let (mut batches, mut rest) = (Vec::new(), entries);
     while !rest.is_empty() {
         let mut bytes = 0;
         let fits = |entry: &&ImportedEntry| {
             bytes += entry.value.len() / 4 * 3;
-            bytes <= IMPORTED_BYTES_MAX
+            bytes <= TRANSACTION_BYTES_MAX
         };
-        let count = rest.iter().take(IMPORTED_KEYS_MAX).take_while(fits).count().max(1);
+        let count = rest.iter().take(TRANSACTION_KEYS_MAX).take_while(fits).count().max(1);
         let (batch, others) = rest.split_at(count);
         batches.push(batch);
         rest = others;

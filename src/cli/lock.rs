@@ -15,8 +15,8 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::kv::{entries, failed, index_of, key_path, request};
-use super::logs::eprint;
+use super::kv::{consul_index, entries, failed, key_path, request};
+use super::logs::print_note;
 use super::{ExitError, MasterClient, exit_code};
 use crate::settings::parse_duration;
 
@@ -25,12 +25,12 @@ const TTL: Duration = Duration::from_secs(15);
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time that the command has to end after SIGTERM, when the lock is lost. This time plus [`TTL`] ends before
-/// another client can get the lock.
+/// Time that the command has to end after SIGTERM, when the lock is lost. Another client cannot get the lock before
+/// this time plus [`TTL`] has passed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a master holds the request that waits for a change of the lock, in seconds.
-const HOLD_SECONDS: u64 = 60;
+const WATCH_SECONDS: u64 = 60;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -70,7 +70,7 @@ pub(super) async fn lock(master: &MasterClient, flags: &LockFlags) -> Result<(),
         reason = &mut lost => Err(failed(format!("cannot wait for lock '{}': {reason}", flags.name))),
     };
     drop(lost);
-    // Otherwise the lock stays until the session ends by itself.
+    // Without an explicit release, the lock would be held until the session expires.
     let _may_be_gone = send(master, Method::PUT, &format!("{}?release={session}", key_path(&key))).await;
     let _may_be_gone = send(master, Method::PUT, &format!("/v1/session/destroy/{session}")).await;
     match result?.code() {
@@ -106,14 +106,14 @@ async fn renew_until_lost(master: &MasterClient, session: &str) -> String {
     let mut renewed_at = Instant::now();
     loop {
         sleep(RENEWAL_INTERVAL).await;
-        let asked_at = Instant::now();
+        let sent_at = Instant::now();
         let path = format!("/v1/session/renew/{session}");
         let left = TTL.saturating_sub(renewed_at.elapsed());
         match timeout(left, send(master, Method::PUT, &path)).await {
             Ok(Ok(response)) if response.status == StatusCode::NOT_FOUND => {
                 return "its session has ended".to_owned();
             }
-            Ok(Ok(_)) => renewed_at = asked_at,
+            Ok(Ok(_)) => renewed_at = sent_at,
             Ok(Err(error)) if renewed_at.elapsed() >= TTL => return error.message,
             Ok(Err(_)) => {}
             Err(_) => return format!("no master has answered for {} s", TTL.as_secs()),
@@ -126,7 +126,7 @@ async fn wait_until_key_lost(master: &MasterClient, key: &str, session: &str) ->
     let mut index = 0;
     loop {
         let Ok((holder, next)) = holder(master, key, index).await else {
-            // The renewals tell whether masters can be reached.
+            // `renew_until_lost` detects unreachable masters.
             sleep(RETRY_PAUSE).await;
             continue;
         };
@@ -137,18 +137,18 @@ async fn wait_until_key_lost(master: &MasterClient, key: &str, session: &str) ->
     }
 }
 
-/// Session and value of the holder. Waits for a change after `index`, and returns the next index.
+/// Waits for a change of the key after `index`. Returns the lock holder's session and value, and the next index.
 async fn holder(
     master: &MasterClient,
     key: &str,
     index: u64,
 ) -> Result<(Option<(String, String)>, u64), ExitError> {
-    let path = format!("{}?index={index}&wait={HOLD_SECONDS}s", key_path(key));
-    let limit = Duration::from_secs(HOLD_SECONDS) + TTL;
+    let path = format!("{}?index={index}&wait={WATCH_SECONDS}s", key_path(key));
+    let limit = Duration::from_secs(WATCH_SECONDS) + TTL;
     let response = request(master, Method::GET, &path, Bytes::new(), limit).await?;
     let entry = entries(&response)?.into_iter().next();
     let holder = entry.and_then(|entry| Some((entry.session.clone()?, entry.text())));
-    Ok((holder, index_of(&response)))
+    Ok((holder, consul_index(&response)))
 }
 
 /// Takes the lock as soon as it is free. Returns the fencing token.
@@ -174,7 +174,7 @@ async fn acquire(
             return Err(failed(format!("lock '{}' is held by {name}", key.trim_start_matches(PREFIX))));
         }
         if !has_waited {
-            eprint(&format!("waiting for lock '{}', held by {name}", key.trim_start_matches(PREFIX)));
+            print_note(&format!("waiting for lock '{}', held by {name}", key.trim_start_matches(PREFIX)));
             has_waited = true;
         }
         let released = async {
@@ -231,7 +231,7 @@ async fn run(
     tokio::select! {
         ended = child.wait() => ended.map_err(|error| failed(format!("lost the command: {error}"))),
         reason = lost => {
-            eprint(&format!("lock '{}' is lost, stopping the command: {reason}", flags.name));
+            print_note(&format!("lock '{}' is lost, stopping the command: {reason}", flags.name));
             stop(&mut child, group).await;
             Err(failed(format!("lost lock '{}': {reason}; the command was stopped", flags.name)))
         }

@@ -69,7 +69,7 @@ pub(super) fn started_tasks(app: &Value, is_wanted: fn(&Value) -> bool) -> Vec<S
     started.map(|task| str_at(task, "id").to_owned()).collect()
 }
 
-pub(super) fn eprint(text: &str) {
+pub(super) fn print_note(text: &str) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stderr(), "note: {text}");
 }
@@ -88,7 +88,7 @@ pub(super) async fn print_rest(
     if !stream.status.is_success() {
         return stream.into_result(master).await.map(drop);
     }
-    stream.warnings().iter().for_each(|note| eprint(note));
+    stream.warnings().iter().for_each(|note| print_note(note));
     let lost = |error| ExitError::new(exit_code::FAILED, format!("the response ended early: {error:#}"));
     let mut skipped = *printed;
     while let Some(part) = stream.next_chunk().await.map_err(lost)? {

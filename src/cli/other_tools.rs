@@ -1,4 +1,4 @@
-//! Completes short commands, and suggests commands to people who type kubectl, Docker or Nomad commands.
+//! Adds an omitted `list` subcommand, and suggests commands to people who type kubectl, Docker or Nomad commands.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ErrorKind};
 
 use super::{ExitError, exit_code};
 
-/// How commands of other tools start, and the command that does the same here. The first match counts.
+/// Prefixes of other tools' commands, each with the equivalent platformd command. The first match applies.
 const EQUIVALENTS: [(&str, &str); 44] = [
     ("get no", "agents list"),
     ("get ev", "events"),
@@ -55,11 +55,11 @@ const EQUIVALENTS: [(&str, &str); 44] = [
 ];
 
 /// Commands that list something if no subcommand follows.
-const LISTS: [&str; 4] = ["agents", "members", "job", "kv"];
+const LIST_COMMANDS: [&str; 4] = ["agents", "members", "job", "kv"];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
 pub(super) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {
-    let is_list = arguments.get(1).is_some_and(|command| LISTS.iter().any(|list| command == list));
+    let is_list = arguments.get(1).is_some_and(|command| LIST_COMMANDS.iter().any(|list| command == list));
     let is_flag =
         |next: &OsString| next.as_encoded_bytes().starts_with(b"-") && next != "--help" && next != "-h";
     if is_list && arguments.get(2).is_none_or(is_flag) {
@@ -94,7 +94,8 @@ pub(super) fn usage_error(arguments: &[OsString], error: &clap::Error) -> ExitEr
     ExitError::new(exit_code::USAGE, format!("unexpected argument '{argument}'; {advice}"))
 }
 
-/// The command for `arguments`, which do not contain the program's name. The text belongs between single quotes.
+/// Returns the platformd command equivalent to `arguments`, which do not contain the program's name. The caller must
+/// enclose the result in single quotes.
 fn equivalent(arguments: &[OsString]) -> Option<String> {
     let typed = arguments.iter().take(2).map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
     let is_start = |start: &str| {

@@ -124,7 +124,7 @@ fn service_ports(app: &Value) -> String {
     if ports.is_empty() { "-".to_owned() } else { ports.join(",") }
 }
 
-/// The last eight digits of the instance's UUID. Its first digits are the time of creation.
+/// The last eight digits of the instance's UUID. The first digits are less distinctive: they encode the creation time.
 pub(super) fn short_id(task: &str) -> &str {
     let instance = task.rsplit_once("._app.").map_or(task, |(instance, _)| instance);
     instance.get(instance.len().saturating_sub(SHORT_ID_CHARS)..).unwrap_or(instance)
@@ -156,7 +156,7 @@ pub(super) fn is_live(task: &Value) -> bool {
     matches!(state(task), "starting" | "running" | "stopping" | "unreachable")
 }
 
-/// `-` before the first result, and without health checks.
+/// Returns `-` if the task has no health checks or no result yet.
 pub(super) fn health(task: &Value) -> &'static str {
     let results: Vec<bool> =
         rows(task, "healthCheckResults").filter_map(|result| result.get("alive")?.as_bool()).collect();

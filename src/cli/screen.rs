@@ -65,7 +65,7 @@ pub(super) fn truncate(text: &str, width: usize) -> String {
     format!("{kept}...")
 }
 
-/// Asks a question that `y` confirms. Without a terminal there is nobody to ask, and the answer is yes.
+/// Asks a question that `y` confirms. Without a terminal, succeeds without asking.
 ///
 /// # Errors
 /// If the answer is no.
@@ -73,7 +73,7 @@ pub(super) fn confirm(question: &str) -> Result<(), ExitError> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return Ok(());
     }
-    // Standard error, so that the question is visible if the output goes to a file.
+    // The question goes to standard error, so that it is visible if the output goes to a file.
     let _ = write!(std::io::stderr(), "{question} [y/N] ");
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);

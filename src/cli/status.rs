@@ -16,9 +16,9 @@ use super::table::{age, count_of, number_at, rows, str_at, text};
 use super::{ExitError, OutputFormat, exit_code};
 use crate::domain::{AppId, Timestamp};
 
-/// Versions that `status APP` lists.
+/// Maximum number of versions that `status APP` lists.
 const VERSIONS_MAX: usize = 5;
-/// Longest command beside a version.
+/// Maximum width of the image or command that is shown next to a version.
 const COMMAND_WIDTH: usize = 50;
 
 pub(super) async fn status(
@@ -41,7 +41,7 @@ pub(super) async fn status(
     let path = format!("/v1/deployments/{}", encode_segment(name));
     let found = send(master, Method::GET, &path, None).await?;
     if found.status != StatusCode::NOT_FOUND {
-        return print_object(&found.into_result(master)?, format, deployment);
+        return print_object(&found.into_result(master)?, format, format_deployment);
     }
     let agents = send_request(master, Method::GET, "/v1/agents", None).await?;
     let found = find_agents(&agents, name);
@@ -244,8 +244,8 @@ async fn agent(
     print(&output)
 }
 
-/// A deployment that runs or has ended lately.
-fn deployment(deployment: &Value) -> String {
+/// Formats a running or recently ended deployment.
+fn format_deployment(deployment: &Value) -> String {
     let apps = rows(deployment, "changes").map(|it| str_at(it, "app")).collect::<Vec<_>>().join(", ");
     let reason = match str_at(deployment, "reason") {
         "" => String::new(),
@@ -274,7 +274,7 @@ fn describe_phase(progress: &Value) -> Option<String> {
     Some(format!("phase {phase}, {state}"))
 }
 
-/// How far a deployment is with one app.
+/// Describes a deployment's progress for one app.
 fn describe_app(progress: &Value) -> Vec<String> {
     let app = str_at(progress, "app");
     let Some(phase) = describe_phase(progress) else {
@@ -317,13 +317,13 @@ Status:       running
   new: 2 running, 1 ready, 10% of requests  web:2
   old: 2 running, 2 ready, 90% of requests  web:1
 ";
-        assert_eq!(deployment(&running), expected);
+        assert_eq!(format_deployment(&running), expected);
         let paused = json!({"app": "/web", "phase": "bake", "waitsFor": "a user to resume it", "pausedBy": "ann",
                             "pausedSince": "2026-01-31T12:00:00.000Z"});
         let first = "/web: phase bake, paused by ann since 2026-01-31T12:00:00.000Z";
         assert_eq!(describe_app(&paused)[0], first);
         let ended = json!({"id": "d1", "status": "failed", "reason": "it crashed"});
-        assert!(deployment(&ended).ends_with("Status:       failed, because it crashed\n"));
+        assert!(format_deployment(&ended).ends_with("Status:       failed, because it crashed\n"));
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(super) struct Column {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Width {
     Full,
-    /// As `Full`, in the color of the status.
+    /// Like `Full`, but colored according to the status in the cell.
     Status,
     /// Truncated if the table would be wider than the terminal.
     Shrinks,
@@ -41,7 +41,7 @@ pub(super) const fn column(
     Column { title, width, cell }
 }
 
-/// Formats rows in the given order. `OutputFormat::Json` is up to the caller.
+/// Formats rows in the given order. The caller must handle `OutputFormat::Json`.
 pub(super) fn format_table<'a>(
     rows: impl IntoIterator<Item = &'a Value>,
     columns: &[Column],

@@ -38,8 +38,8 @@ pub(super) fn variables(values: &[String], keys: &[String]) -> Result<Map<String
     values.chain(keys).collect()
 }
 
-/// Elements of `portMappings` or, for a process or a container in the host's network, of `portDefinitions`. Each keeps the
-/// other settings of the element of `current` at the same position.
+/// Builds `portMappings` if `is_mapped`, otherwise `portDefinitions` (for a process, or a container in the host's network).
+/// Each element takes its other settings from the element of `current` at the same position.
 pub(super) fn ports(flags: &[PortFlag], current: &[Value], is_mapped: bool) -> Result<Vec<Value>, ExitError> {
     let port = |(at, flag): (usize, &PortFlag)| {
         let mut fields = current.get(at).and_then(Value::as_object).cloned().unwrap_or_default();
@@ -57,12 +57,12 @@ pub(super) fn ports(flags: &[PortFlag], current: &[Value], is_mapped: bool) -> R
     flags.iter().enumerate().map(port).collect()
 }
 
-/// The field of a definition for the command after `--`: `cmd` for a shell command, otherwise `args`. A single argument is
-/// a shell command, but for an image only if it has several words: it may be meant for the entrypoint. `env` has the
+/// Converts the command after `--` to a field of a definition: `cmd` for a shell command, otherwise `args`. A single
+/// argument is a shell command, except that a single word for an image is passed to its entrypoint. `env` has the
 /// variables of the task.
 ///
 /// # Errors
-/// If an argument has a variable that no shell would replace.
+/// If `args` would refer to a variable of the task, since no shell expands it there.
 pub(super) fn command_field(
     command: &[String],
     has_image: bool,
@@ -90,7 +90,7 @@ pub(super) fn command_field(
 }
 
 /// # Errors
-/// If `value`, which should be `expected`, is a command without `--` before it.
+/// If `value` contains whitespace, which suggests a command without `--` before it. `expected` names what it should be.
 pub(super) fn check_not_command(value: &str, expected: &str, subcommand: &str) -> Result<(), ExitError> {
     if !value.contains(char::is_whitespace) {
         return Ok(());

@@ -18,7 +18,7 @@ const RESOURCES: [&str; 4] = ["cpus", "mem", "disk", "gpus"];
 /// The body of `POST /v1/what-if`.
 ///
 /// # Errors
-/// Code 2 for invalid flags and unreadable files.
+/// Exit code 2 for invalid flags and unreadable files.
 pub(super) fn request_body(scenario: &WhatIfFlags) -> Result<Value, ExitError> {
     let (added, _) = scenario.add.as_chunks::<2>();
     let add: Vec<Value> =

@@ -172,7 +172,7 @@ impl AgentLiveness {
                     since: timestamp,
                 });
             }
-            // The agent is heard again on its old connection. An agent that reconnects registers itself.
+            // The agent has resumed sending on its old connection. An agent that reconnects registers itself.
             AgentAvailability::Unreachable { .. } if !self.limits.is_ineligible(status, now) => {
                 checked.commands.push(reregister(row));
             }
@@ -270,7 +270,7 @@ mod tests {
     use crate::store::in_memory::InMemoryStore;
     use crate::testkit::an_agent;
 
-    /// One connected agent, and how often it was checked.
+    /// Reports one connected agent, and counts how often it is checked.
     struct CountingConnections {
         checks: AtomicUsize,
         connection_changes: watch::Sender<u64>,

@@ -16,7 +16,7 @@ use crate::state::{Command, KvEntry, Table};
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// Maximum number of deployments that one pass starts, since all apps may use the same key.
-const STARTED_MAX: u64 = 10;
+const DEPLOYMENTS_PER_PASS_MAX: u64 = 10;
 
 type CheckedTables = (Table<String, KvEntry>, Table<(AppId, SpecVersion), AppVersion>);
 
@@ -24,7 +24,7 @@ pub(super) struct ConfigKeys {
     store: LeaderStore,
     /// The tables of the last pass in which no app was outdated.
     checked: Option<CheckedTables>,
-    /// Outdated apps: the latest change of a key, and when it was noticed.
+    /// For each outdated app, the log index of the latest key change and when it was noticed.
     outdated: BTreeMap<AppId, (u64, Instant)>,
     /// Index of the latest key change that an app cannot use, so that each change is logged once.
     unusable: BTreeMap<AppId, u64>,
@@ -67,20 +67,20 @@ impl ConfigKeys {
         }
         self.checked = None;
         // Apps with a running deployment wait. The end of that deployment starts another pass.
-        let is_free = |app: &AppId| view.app_deployments(app).next().is_none();
-        let free = || self.outdated.iter().filter(|(app, _)| is_free(app));
-        let settled = free().filter(|(_, (_, noticed_at))| noticed_at.elapsed() >= SETTLE_TIME);
+        let is_idle = |app: &AppId| view.app_deployments(app).next().is_none();
+        let idle = || self.outdated.iter().filter(|(app, _)| is_idle(app));
+        let settled = idle().filter(|(_, (_, noticed_at))| noticed_at.elapsed() >= SETTLE_TIME);
         // Each deployment has a later version than the one before.
         let start = |(millis, (app, _)): (u64, (&AppId, _))| {
             let id = DeploymentId::new(random_uuid().hyphenated().to_string());
             let now = now.plus(Duration::from_millis(millis));
             Some(Command::StartDeployment(Box::new(update_keys(&view, app, id, now)?)))
         };
-        let commands: Vec<Command> = (0..STARTED_MAX).zip(settled).filter_map(start).collect();
+        let commands: Vec<Command> = (0..DEPLOYMENTS_PER_PASS_MAX).zip(settled).filter_map(start).collect();
         if !commands.is_empty() {
             self.store.propose(commands).await?;
         }
-        Ok(free().map(|(_, (_, noticed_at))| *noticed_at + SETTLE_TIME).min())
+        Ok(idle().map(|(_, (_, noticed_at))| *noticed_at + SETTLE_TIME).min())
     }
 }
 

@@ -1,8 +1,8 @@
 //! Stops draining instances once no proxy sends them requests any more.
 //!
-//! Every proxy must have applied a routing table without the instance. Then its open requests may take `drainSeconds`,
-//! counted from the start of the drain. Proxies of unreachable agents are ignored. Clients that remember an address from DNS
-//! still reach the instance for the time to live of the address.
+//! Every proxy must have applied a routing table without the instance. Its open requests may then run until
+//! `drainSeconds` after the start of the drain. Proxies of unreachable agents are ignored. The instance also keeps running
+//! for the DNS TTL, because clients may have cached its address.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

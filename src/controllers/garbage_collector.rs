@@ -12,7 +12,7 @@ use crate::state::{ClusterState, Command};
 const COLLECT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Retention of idempotency keys. Clients retry within minutes.
-const RESPONSE_RETENTION: Duration = Duration::from_secs(24 * 3600);
+const REQUEST_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of idempotency keys. If there are more, the older half is deleted.
 const REQUESTS_MAX: usize = 100_000;
@@ -21,7 +21,8 @@ const REQUESTS_MAX: usize = 100_000;
 /// Otherwise, a client that updates apps in a loop could fill the state.
 const VERSIONS_GROWTH_MIN: usize = 1_000;
 
-/// An early collection also waits for growth by 1/N of the remaining versions, because it reads all versions.
+/// An early collection also requires that the number of versions has grown by 1/N since the last collection, because a
+/// collection reads all versions.
 const VERSIONS_GROWTH_DIVISOR: usize = 2;
 
 pub(super) struct GarbageCollector {
@@ -56,7 +57,7 @@ impl GarbageCollector {
 }
 
 fn retention_start(now: Timestamp) -> Timestamp {
-    let retention = i64::try_from(RESPONSE_RETENTION.as_millis()).unwrap_or(i64::MAX);
+    let retention = i64::try_from(REQUEST_RETENTION.as_millis()).unwrap_or(i64::MAX);
     Timestamp::from_millis(now.as_millis().saturating_sub(retention))
 }
 

@@ -15,7 +15,7 @@ use crate::store::{ProposeError, StateStore, View};
 /// Maximum number of ids in one log entry, which keeps it below about 300 KiB.
 const ENTRY_IDS_MAX: usize = 2_048;
 
-/// Maximum wait for a time of the wall clock, which can be adjusted during the wait.
+/// Maximum duration of a timer for a wall-clock time, because the wall clock can be adjusted during the wait.
 const TIMER_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,7 +51,7 @@ impl LeaderStore {
         Self { store, clock, term, consecutive_noops: Arc::default(), proposing: Arc::default() }
     }
 
-    /// Shares the counters.
+    /// Returns a handle that shares its counters with this one.
     pub(super) fn clone_for_controller(&self) -> Self {
         Self {
             store: Arc::clone(&self.store),
@@ -77,7 +77,7 @@ impl LeaderStore {
     /// Proposes commands in order, in one or more log entries.
     ///
     /// # Errors
-    /// Earlier entries may have been recorded.
+    /// If an entry fails. Earlier entries may have been recorded.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ControllerError> {
         let mut results = Vec::new();
         for entry in entries(commands) {

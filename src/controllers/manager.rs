@@ -42,10 +42,10 @@ pub struct ControllerManager {
     pub limits: LivenessLimits,
     pub stats: Arc<LeaderStats>,
     pub metrics: SchedulingMetrics,
-    /// For apps without a placement strategy.
+    /// Default for apps that set no placement strategy.
     pub strategy: Strategy,
     pub renewals: Arc<SessionRenewals>,
-    /// How long clients may remember the address of an instance.
+    /// How long clients may cache the address of an instance.
     pub dns_ttl: Duration,
 }
 
@@ -121,7 +121,7 @@ impl ControllerManager {
 struct ControllerSlot {
     controller: Box<dyn Controller>,
     store: LeaderStore,
-    /// Starts a pass when it changes. `None`: when an agent connects or disconnects.
+    /// A change of this channel starts a pass. If `None`, a pass starts when an agent connects or disconnects.
     wake: Option<watch::Receiver<u64>>,
 }
 

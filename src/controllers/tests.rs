@@ -95,7 +95,7 @@ impl Cluster {
         let proxies = Arc::new(Proxies::default());
         let stats = Arc::new(LeaderStats::default());
         let shutdown = CancellationToken::new();
-        let scope = ControllerManager {
+        let manager = ControllerManager {
             store: Arc::clone(&store) as Arc<dyn StateStore>,
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             connections: Arc::clone(&connections) as Arc<dyn AgentConnections>,
@@ -107,7 +107,7 @@ impl Cluster {
             renewals: Arc::default(),
             dns_ttl,
         };
-        let leader = Some(spawn(scope.run(shutdown.clone())));
+        let leader = Some(spawn(manager.run(shutdown.clone())));
         let mut cluster =
             Self { store, clock, connections, proxies, stats, shutdown, leader, deployments: 0 };
         (1..=agents).for_each(|at| cluster.connect(&format!("a{at}")));
@@ -370,7 +370,7 @@ async fn keeps_original_returning_before_replacement_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restores_delayed_agent_without_reconnection() {
+async fn restores_silent_agent_without_reconnection() {
     let mut cluster = Cluster::with_agents(2).await;
     cluster.silence("a1");
     cluster.advance(12 * SECOND).await;

@@ -19,7 +19,7 @@ pub struct AgentRuntimeParts {
     pub ports: Option<Arc<dyn PortProbe>>,
     /// The traffic proxy of this host, if it has one.
     pub proxy: Option<Arc<dyn HostProxy>>,
-    /// The DNS server of this host, if this agent feeds it.
+    /// The DNS server of this host, if this agent updates its catalog.
     pub dns: Option<Arc<dyn HostDns>>,
     pub clock: Arc<dyn Clock>,
 }

@@ -25,7 +25,7 @@ struct Counters {
     cursor: Option<EventId>,
     /// Apps with their own time series: the oldest ones, so that new apps do not displace them.
     apps: BTreeSet<AppId>,
-    /// By name of the metric, app and cause or result.
+    /// Counts by metric name, app, and failure cause or deployment result.
     counts: BTreeMap<(&'static str, String, &'static str), u64>,
 }
 

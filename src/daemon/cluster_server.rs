@@ -24,21 +24,21 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Handshakes at the same time. Other connections wait in the kernel's queue.
+/// Maximum number of concurrent handshakes. Other connections wait in the kernel's queue.
 const HANDSHAKES_MAX: usize = 128;
 
-/// Connections that have not sent anything yet. If there are more, the oldest are closed, so that idle connections
-/// cannot shut out agents and masters.
+/// Maximum number of connections that have not sent anything yet. If there are more, the oldest are closed, so that
+/// idle connections cannot shut out agents and masters.
 const SILENT_MAX: usize = 1_024;
 
 /// With a low limit of open files, silent connections may use 1/N of the file descriptors for agents.
-const SILENT_SHARE: usize = 4;
+const SILENT_SHARE_DIVISOR: usize = 4;
 
 #[derive(Clone)]
 pub(super) struct ClusterServer {
     pub(super) security: Security,
     pub(super) raft: RaftHandle,
-    /// Runtime for connections of other masters; `None` is the caller's.
+    /// Runtime for connections of other masters; `None` uses the caller's runtime.
     pub(super) raft_runtime: Option<Handle>,
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(super) shutdown: CancellationToken,
@@ -56,7 +56,7 @@ pub(super) struct ConnectionLimits {
 impl ConnectionLimits {
     pub(super) fn new() -> Self {
         let all = open_files::agent_connections_max().min(Semaphore::MAX_PERMITS);
-        let silent = (all / SILENT_SHARE).clamp(1, SILENT_MAX);
+        let silent = (all / SILENT_SHARE_DIVISOR).clamp(1, SILENT_MAX);
         Self {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             agents: Arc::new(Semaphore::new(all.saturating_sub(silent))),
@@ -66,8 +66,8 @@ impl ConnectionLimits {
 }
 
 impl ClusterServer {
-    /// Accepts connections until shutdown. Masters have a runtime of their own, so that messages of thousands
-    /// of agents do not delay heartbeats.
+    /// Accepts connections until shutdown. Connections of masters use a separate runtime, so that messages of
+    /// thousands of agents do not delay heartbeats.
     pub(super) async fn accept(self, listener: TcpListener) {
         let mut logged_at = None;
         let (rejections, mut rejected) = mpsc::channel(1);
@@ -131,7 +131,7 @@ impl ClusterServer {
                 Ok((_, Purpose::Exec)) => {
                     tracing::debug!(%peer, "dropped a connection for a command on the cluster port");
                 }
-                // The channel has capacity 1 and drops the others: one log line is enough.
+                // The channel has capacity 1 and drops further rejections: one log line is enough.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                     let _ = rejections.try_send((peer, error));
                 }

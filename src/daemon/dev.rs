@@ -97,7 +97,7 @@ async fn start(
     let count = dir.master_count(settings.masters, settings.fresh)?;
     let agents = dir.agent_count(settings.agents, settings.fresh);
     settings.check_agent_count(agents)?;
-    // Before --fresh deletes anything: a start that fails here must not change the state.
+    // Bind before --fresh deletes anything: a start that fails here must not change the state.
     let listeners = bind_listeners(settings, count).await?;
     if settings.fresh {
         delete_state(settings, dir).await?;
@@ -144,7 +144,7 @@ async fn deploy_and_report(
         Some((definition, warnings)) => {
             warnings.iter().for_each(|warning| print_line(&format!("Warning  {warning}")));
             let put = dev_app::put(masters, &definition);
-            let put = match own_user() {
+            let put = match current_user() {
                 Some(user) => as_user(user, put).await,
                 None => put.await,
             };
@@ -181,7 +181,7 @@ async fn delete_state(settings: &DevSettings, dir: &DevDir) -> Result<(), ExitEr
     dir.delete_state()
 }
 
-/// For `--http` and `--cluster` of one master.
+/// The `--http` and `--cluster` listeners of one master.
 type Listeners = (Bound, Bound);
 
 async fn bind_listeners(settings: &DevSettings, count: u8) -> Result<Vec<Listeners>, ExitError> {
@@ -207,7 +207,7 @@ async fn start_masters(
 ) -> Result<Vec<RunningMaster>, ExitError> {
     let cluster_addresses: Vec<String> =
         listeners.iter().map(|(_, cluster)| cluster.address.to_string()).collect();
-    let user = own_user();
+    let user = current_user();
     let mut running = Vec::new();
     for (n, (http, cluster)) in listeners.into_iter().enumerate() {
         let data_dir = dev_dir::master_dir(&settings.data_dir, n + 1);
@@ -241,7 +241,7 @@ async fn start_masters(
 }
 
 /// Name of the user who runs this process.
-fn own_user() -> Option<Arc<str>> {
+fn current_user() -> Option<Arc<str>> {
     let output = std::process::Command::new("id").arg("-un").output().ok()?;
     let name = String::from_utf8(output.stdout).ok()?;
     Some(name.trim()).filter(|name| !name.is_empty()).map(Arc::from)
@@ -269,7 +269,7 @@ impl DevReady {
     fn set(&self, masters: &[RunningMaster], agents: &[DevAgent]) {
         let stores = masters.iter().map(|master| Arc::clone(&master.store)).collect();
         let views = agents.iter().map(|agent| Arc::clone(&agent.running.view)).collect();
-        // Called once.
+        // This cannot fail, because `set` is called only once.
         let _ = self.0.set((stores, views));
     }
 }

@@ -104,7 +104,7 @@ fn unreserved(
     Ok(totals)
 }
 
-/// The `n`th of `count` equal shares of `ports`. If `ports` is a single range, each share is one, too.
+/// The `n`th of `count` equal shares of `ports`. If `ports` is contiguous, so is each share.
 fn nth_share(ports: &PortRanges, n: u16, count: u16) -> PortRanges {
     let total = ports.iter().count();
     let start_of = |n: u16| total * usize::from(n) / usize::from(count.max(1));

@@ -162,8 +162,8 @@ impl DevDir {
         }
     }
 
-    /// Creates the directories of masters. The next start derives the number of masters from the highest one, which
-    /// is therefore created first, in case the process is killed in between.
+    /// Creates the directories of masters. The next start derives the number of masters from the highest-numbered
+    /// directory, so that one is created first in case the process is killed in between.
     pub(super) fn create_master_dirs(&self, count: u8) -> Result<(), ExitError> {
         for n in (1..=count).rev() {
             let dir = master_dir(&self.path, usize::from(n));

@@ -20,7 +20,7 @@ use crate::store::{StateStore, View};
 /// Maximum number of apps that get a line each.
 const REPORTED_APPS_MAX: usize = 4;
 
-/// Failures of each version of an app that are printed.
+/// Maximum number of failures that are printed for each version of an app.
 const REPORTED_FAILURES_MAX: u32 = 3;
 
 /// Longest wait for the first tasks of all apps together.
@@ -29,7 +29,7 @@ const RUNNING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a running task to listen on its port.
 const LISTENING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longest wait for the service port of an app that listens. An app without health checks takes longer.
+/// Longest wait for the proxy to serve the service port once the app listens. An app without health checks takes longer.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -154,7 +154,7 @@ impl AppStatus {
         let failure = state.apps.get(app).and_then(|row| row.last_failure.as_ref());
         let has_failed = |since: SpecVersion| failure.is_some_and(|failure| failure.version >= since);
         match state.current(app) {
-            // An app on every agent has 0 instances until the first agent registers.
+            // An app that runs on every agent has 0 instances until the first agent registers.
             Some(app_version) if app_version.spec.instances == 0 && !app_version.spec.is_on_every_agent() => {
                 Self::ScaledToZero
             }
@@ -216,7 +216,7 @@ async fn app_report(cluster: &DevCluster<'_>, app: &AppId) -> String {
     }
 }
 
-/// Prefers the service port, which leads to all instances.
+/// Describes where an app answers. Prefers the service port, which balances requests over all instances.
 async fn served_address(proxy: &ProxyClient, port: &FirstPort) -> String {
     let FirstPort { address, service_port } = port;
     let served = async {

@@ -35,12 +35,12 @@ pub struct MasterConfig {
     pub liveness: LivenessLimits,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
     pub strategy: Strategy,
-    /// How long clients may remember addresses from DNS.
+    /// How long clients may cache addresses from DNS.
     pub dns_ttl: Duration,
-    /// Runtime for Raft; `None` is the caller's.
+    /// Runtime for Raft; `None` uses the caller's runtime.
     pub raft_runtime: Option<Handle>,
     pub credentials: Option<Arc<api::Credentials>>,
-    /// User of requests without credentials, for the history.
+    /// The user that the event history records for requests without credentials.
     pub default_user: Option<Arc<str>>,
     pub ready: Arc<dyn api::Readiness>,
 }

@@ -32,16 +32,16 @@ use crate::telemetry;
 pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
     match command {
         Command::Master(settings) => {
-            start_server(&settings.log)?;
+            init_server_process(&settings.log)?;
             let (main, raft) = (main_runtime()?, raft_runtime()?);
             run_then_exit(main, run_master(settings, &raft, stop))
         }
         Command::Agent(settings) => {
-            start_server(&settings.log)?;
+            init_server_process(&settings.log)?;
             run_then_exit(main_runtime()?, run_agent(settings, stop))
         }
         Command::Dev(settings) => {
-            start_server(&settings.log)?;
+            init_server_process(&settings.log)?;
             let (main, raft) = (main_runtime()?, raft_runtime()?);
             run_then_exit(main, dev::run(settings, &raft, stop))
         }
@@ -80,7 +80,10 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::SecretAgent { cluster_secret_file } => secrets::agent(&cluster_secret_file),
         Command::Shim { dir } => std::process::exit(crate::agent::shim::main(&dir)),
         Command::Proxy(flags) => {
-            start_server(&LogSettings { filter: "info".to_owned(), format: telemetry::LogFormat::Text })?;
+            init_server_process(&LogSettings {
+                filter: "info".to_owned(),
+                format: telemetry::LogFormat::Text,
+            })?;
             proxy::run(&flags.socket, flags.listen, stop.requested()).map_err(ExitError::from)
         }
         Command::Hello { port } => crate::hello::serve(port).map_err(|error| {
@@ -95,7 +98,7 @@ fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitEr
     cli::MasterClient::new(master.url, authorization, master.ca_file.as_deref())
 }
 
-fn start_server(log: &LogSettings) -> Result<(), ExitError> {
+fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
     open_files::raise_limit();
     telemetry::start_tracing(&log.filter, log.format).map_err(|why| ExitError::new(exit_code::USAGE, why))
 }
@@ -326,7 +329,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     Ok(())
 }
 
-/// The address of this machine from which it reaches the masters, unless `--hostname` is an address.
+/// Returns `--hostname` if it is an IP address, otherwise the local address from which this machine reaches the masters.
 async fn own_address(settings: &settings::AgentSettings) -> Option<IpAddr> {
     if let Some(address) = settings.hostname.as_ref().and_then(|name| name.parse().ok()) {
         return Some(address);
@@ -343,8 +346,8 @@ async fn own_address(settings: &settings::AgentSettings) -> Option<IpAddr> {
     env::blocking(find).await
 }
 
-/// Address on which Docker publishes ports: all, unless the whole cluster is on loopback. There, agents can have addresses
-/// of their own, such as `--hostname 127.0.0.2`.
+/// Address on which Docker publishes ports: all interfaces, unless all masters are on loopback. In that case, each agent
+/// can have its own loopback address, such as `--hostname 127.0.0.2`.
 fn publish_on(settings: &settings::AgentSettings) -> IpAddr {
     if !settings.masters.iter().all(Address::is_loopback) {
         return IpAddr::V4(Ipv4Addr::UNSPECIFIED);

@@ -96,7 +96,7 @@ pub(super) async fn connect(options: &RuntimeOptions<'_>) -> Result<Runtimes, Ex
 
 enum Containers {
     Available(Arc<dyn TaskDriver>),
-    /// Holds the reason.
+    /// Contains the reason why Docker is unavailable.
     Unavailable(String),
     /// Disabled by `--runtime process`.
     Disabled,
@@ -143,7 +143,7 @@ fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
     }
 }
 
-/// `first`, then the name servers of this machine, which containers need for other names.
+/// Returns `first`, followed by this machine's name servers, which resolve all other names. Empty without `first`.
 fn name_servers(first: Option<IpAddr>) -> Vec<IpAddr> {
     let Some(first) = first else { return Vec::new() };
     // With systemd-resolved, /etc/resolv.conf lists only a local stub; the other file lists the upstream servers.
@@ -153,7 +153,7 @@ fn name_servers(first: Option<IpAddr>) -> Vec<IpAddr> {
     std::iter::once(first).chain(others).take(NAME_SERVERS_MAX).collect()
 }
 
-/// Without loopback addresses, which containers cannot reach.
+/// Parses a resolv.conf file. Omits loopback addresses, which containers cannot reach.
 fn parse_name_servers(text: &str) -> Vec<IpAddr> {
     let addresses =
         text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.trim().parse().ok());

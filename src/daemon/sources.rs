@@ -21,7 +21,7 @@ pub fn state_metrics(store: &Arc<dyn StateStore>, samples: &mut Samples) {
     samples.set_count(&metrics::TERM, &[], leadership.term);
     samples.set_count(&metrics::APPLIED_INDEX, &[], view.index);
     samples.set_count(&metrics::APPS, &[], count(view.apps.len()));
-    samples.set_count(&metrics::GROUPS, &[], count(groups(&view)));
+    samples.set_count(&metrics::GROUPS, &[], count(count_groups(&view)));
     samples.set_count(&metrics::DEPLOYMENTS, &[], count(view.deployments.len()));
     task_metrics(&view, samples);
     resource_metrics(&view, samples);
@@ -75,8 +75,8 @@ fn add(sums: &mut [f64; 5], resources: &Resources) {
     }
 }
 
-/// Counts groups without the root.
-fn groups(view: &ClusterState) -> usize {
+/// Counts the groups, excluding the root group.
+fn count_groups(view: &ClusterState) -> usize {
     let mut groups = BTreeSet::new();
     for row in view.apps.values() {
         let mut path = row.id.parent();
@@ -91,8 +91,8 @@ fn groups(view: &ClusterState) -> usize {
 /// Every status that [`agent_status`] and [`drain_status`] return. All are reported, also those without agents.
 const AGENT_STATUSES: [&str; 6] = ["ready", "silent", "disconnected", "unreachable", "draining", "drained"];
 
-/// Counts agents by status. Only the leader reports it. A drain takes precedence, so that no alert about unreachable
-/// agents fires during maintenance.
+/// Counts agents by status. Only the leader reports it. The drain status takes precedence, so that no alert about
+/// unreachable agents fires during maintenance.
 pub fn agent_metrics(store: &Arc<dyn StateStore>, eligibility: &AgentEligibility, samples: &mut Samples) {
     if !store.leadership().borrow().is_leader {
         return;

@@ -10,8 +10,8 @@ use crate::state::{ClusterState, InstanceRow, TaskRow};
 /// Keeps messages far below the maximum frame size.
 const ASSIGNMENTS_PER_MESSAGE_MAX: usize = 256;
 
-/// Maximum bytes of variables and files in a message, not counting its last assignment.
-const VALUES_PER_MESSAGE_MAX: usize = 4 << 20;
+/// Maximum size of the environment variables and files in a message, not counting its last assignment.
+const VALUE_BYTES_PER_MESSAGE_MAX: usize = 4 << 20;
 
 /// What was last sent for each instance on an agent.
 pub(super) type SentAssignments = BTreeMap<InstanceId, SentAssignment>;
@@ -25,9 +25,9 @@ pub(super) enum DesiredState {
     Stop,
 }
 
-/// `None` leaves the task as it is.
+/// Returns `None` if the task should be neither started nor stopped.
 fn desired_state(row: &InstanceRow, task: &TaskRow) -> Option<DesiredState> {
-    // A task that drains stops later, with `StopDrained`.
+    // A draining task is stopped later, by the `StopDrained` command.
     if task.stop.is_some() || (row.goal == Goal::Decommissioned && task.drain.is_none()) {
         return Some(DesiredState::Stop);
     }
@@ -95,13 +95,13 @@ fn changed_assignment(
     Some(assignment)
 }
 
-/// At least one message, which may be empty.
+/// Always returns at least one message, which may be empty.
 pub(super) fn split_into_messages(assignments: Vec<Assignment>) -> Vec<Vec<Assignment>> {
     let mut messages = vec![Vec::new()];
     let mut bytes = 0;
     for assignment in assignments {
         let is_full = |message: &Vec<_>| {
-            message.len() >= ASSIGNMENTS_PER_MESSAGE_MAX || bytes >= VALUES_PER_MESSAGE_MAX
+            message.len() >= ASSIGNMENTS_PER_MESSAGE_MAX || bytes >= VALUE_BYTES_PER_MESSAGE_MAX
         };
         if messages.last().is_some_and(is_full) {
             messages.push(Vec::new());
@@ -122,8 +122,8 @@ fn stop(task: &TaskRow) -> Assignment {
     Assignment::Stop { task: task.id.clone(), reason }
 }
 
-/// Final statuses for tasks that are on the agent according to the state, but missing in its registration. Omits tasks that
-/// were never reported and should still run: they are assigned again.
+/// Returns terminal statuses for tasks that the state places on the agent, but that its registration does not list.
+/// Omits tasks that were never reported and should still run: they are assigned again.
 pub(super) fn missing_tasks(
     agent: &AgentId,
     state: &ClusterState,
@@ -156,18 +156,18 @@ pub(super) struct UnneededTasks<'a> {
 }
 
 impl UnneededTasks<'_> {
-    pub(super) fn stop_registered(&self, reported: &[TaskReport]) -> Vec<Assignment> {
+    pub(super) fn stop_reported(&self, reported: &[TaskReport]) -> Vec<Assignment> {
         let live = reported.iter().filter(|report| !report.status.state.is_terminal());
         live.filter_map(|report| self.stop(&report.task)).collect()
     }
 
-    /// Ignores tasks of other clusters, whose agents are unknown.
+    /// Ignores tasks whose agent is unknown, since they belong to another cluster.
     pub(super) fn stop_orphaned(&self, orphans: &[OrphanedTask]) -> Vec<Assignment> {
         let own = orphans.iter().filter(|orphan| self.state.agents.contains(&orphan.agent));
         own.filter_map(|orphan| self.stop(&orphan.task)).collect()
     }
 
-    /// Instances that do not exist any more, so that their volumes can be deleted.
+    /// Returns those of `instances` that no longer exist, so that their volumes can be deleted.
     pub(super) fn removed_instances(&self, mut instances: Vec<InstanceId>) -> Vec<InstanceId> {
         instances.retain(|instance| !self.is_outdated && !self.state.instances.contains(instance));
         instances

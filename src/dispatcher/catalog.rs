@@ -1,4 +1,4 @@
-//! Notifies of changes of the service catalog, and sends it to agents that answer DNS queries.
+//! Keeps the service catalog up to date, and sends it to agents that answer DNS queries.
 
 use std::sync::Arc;
 
@@ -55,14 +55,14 @@ impl SentCatalog {
         Self { is_needed, catalog, changed_at, sent: None }
     }
 
-    /// Notifies at once, and then of changes.
+    /// Returns a receiver that is notified immediately, and then whenever the catalog changes.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         let mut changes = self.changed_at.clone();
         changes.mark_changed();
         changes
     }
 
-    /// The next messages for the agent. They include everything up to `view`, and thus what earlier leaders have sent.
+    /// Returns the messages that update the agent's copy to `view`, which includes all that earlier leaders sent.
     pub(super) fn next_messages(&mut self, view: &View, fence: Fence) -> Vec<CatalogChanges> {
         let catalog = self.catalog.at(view);
         let fence = Fence { index: catalog.index(), ..fence };

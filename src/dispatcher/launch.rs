@@ -1,4 +1,4 @@
-//! Builds the launch of a task from the cluster state.
+//! Builds the [`TaskLaunch`] of a task from the cluster state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow)
     Some(TaskLaunch { containers, secrets, resources, ..launch })
 }
 
-/// Leaves out the environment and the resources. `ports` are the host ports.
+/// Builds a launch with an empty environment and no resources. `ports` are the host ports.
 pub(super) fn launch(
     state: &ClusterState,
     row: &InstanceRow,
@@ -46,7 +46,7 @@ pub(super) fn launch(
         volumes: process_volumes(spec),
         agent_volumes: agent_volumes(state, spec)?,
         mounts: Vec::new(),
-        // As in Mesos, a DOCKER container has the user of its image.
+        // As in Mesos, a DOCKER container runs as the user of its image.
         user: spec.user.clone().filter(|_| spec.docker_image().is_none()),
         resources: Resources::default(),
         limits: spec.limits,
@@ -60,7 +60,8 @@ pub(super) fn launch(
     })
 }
 
-/// The latest change of a key for which an instance gets SIGHUP. 0 if its app restarts instances instead.
+/// Log index up to which the instance must have reloaded its keys; the task gets SIGHUP when it increases.
+/// 0 if the app restarts its instances on key changes instead.
 pub(super) fn reload_index(state: &ClusterState, row: &InstanceRow) -> u64 {
     let app_version = state.app_version_of(row);
     let app_version = app_version.filter(|app_version| {
@@ -93,7 +94,7 @@ fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolum
         .collect()
 }
 
-/// Environment variables with the files of their secrets.
+/// Maps each environment variable whose value is a secret to the file of that secret.
 fn secrets(spec: &RunSpec) -> BTreeMap<String, String> {
     let source =
         |(variable, name): (&String, &String)| Some((variable.clone(), spec.secrets.get(name)?.clone()));

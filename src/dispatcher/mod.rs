@@ -81,12 +81,13 @@ impl Dispatcher {
         Arc::clone(&self.proxies)
     }
 
-    /// The service catalog, also while this master does not lead.
+    /// The service catalog. It is also available while this master is not the leader.
     pub fn catalog(&self) -> Arc<SharedCatalog> {
         Arc::clone(&self.catalog)
     }
 
-    /// Serves one connection of an agent until it is closed or `shutdown`. Requires [`Dispatcher::start`].
+    /// Serves one connection of an agent until it is closed or `shutdown` is cancelled.
+    /// [`Dispatcher::start`] must have been called.
     pub async fn serve(self: Arc<Self>, connection: Connection, shutdown: CancellationToken) {
         session::run(&self, connection, shutdown).await;
     }

@@ -16,7 +16,7 @@ pub(super) fn containers(
     task: &TaskRow,
     pod: &RunSpec,
 ) -> Option<Vec<PodContainer>> {
-    let (mut ports, mut checks_before) = (task.ports.as_slice(), 0);
+    let (mut ports, mut next_check_index) = (task.ports.as_slice(), 0);
     let endpoints = endpoints(pod, &task.ports);
     let container = |(name, spec): (&str, RunSpec)| {
         let (own, others) = ports.split_at_checked(spec.port_demands().len()).unwrap_or((ports, &[]));
@@ -33,8 +33,8 @@ pub(super) fn containers(
             ..launch(state, row, task, &spec, own)?
         };
         for check in &mut launch.health_checks {
-            check.index = checks_before;
-            checks_before += 1;
+            check.index = next_check_index;
+            next_check_index += 1;
         }
         share_volumes(&mut launch);
         Some(PodContainer { name: name.to_owned(), launch })
@@ -54,7 +54,7 @@ fn share_volumes(launch: &mut TaskLaunch) {
     }));
 }
 
-/// Variables of the definition override all others.
+/// Variables from the pod definition override all others.
 fn environment(
     state: &ClusterState,
     row: &InstanceRow,
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!([web.launch.ports.clone(), admin.launch.ports.clone()].concat(), launch.ports);
         assert_eq!(admin.launch.ports[0].host, 31_500);
         assert_eq!((web.launch.resources.cpus.thousandths(), web.launch.resources.ports.count()), (500, 1));
-        // The same check, with its position in the pod.
+        // The container and the pod list the same check, and its index counts across the pod.
         let check = &admin.launch.health_checks[0];
         assert_eq!((check.index, check.host_port), (1, Some(31_500)));
         assert_eq!(launch.health_checks[1].host_port, Some(31_500));

@@ -26,9 +26,9 @@ pub struct Proxies {
 #[derive(Default)]
 struct Reports {
     proxies: BTreeMap<AgentId, Proxy>,
-    /// Index that each awaited proxy has applied, lowest first.
+    /// State index that each proxy with [`Proxy::is_awaited`] has applied, lowest first.
     applied: BTreeSet<(u64, AgentId)>,
-    /// Number of awaited proxies with open requests to a task that left their table.
+    /// For each task that was removed from routing tables, the number of awaited proxies with open requests to it.
     busy: BTreeMap<TaskId, usize>,
     /// The agents table as it was when `Proxy::is_awaited` was last updated.
     agents: Table<AgentId, AgentRow>,
@@ -38,7 +38,7 @@ struct Reports {
 struct Proxy {
     /// Whether a draining instance must wait for this proxy before it stops. True while the proxy's agent is reachable.
     is_awaited: bool,
-    /// State index of its table; 0 before the first report.
+    /// State index of the routing table that the proxy has applied; 0 before the first report.
     applied: u64,
     busy: Vec<TaskId>,
     closed_ports: Vec<ClosedPort>,
@@ -88,13 +88,13 @@ impl Proxies {
         reports.applied.first().map_or(u64::MAX, |(index, _)| *index)
     }
 
-    /// Whether a proxy has open requests to a task that left its table. Ignores proxies of agents that were unreachable
-    /// at the last call of [`Proxies::applied_index`].
+    /// Whether a proxy has open requests to a task that was removed from its table. Ignores proxies of agents that
+    /// were unreachable at the last call of [`Proxies::applied_index`].
     pub fn is_busy(&self, task: &TaskId) -> bool {
         self.lock().busy.contains_key(task)
     }
 
-    /// Reachable agents whose proxies have not applied the table of a state index.
+    /// Reachable agents whose proxies have not yet applied the routing table of state index `index`.
     pub fn agents_behind(&self, view: &ClusterState, index: u64) -> Vec<AgentId> {
         let mut reports = self.lock();
         reports.update_awaited(&view.agents);
@@ -140,9 +140,9 @@ impl Reports {
         let previous = std::mem::replace(&mut self.agents, agents.clone());
         let is_awaited = |row: &AgentRow| row.has_reachable_proxy();
         for change in agents.changes_since(&previous) {
-            let now = change.after.is_some_and(|row| is_awaited(row));
-            if now != change.before.is_some_and(|row| is_awaited(row)) {
-                self.update(change.key, |proxy| proxy.is_awaited = now);
+            let is_awaited_now = change.after.is_some_and(|row| is_awaited(row));
+            if is_awaited_now != change.before.is_some_and(|row| is_awaited(row)) {
+                self.update(change.key, |proxy| proxy.is_awaited = is_awaited_now);
             }
         }
     }

@@ -31,7 +31,7 @@ struct QueuedCommand {
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// Index of the log entry.
+/// On success, the index of the log entry that contains the command.
 pub(super) type Outcome = Result<u64, ProposeError>;
 
 /// The report of an agent that is being recorded, with the status updates to acknowledge afterwards.
@@ -98,10 +98,10 @@ impl RecorderTask {
     /// Adds queued commands of the same term until the batch is full.
     fn batch_with(&mut self, first: QueuedCommand) -> Vec<QueuedCommand> {
         let term = first.term;
-        let mut size = size_of(&first.command);
+        let mut size = status_count(&first.command);
         let mut batch = vec![first];
         while let Ok(next) = self.queue.try_recv() {
-            size += size_of(&next.command);
+            size += status_count(&next.command);
             if next.term != term || size > ENTRY_STATUSES_MAX {
                 self.leftover = Some(next);
                 break;
@@ -112,7 +112,7 @@ impl RecorderTask {
     }
 }
 
-fn size_of(command: &Command) -> usize {
+fn status_count(command: &Command) -> usize {
     match command {
         Command::RecordStatuses { statuses, .. } => statuses.len().max(1),
         _ => 1,
@@ -154,7 +154,7 @@ mod tests {
     }
 
     /// Queues one command per term. Returns the outcomes and the number of log entries.
-    async fn recorded(terms: impl Iterator<Item = u64>) -> (Vec<Outcome>, u64) {
+    async fn record_all(terms: impl Iterator<Item = u64>) -> (Vec<Outcome>, u64) {
         let store = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
         let (recorder, task) = new();
         let mut requests = JoinSet::new();
@@ -177,17 +177,17 @@ mod tests {
 
     #[tokio::test]
     async fn batches_queued_commands_into_one_entry() {
-        let (outcomes, entries) = recorded((0..1_000).map(|_| 1)).await;
+        let (outcomes, entries) = record_all((0..1_000).map(|_| 1)).await;
         assert!(outcomes.iter().all(|outcome| *outcome == Ok(1)), "{outcomes:?}");
         assert_eq!(entries, 1);
     }
 
     #[tokio::test]
     async fn limits_batches_by_size_and_term() {
-        let (outcomes, entries) = recorded((0..3_000).map(|_| 1)).await;
+        let (outcomes, entries) = record_all((0..3_000).map(|_| 1)).await;
         assert!(outcomes.iter().all(Result::is_ok));
         assert_eq!(entries, 2);
-        let (outcomes, entries) = recorded([1, 2, 1].into_iter()).await;
+        let (outcomes, entries) = record_all([1, 2, 1].into_iter()).await;
         assert_eq!(outcomes, [Ok(1), Err(ProposeError::TermEnded), Ok(2)]);
         assert_eq!(entries, 2);
     }

@@ -18,7 +18,7 @@ pub(super) enum RegistrationDecision {
     Unchanged,
     /// Admitted once this command is recorded.
     Record(Command),
-    /// Holds the reason.
+    /// Refused for the given reason.
     Refused(String),
 }
 
@@ -26,7 +26,7 @@ pub(super) enum RegistrationDecision {
 pub(super) struct ContactTimes {
     /// Connection of the recorded agent with the same id.
     pub(super) status: ConnectionStatus,
-    /// When the first agent registered in this term. Earlier contacts of the agent are unknown.
+    /// When the first agent registered in this term. This master knows nothing about contacts before that time.
     pub(super) listening_since: Instant,
 }
 

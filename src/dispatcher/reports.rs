@@ -22,7 +22,7 @@ impl PendingReport {
             Self::Conditions(conditions) => {
                 state.agents.get(agent).is_none_or(|row| row.conditions != *conditions)
             }
-            // When many tasks fail together, the state keeps only some of the failures.
+            // When many tasks fail together, the state keeps only some failures; the others need no evidence.
             Self::Evidence(task, _) => state.deployment_lacking_evidence(agent, task).is_some(),
         }
     }

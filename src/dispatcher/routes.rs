@@ -44,7 +44,7 @@ pub(super) async fn publish(
         applied.borrow_and_update();
         let term =
             Some(leadership.borrow_and_update().clone()).filter(|now| now.is_leader).map(|now| now.term);
-        // After reading the term, so that the state contains everything that earlier leaders have sent.
+        // Read after the term, so that the snapshot contains everything that earlier leaders have sent.
         let view = store.snapshot();
         let current = if view.has_proxies() { View::clone(&view) } else { View::default() };
         let is_changed = table.update(&previous, &current);
@@ -107,7 +107,7 @@ impl SentRoutes {
     }
 }
 
-/// Splits changes into messages; at least one, which acknowledges the index of the fence.
+/// Splits changes into messages. Returns at least one, so that the proxy learns the index of the fence.
 fn messages(fence: &Fence, is_full: bool, changes: RouteChanges) -> Vec<Routes> {
     let mut messages =
         vec![Routes { fence: fence.clone(), full: is_full, services: Vec::new(), removed: changes.removed }];

@@ -76,7 +76,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 connection,
                 has_unsent: false,
                 last_contact: Instant::now(),
-                recorded_at: None,
+                incarnation_checked_at: None,
                 term,
                 sent_assignments: SentAssignments::new(),
                 published_routes: routes.subscribe(),
@@ -147,7 +147,7 @@ async fn admit_session(
     let protocol = register.protocol.min(PROTOCOL_VERSION);
     connection.send(&FromMaster::Welcome { protocol, fence, heartbeat_millis }).await?;
     tracing::info!(%agent, hostname = register.agent.hostname, "agent registered");
-    // The state's copy of the id: both then share memory, and comparing them is cheap.
+    // Use the state's copy of the id, so that both share memory and comparing them is cheap.
     let agent = view.agents.key(agent).unwrap_or(agent);
     Ok(Some(AdmittedSession { entry: sessions.open(agent), term: leadership.term }))
 }
@@ -175,7 +175,7 @@ struct Session {
     has_unsent: bool,
     last_contact: Instant,
     /// Index of the latest state that was found to contain `incarnation`.
-    recorded_at: Option<u64>,
+    incarnation_checked_at: Option<u64>,
     term: u64,
     sent_assignments: SentAssignments,
     published_routes: watch::Receiver<PublishedRoutes>,
@@ -185,8 +185,8 @@ struct Session {
     proxies: Arc<Proxies>,
     /// Reports of the agent that are not yet recorded.
     pending: VecDeque<PendingReport>,
-    /// The leader has lost contact with its quorum, and sends nothing to agents until it is back. It keeps the connection,
-    /// since thousands of reconnecting agents would slow it down further.
+    /// The leader has lost contact with its quorum, and sends nothing to agents until contact is restored. It keeps
+    /// the connection, since thousands of reconnecting agents would slow it down further.
     is_suspended: bool,
     /// Acknowledgements to send after a suspension.
     unsent_acks: Vec<UpdateId>,
@@ -291,7 +291,7 @@ impl Session {
         let view = self.store.snapshot();
         let lost = missing_tasks(&self.agent, &view, &register.tasks, view.now);
         let messages = if lost.is_empty() { VecDeque::new() } else { self.record_lost_tasks(lost).await? };
-        let _ = self.entry.changes.take(); // Covered by the comparison of all instances.
+        let _ = self.entry.changes.take(); // All instances are compared below.
         let view = self.store.snapshot();
         let seen = register.seen.as_ref().filter(|seen| seen.epoch == view.epoch);
         self.is_outdated = seen.is_some_and(|seen| seen.index > view.index);
@@ -301,13 +301,13 @@ impl Session {
                 "the cluster was restored from an old backup; tasks that it does not know keep running for now"
             );
         }
-        let mut assignments = self.unneeded_tasks(&view).stop_registered(&register.tasks);
+        let mut assignments = self.unneeded_tasks(&view).stop_reported(&register.tasks);
         assignments.extend(changed_assignments(&self.agent, &view, &mut self.sent_assignments));
         self.assign(&view, assignments, true).await?;
         Ok(messages)
     }
 
-    /// Receives heartbeats meanwhile, since a commit may take a while. Returns all messages that it receives.
+    /// Keeps reading from the connection, since a commit may take a while. Returns the messages received meanwhile.
     async fn record_lost_tasks(
         &mut self,
         statuses: Vec<(TaskId, TaskStatus)>,
@@ -338,19 +338,19 @@ impl Session {
         UnneededTasks { agent: &self.agent, state: view, is_outdated: self.is_outdated }
     }
 
-    /// Sends assignments that were computed from `view`. `are_all`: they include every task of the agent. A list that needs
-    /// several messages is sent as changes.
+    /// Sends assignments that were computed from `view`. `is_complete` means that they include every task of the agent.
+    /// A complete list that needs several messages is sent as incremental changes.
     async fn assign(
         &mut self,
         view: &View,
         assignments: Vec<Assignment>,
-        are_all: bool,
+        is_complete: bool,
     ) -> Result<(), ClosedBy> {
-        if assignments.is_empty() && !are_all {
+        if assignments.is_empty() && !is_complete {
             return Ok(());
         }
         let messages = split_into_messages(assignments);
-        let full = are_all && messages.len() == 1;
+        let full = is_complete && messages.len() == 1;
         for tasks in messages {
             let fence = self.fence(view)?;
             self.send(&FromMaster::Assign { fence, full, tasks }).await?;
@@ -364,21 +364,21 @@ impl Session {
             let leadership = self.leadership.borrow();
             leadership.is_leader && leadership.term == self.term
         };
-        if !is_leader || !self.is_recorded(view) {
+        if !is_leader || !self.is_current_incarnation(view) {
             return Err(ClosedBy::Master);
         }
         fence(view, self.term).ok_or(ClosedBy::Master)
     }
 
     /// Whether the state has this incarnation of the agent. The result is cached until any agent registers.
-    fn is_recorded(&mut self, view: &View) -> bool {
-        let is_known = |at: u64| at <= view.index && view.agents_unchanged_since(at);
-        if !self.recorded_at.is_some_and(is_known) {
+    fn is_current_incarnation(&mut self, view: &View) -> bool {
+        let is_still_valid = |at: u64| at <= view.index && view.agents_unchanged_since(at);
+        if !self.incarnation_checked_at.is_some_and(is_still_valid) {
             let row = view.agents.get(&self.agent);
-            let is_recorded = row.is_some_and(|row| row.info.incarnation == self.incarnation);
-            self.recorded_at = is_recorded.then_some(view.index);
+            let is_current = row.is_some_and(|row| row.info.incarnation == self.incarnation);
+            self.incarnation_checked_at = is_current.then_some(view.index);
         }
-        self.recorded_at.is_some()
+        self.incarnation_checked_at.is_some()
     }
 
     /// Buffers a message, which is sent by the next [`Session::flush`].
@@ -496,7 +496,7 @@ impl Session {
                 self.pending.push_back(PendingReport::Conditions(conditions));
                 Ok(())
             }
-            FromAgent::OrphanedTasks { .. } if self.is_suspended => Ok(()), // The agent repeats them.
+            FromAgent::OrphanedTasks { .. } if self.is_suspended => Ok(()), // The agent reports them again.
             FromAgent::OrphanedTasks { tasks } => {
                 let view = self.store.snapshot();
                 let assignments = self.unneeded_tasks(&view).stop_orphaned(&tasks);

@@ -28,7 +28,7 @@ pub enum ConnectionStatus {
 /// What [`Sessions`] and the session of an agent share.
 #[derive(Clone)]
 pub(super) struct SessionEntry {
-    /// Number of the connection. Distinguishes it from earlier ones.
+    /// Sequence number that distinguishes this connection from earlier ones of the same agent.
     pub(super) generation: u64,
     status: Arc<SharedStatus>,
     pub(super) changes: Arc<ChangeSignal>,
@@ -184,14 +184,14 @@ impl Sessions {
         entry
     }
 
-    /// `by_peer`: the agent's side closed the connection. Otherwise the agent counts as silent.
-    pub(super) fn close(&self, agent: &AgentId, generation: u64, by_peer: bool) {
+    /// `closed_by_agent` means that the agent's side closed the connection. Otherwise the agent counts as silent.
+    pub(super) fn close(&self, agent: &AgentId, generation: u64, closed_by_agent: bool) {
         let entries = self.lock();
         let Some(entry) = entries.get(agent).filter(|entry| entry.generation == generation) else {
             return;
         };
         let ConnectionStatus::Connected { last_heard } = entry.status.get() else { return };
-        if by_peer {
+        if closed_by_agent {
             entry.status.set(ConnectionStatus::Closed { since: Instant::now(), last_heard });
         }
         drop(entries);

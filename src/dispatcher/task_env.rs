@@ -39,7 +39,7 @@ pub(super) fn environment(
     env
 }
 
-/// Always has a fraction: `0.1`, `128.0`.
+/// Formats an amount with at least one decimal place: `0.1`, `128.0`.
 pub(super) fn decimal(amount: Scalar) -> String {
     let text = amount.to_string();
     if text.contains('.') { text } else { format!("{text}.0") }

@@ -55,7 +55,7 @@ fn task(n: u128) -> TaskId {
     TaskId::of(&instance(n), 1)
 }
 
-/// Remembers the agent's connection status at each proposal.
+/// A store that records the agent's connection status at each proposal.
 struct StatusRecorder {
     store: Arc<InMemoryStore>,
     sessions: OnceLock<Arc<Sessions>>,
@@ -486,20 +486,22 @@ async fn records_agent_conditions_only_on_change() {
     assigned(&mut connection).await;
     let recorded = || rig.store.snapshot().agents.get(&AgentId::new("a1")).unwrap().conditions.clone();
     let index = rig.store.snapshot().index;
-    let why =
+    let disk_pressure =
         |text: &str| AgentConditions { disk_pressure: Some(text.to_owned()), ..AgentConditions::default() };
-    for conditions in [AgentConditions::default(), why("full"), why("full"), AgentConditions::default()] {
+    for conditions in
+        [AgentConditions::default(), disk_pressure("full"), disk_pressure("full"), AgentConditions::default()]
+    {
         connection.send(&FromAgent::Conditions { conditions }).await.unwrap();
     }
-    connection.send(&FromAgent::Conditions { conditions: why("full again") }).await.unwrap();
+    connection.send(&FromAgent::Conditions { conditions: disk_pressure("full again") }).await.unwrap();
     let mut applied = rig.store.applied_index();
-    let is_recorded = applied.wait_for(|_| recorded() == why("full again"));
+    let is_recorded = applied.wait_for(|_| recorded() == disk_pressure("full again"));
     timeout(DEADLINE, is_recorded).await.unwrap().unwrap();
     assert_eq!(rig.store.snapshot().index, index + 3, "unchanged conditions were recorded");
-    connection.send(&FromAgent::Conditions { conditions: why("two\nlines") }).await.unwrap();
+    connection.send(&FromAgent::Conditions { conditions: disk_pressure("two\nlines") }).await.unwrap();
     let ended = timeout(DEADLINE, connection.receive::<FromMaster>()).await.unwrap();
     assert!(!matches!(ended, Ok(Some(_))), "{ended:?}");
-    assert_eq!(recorded(), why("full again"));
+    assert_eq!(recorded(), disk_pressure("full again"));
 }
 
 #[tokio::test]

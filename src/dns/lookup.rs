@@ -14,7 +14,7 @@ use crate::env;
 use crate::protocol::{AppEndpoints, DATACENTER, InstanceEndpoint, MasterAddress};
 
 pub(super) enum Answer {
-    /// Records for the question, and addresses of the names in them.
+    /// `additionals` contains the addresses of the names that `answers` refer to.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
@@ -37,8 +37,8 @@ pub(super) struct Question<'a> {
     pub(super) ttl: u32,
 }
 
-/// What a name leads to.
-enum Found {
+/// What a name resolves to.
+enum Resolved {
     Endpoints(Vec<(IpAddr, u16)>),
     Addresses(Vec<IpAddr>),
     /// A host name, for a CNAME record.
@@ -59,22 +59,24 @@ impl Question<'_> {
         let (found, priority) = match labels.as_slice() {
             [rest @ .., DATACENTER, "consul"] | [rest @ .., "consul"] => (self.find_in_consul(rest), 1),
             [rest @ .., "mesos"] => (self.find_in_mesos(rest), 0),
-            [.., "arpa"] => return self.find_name(),
+            [.., "arpa"] => return self.reverse_lookup(),
             _ => return Answer::OtherZone,
         };
         match found {
-            Found::Endpoints(endpoints) if endpoints.is_empty() => Answer::NoSuchName,
-            Found::Endpoints(endpoints) if self.kind == RecordType::SRV => self.services(endpoints, priority),
-            Found::Endpoints(endpoints) => {
+            Resolved::Endpoints(endpoints) if endpoints.is_empty() => Answer::NoSuchName,
+            Resolved::Endpoints(endpoints) if self.kind == RecordType::SRV => {
+                self.srv_records(endpoints, priority)
+            }
+            Resolved::Endpoints(endpoints) => {
                 self.addresses(endpoints.into_iter().map(|(address, _)| address).collect())
             }
-            Found::Addresses(addresses) if addresses.is_empty() => Answer::NoSuchName,
-            Found::Addresses(addresses) => self.addresses(addresses),
-            Found::Alias(host) => match Name::from_ascii(host + ".") {
+            Resolved::Addresses(addresses) if addresses.is_empty() => Answer::NoSuchName,
+            Resolved::Addresses(addresses) => self.addresses(addresses),
+            Resolved::Alias(host) => match Name::from_ascii(host + ".") {
                 Ok(host) => Answer::records(vec![self.record(RData::CNAME(CNAME(host)))]),
                 Err(_) => Answer::NoSuchName,
             },
-            Found::Zone => match self.kind {
+            Resolved::Zone => match self.kind {
                 RecordType::SOA => Answer::records(self.start_of_authority().into_iter().collect()),
                 RecordType::NS => match zone_name("ns", self.name) {
                     Some(server) => Answer::records(vec![self.record(RData::NS(NS(server)))]),
@@ -82,14 +84,14 @@ impl Question<'_> {
                 },
                 _ => Answer::NoRecords,
             },
-            Found::Nothing => Answer::NoSuchName,
+            Resolved::Nothing => Answer::NoSuchName,
         }
     }
 
     /// `labels` is the name without zone and datacenter.
-    fn find_in_consul(&self, labels: &[&str]) -> Found {
+    fn find_in_consul(&self, labels: &[&str]) -> Resolved {
         match labels {
-            [] => Found::Zone,
+            [] => Resolved::Zone,
             ["ns"] | ["consul", "service"] => self.masters(),
             [name, "service"] => self.service(name, None),
             [service, tag, "service"] if service.starts_with('_') && tag.starts_with('_') => {
@@ -101,49 +103,49 @@ impl Question<'_> {
             }
             [name @ .., "node"] if !name.is_empty() => {
                 let name = name.join(".");
-                Found::Addresses(
+                Resolved::Addresses(
                     self.catalog.nodes_with_name(&name).filter_map(|node| node.address).collect(),
                 )
             }
-            [address, "addr"] => Found::Addresses(decode_address(address).into_iter().collect()),
-            _ => Found::Nothing,
+            [address, "addr"] => Resolved::Addresses(decode_address(address).into_iter().collect()),
+            _ => Resolved::Nothing,
         }
     }
 
-    /// `_web._tcp`. Any word other than `_tcp` is a tag, as in Consul.
-    fn service_by_rfc_2782(&self, service: &str, tag: &str) -> Found {
+    /// Resolves a name such as `_web._tcp`. A second label other than `_tcp` is a tag, as in Consul.
+    fn service_by_rfc_2782(&self, service: &str, tag: &str) -> Resolved {
         let tag = tag.trim_start_matches('_');
         self.service(service.trim_start_matches('_'), Some(tag).filter(|tag| *tag != "tcp"))
     }
 
-    fn service(&self, name: &str, tag: Option<&str>) -> Found {
+    fn service(&self, name: &str, tag: Option<&str>) -> Resolved {
         let endpoints = self.catalog.service(name).filter(|endpoint| {
             let has_tag = |tag: &str| endpoint.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
             endpoint.instance.status.is_passing() && tag.is_none_or(has_tag)
         });
-        Found::Endpoints(
+        Resolved::Endpoints(
             endpoints.filter_map(|endpoint| Some((endpoint.instance.address?, endpoint.port))).collect(),
         )
     }
 
     /// `labels` is the name without zone.
-    fn find_in_mesos(&self, labels: &[&str]) -> Found {
+    fn find_in_mesos(&self, labels: &[&str]) -> Resolved {
         match labels {
-            [] => Found::Zone,
+            [] => Resolved::Zone,
             ["leader" | "marathon"] => leader(self.catalog.masters()),
             ["master" | "ns"] => self.masters(),
-            ["slave"] => Found::Addresses(self.catalog.nodes().filter_map(|node| node.address).collect()),
-            [address, "addr"] => Found::Addresses(decode_address(address).into_iter().collect()),
+            ["slave"] => Resolved::Addresses(self.catalog.nodes().filter_map(|node| node.address).collect()),
+            [address, "addr"] => Resolved::Addresses(decode_address(address).into_iter().collect()),
             [task, "marathon"] => {
-                Found::Addresses(self.instances(task).filter_map(|instance| instance.address).collect())
+                Resolved::Addresses(self.instances(task).filter_map(|instance| instance.address).collect())
             }
             [task, "marathon", "slave"] => {
                 let node = |instance: &InstanceEndpoint| self.catalog.node(&instance.agent)?.address;
-                Found::Addresses(self.instances(task).filter_map(node).collect())
+                Resolved::Addresses(self.instances(task).filter_map(node).collect())
             }
             [task, protocol, "marathon"] => self.ports(task, protocol, None),
             [port, task, protocol, "marathon"] => self.ports(task, protocol, Some(port)),
-            _ => Found::Nothing,
+            _ => Resolved::Nothing,
         }
     }
 
@@ -155,14 +157,14 @@ impl Question<'_> {
         self.apps(name).flat_map(|app| &app.groups).flat_map(|group| &group.instances)
     }
 
-    /// `_web-shop._tcp`: all ports of an app, or only the port named `port`.
-    fn ports(&self, task: &str, protocol: &str, port: Option<&str>) -> Found {
+    /// Resolves a name such as `_web-shop._tcp` to all ports of an app, or only to the port named `port`.
+    fn ports(&self, task: &str, protocol: &str, port: Option<&str>) -> Resolved {
         let port = port.map(|port| port.strip_prefix('_'));
         let (Some(task), is_udp) = (task.strip_prefix('_'), protocol == "_udp") else {
-            return Found::Nothing;
+            return Resolved::Nothing;
         };
         if port == Some(None) || !matches!(protocol, "_tcp" | "_udp") {
-            return Found::Nothing;
+            return Resolved::Nothing;
         }
         let is_wanted = |named: &NamedPort| {
             let other = if is_udp { PortProtocol::Tcp } else { PortProtocol::Udp };
@@ -177,18 +179,18 @@ impl Question<'_> {
                 endpoints.extend(ports.filter_map(|(_, port)| Some((instance.address?, *port))));
             }
         }
-        Found::Endpoints(endpoints)
+        Resolved::Endpoints(endpoints)
     }
 
-    fn masters(&self) -> Found {
+    fn masters(&self) -> Resolved {
         let masters = self.catalog.masters();
         let endpoints: Vec<(IpAddr, u16)> =
             masters.iter().filter_map(|master| Some((master.host.parse().ok()?, master.http_port))).collect();
-        if endpoints.is_empty() { leader(masters) } else { Found::Endpoints(endpoints) }
+        if endpoints.is_empty() { leader(masters) } else { Resolved::Endpoints(endpoints) }
     }
 
     /// Answers a reverse (PTR) query with the name of the node that has the address.
-    fn find_name(&self) -> Answer {
+    fn reverse_lookup(&self) -> Answer {
         let Ok(network) = self.name.parse_arpa_name() else { return Answer::OtherZone };
         let is_single = network.prefix_len() == network.max_prefix_len();
         let node = self.catalog.nodes_with_address(network.addr()).next().filter(|_| is_single);
@@ -221,7 +223,7 @@ impl Question<'_> {
     }
 
     /// SRV records, whose targets are names that contain the address.
-    fn services(&self, endpoints: Vec<(IpAddr, u16)>, priority: u16) -> Answer {
+    fn srv_records(&self, endpoints: Vec<(IpAddr, u16)>, priority: u16) -> Answer {
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         let mut named = BTreeSet::new();
         for (address, port) in choose(endpoints, self.answers_max) {
@@ -236,7 +238,7 @@ impl Question<'_> {
         Answer::Records { answers, additionals }
     }
 
-    /// The SOA record of the zone. Resolvers use its values for the time that they remember a missing name.
+    /// The SOA record of the zone. It tells resolvers how long to cache negative answers.
     pub(super) fn start_of_authority(&self) -> Option<Record> {
         let (server, contact) = (zone_name("ns", self.name)?, zone_name("hostmaster", self.name)?);
         let serial = u32::try_from(self.catalog.changed_at() % (1 << 32)).unwrap_or_default();
@@ -252,17 +254,17 @@ impl Answer {
     }
 }
 
-fn leader(masters: &[MasterAddress]) -> Found {
+fn leader(masters: &[MasterAddress]) -> Resolved {
     match masters.first() {
-        None => Found::Nothing,
+        None => Resolved::Nothing,
         Some(leader) => match leader.host.parse() {
-            Ok(address) => Found::Endpoints(vec![(address, leader.http_port)]),
-            Err(_) => Found::Alias(leader.host.clone()),
+            Ok(address) => Resolved::Endpoints(vec![(address, leader.http_port)]),
+            Err(_) => Resolved::Alias(leader.host.clone()),
         },
     }
 }
 
-/// `host` in the zone of `name`, with the datacenter if the zone is Consul's.
+/// Appends the zone of `name` to `host`. In Consul's zone, `.addr` names also get the datacenter.
 fn zone_name(host: &str, name: &Name) -> Option<Name> {
     let zone = std::str::from_utf8(name.iter().next_back()?).ok()?.to_ascii_lowercase();
     if !matches!(zone.as_str(), "consul" | "mesos") {

@@ -30,7 +30,7 @@ const UDP_QUERY_BYTES_MAX: usize = 2048;
 /// Longest query over TCP.
 const TCP_QUERY_BYTES_MAX: u16 = 4096;
 
-/// Open TCP connections. Further ones wait.
+/// Maximum number of open TCP connections. Further ones wait until one closes.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Longest pause between two queries of a TCP connection, and longest time to read one or to send its response.
@@ -48,7 +48,7 @@ pub type CatalogSource = Arc<dyn Fn() -> Arc<Catalog> + Send + Sync>;
 pub struct DnsServer {
     udp: UdpSocket,
     tcp: TcpListener,
-    /// Time in seconds for which clients may remember answers.
+    /// Time in seconds for which clients may cache answers.
     ttl: u32,
 }
 
@@ -77,8 +77,7 @@ impl DnsServer {
     /// Answers queries until `shutdown`.
     pub async fn run(self, catalog: CatalogSource, shutdown: CancellationToken) {
         let server = Arc::new(RunningServer { server: self, catalog });
-        let answering =
-            (0..UDP_TASKS).map(|_| env::spawn(Arc::clone(&server).answer_packets(shutdown.clone())));
+        let answering = (0..UDP_TASKS).map(|_| env::spawn(Arc::clone(&server).serve_udp(shutdown.clone())));
         let answering: Vec<_> = answering.collect();
         server.accept(&shutdown).await;
         futures_util::future::join_all(answering).await;
@@ -86,15 +85,15 @@ impl DnsServer {
 }
 
 impl RunningServer {
-    /// Returns `None` for messages without an answer.
+    /// Returns `None` if the message gets no response.
     fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let catalog = (self.catalog)();
-        // A bug in the decoder must not end the server.
+        // A bug in the decoder must not crash the server.
         let answer = || respond(&catalog, message, transport, self.server.ttl);
         catch_unwind(AssertUnwindSafe(answer)).ok().flatten()
     }
 
-    async fn answer_packets(self: Arc<Self>, shutdown: CancellationToken) {
+    async fn serve_udp(self: Arc<Self>, shutdown: CancellationToken) {
         let mut buffer = vec![0; UDP_QUERY_BYTES_MAX];
         loop {
             let received = tokio::select! {
@@ -133,12 +132,12 @@ impl RunningServer {
             env::spawn(async move {
                 let _slot = slot;
                 // Clients close connections at any time.
-                let _ = shutdown.run_until_cancelled(server.answer_stream(stream)).await;
+                let _ = shutdown.run_until_cancelled(server.serve_tcp_connection(stream)).await;
             });
         }
     }
 
-    async fn answer_stream(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve_tcp_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let query = timeout(TCP_TIMEOUT, read_query(&mut stream)).await??;
             let Some(response) = self.respond(&query, Transport::Tcp) else { return Ok(()) };

@@ -9,14 +9,14 @@ use crate::endpoints::Catalog;
 /// Largest response over UDP. Source: DNS Flag Day 2020; larger packets may be fragmented and lost.
 const UDP_BYTES_MAX: u16 = 1232;
 
-/// Largest response over UDP to clients that name no size. Source: RFC 1035, 2.3.4.
+/// Largest response over UDP to clients that advertise no EDNS size. Source: RFC 1035, 2.3.4.
 const UDP_BYTES_DEFAULT: u16 = 512;
 
 /// Size of the smallest answer: an address with a compressed name.
 const ANSWER_BYTES_MIN: usize = 16;
 
-/// Bytes of a header, and position and value of the flag for a truncated response.
 const HEADER_BYTES: usize = 12;
+/// Byte offset and bit mask of the header flag that marks a truncated response.
 const TRUNCATION: (usize, u8) = (2, 0x02);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ fn answer(question: &Question<'_>, response: &mut Message) -> ResponseCode {
     }
 }
 
-/// Leaves out records that do not fit into `size`, and marks the response as truncated then.
+/// If records do not fit into `size` bytes, omits them and marks the response as truncated.
 fn encode(response: &Message, size: u16) -> Option<Vec<u8>> {
     let mut buffer = Vec::with_capacity(usize::from(UDP_BYTES_DEFAULT));
     let mut encoder = BinEncoder::new(&mut buffer);

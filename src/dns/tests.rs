@@ -158,7 +158,7 @@ fn marks_truncated_answers_and_returns_all_over_tcp() {
 }
 
 #[test]
-fn missing_names_are_remembered_no_longer_than_addresses() {
+fn uses_same_ttl_for_negative_and_positive_answers() {
     let catalog = catalog(&[shop()]);
     for ttl in [0, 5] {
         let ask = |name: &str| {

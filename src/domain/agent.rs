@@ -11,7 +11,7 @@ use super::{AgentId, Timestamp};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {
     pub id: AgentId,
-    /// Tasks get it as `HOST`, and clients connect to it.
+    /// Clients connect to this name. Tasks get it in the `HOST` variable.
     pub hostname: String,
     /// Address of the agent's HTTP server.
     #[serde(default)]
@@ -19,7 +19,7 @@ pub struct AgentInfo {
     /// Address of the machine, if known. Tasks on the host's network use this address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_address: Option<String>,
-    /// Resources for tasks, used or free.
+    /// All resources for tasks, whether used or free.
     pub totals: Resources,
     #[serde(default, skip_serializing_if = "Reserved::is_empty")]
     pub reserved: Reserved,

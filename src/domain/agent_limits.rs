@@ -1,7 +1,7 @@
 //! Validates what agents report.
 //!
-//! The agent checks when it starts. Masters check again, because they cannot trust agents and keep the data in
-//! memory.
+//! An agent validates its own data when it starts. Masters validate it again, because they cannot trust agents and
+//! keep the data in memory.
 
 use super::AgentInfo;
 use super::agent_conditions::{AgentConditions, CONDITION_CHARS_MAX};
@@ -19,7 +19,7 @@ pub const ROLES_MAX: usize = 64;
 pub const NAME_BYTES_MAX: usize = 256;
 
 impl AgentInfo {
-    /// Why the report is invalid, if it is, such as `has an empty hostname`. Callers put `agent` in front.
+    /// Returns an error message, such as `has an empty hostname`, if this is invalid. Callers prefix it with `agent`.
     pub fn validation_error(&self) -> Option<String> {
         if self.hostname.is_empty() {
             return Some("has an empty hostname; give it --hostname".to_owned());
@@ -88,13 +88,13 @@ fn amounts_error(resources: &Resources) -> Option<String> {
         .or_else(|| resources.ports.validation_error(RANGES_MAX))
 }
 
-/// Why reported ports of other processes are invalid, if they are.
+/// Returns an error message if the ports that an agent reports as used by other processes are invalid.
 pub fn held_ports_error(held: &PortRanges) -> Option<String> {
     held.validation_error(HELD_RANGES_MAX)
         .map(|validation_error| format!("reports invalid ports of other processes: it {validation_error}"))
 }
 
-/// Why the conditions that an agent reports are invalid, if they are.
+/// Returns an error message if the conditions that an agent reports are invalid.
 pub fn conditions_error(conditions: &AgentConditions) -> Option<String> {
     let is_bad = |text: &&String| {
         text.is_empty() || text.chars().count() > CONDITION_CHARS_MAX || text.contains(char::is_control)
@@ -107,7 +107,7 @@ pub fn conditions_error(conditions: &AgentConditions) -> Option<String> {
     })
 }
 
-/// Why attributes are invalid, if they are.
+/// Returns an error message if the attributes are invalid.
 pub fn attributes_error(attributes: &Attributes) -> Option<String> {
     if attributes.len() > ATTRIBUTES_MAX {
         let count = attributes.len();

@@ -19,10 +19,10 @@ pub struct Artifact {
     pub dest_path: Option<String>,
 }
 
-/// How the URI of an artifact may begin, besides a plain path.
+/// Allowed URI schemes of artifacts. An absolute path is allowed too.
 pub const ARTIFACT_SCHEMES: [&str; 3] = ["http://", "https://", "file://"];
 
-/// Endings of archives. Source: Marathon's conversion of `uris`.
+/// File extensions of archives. Source: Marathon's conversion of `uris`.
 const ARCHIVES: [&str; 9] =
     [".tar", ".tar.gz", ".tar.bz2", ".tar.xz", ".gz", ".tgz", ".tbz2", ".txz", ".zip"];
 

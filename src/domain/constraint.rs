@@ -45,7 +45,7 @@ pub fn is_hostname(field: &str) -> bool {
     attribute_name_of(field) == HOSTNAME
 }
 
-/// The name that constraints on `attribute` refer to, if it is not the agent's attribute of that name.
+/// If a constraint on `attribute` reads something other than the agent's attribute of that name, returns what it reads.
 pub fn shadowed_by(attribute: &str) -> Option<&str> {
     let resolved = attribute_name_of(attribute);
     (resolved != attribute || resolved == HOSTNAME).then_some(resolved)

@@ -52,15 +52,15 @@ pub struct Volume {
     /// Size in MiB of a directory that outlives the instance's tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub persistent: Option<Scalar>,
-    /// Name of the secret that the file contains.
+    /// If set, the volume is a file that contains the secret with this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Key whose value the file contains.
+    /// If set, the volume is a file that contains the value of this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kv: Option<FileKey>,
 }
 
-/// A key whose value is the content of a file.
+/// A key of the key/value store whose value a task gets as a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileKey {
     pub key: String,
@@ -109,7 +109,7 @@ impl PortProtocol {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortDefinition {
-    /// Service port, and with [`super::RunSpec::require_ports`] also the host port. 0 is assigned
+    /// Service port, and with [`super::RunSpec::require_ports`] also the host port. If 0, a port is assigned
     /// automatically.
     pub port: u16,
     pub transport: PortProtocol,
@@ -123,9 +123,9 @@ pub struct PortDefinition {
 pub struct PortMapping {
     /// 0 means the same as the host port.
     pub container_port: u16,
-    /// `None` publishes no port, 0 any free port.
+    /// `None` does not publish the port; 0 publishes it on any free host port.
     pub host_port: Option<u16>,
-    /// 0 is assigned automatically.
+    /// If 0, a port is assigned automatically.
     pub service_port: u16,
     pub transport: PortProtocol,
     /// Unique within the app.

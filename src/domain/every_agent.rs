@@ -42,7 +42,7 @@ pub(super) fn violations(spec: &RunSpec) -> Vec<Violation> {
         let message = "cannot be combined with persistent volumes; use a volume with a hostPath";
         violations.push(Violation::new("/placement/everyAgent", message));
     }
-    for (at, constraint) in spec.constraints.iter().enumerate().filter(|(_, it)| counts_instances(it)) {
+    for (at, constraint) in spec.constraints.iter().enumerate().filter(|(_, it)| limits_instance_count(it)) {
         let message = format!(
             "{constraint} limits the number of instances, which contradicts placement.everyAgent; \
              use IS, LIKE, UNLIKE, or CLUSTER with a value"
@@ -52,7 +52,7 @@ pub(super) fn violations(spec: &RunSpec) -> Vec<Violation> {
     violations
 }
 
-fn counts_instances(constraint: &Constraint) -> bool {
+fn limits_instance_count(constraint: &Constraint) -> bool {
     match constraint.operator {
         Operator::Unique | Operator::GroupBy | Operator::MaxPer => true,
         Operator::Cluster => constraint.operand.as_deref().unwrap_or_default().is_empty(),

@@ -1,14 +1,14 @@
-//! What explains a failed task, besides its exit status.
+//! Diagnostics about a failed task, in addition to its exit status.
 
 use serde::{Deserialize, Serialize};
 
-/// Output lines that are kept.
+/// Maximum number of output lines that are kept.
 pub const OUTPUT_LINES_MAX: u32 = 100;
-/// Output bytes that are kept.
+/// Maximum number of output bytes that are kept.
 pub const OUTPUT_BYTES_MAX: usize = 16 << 10;
-/// Bytes that are kept of each response to a health check.
+/// Maximum number of bytes that are kept of each response to a health check.
 pub const RESPONSE_BYTES_MAX: usize = 512;
-/// Health checks whose response is kept.
+/// Maximum number of health checks whose response is kept.
 const RESPONSES_MAX: usize = 8;
 
 /// Never contains the task's environment.
@@ -21,7 +21,7 @@ pub struct Evidence {
     pub responses: Vec<FailedResponse>,
 }
 
-/// Beginning of the response body.
+/// The response to a failed health check, with the beginning of its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailedResponse {
@@ -31,7 +31,8 @@ pub struct FailedResponse {
 }
 
 impl Evidence {
-    /// Shortens the arguments to the limits. `output` must have at most [`OUTPUT_LINES_MAX`] lines.
+    /// Truncates the output and the list of responses to their limits.
+    /// `output` must have at most [`OUTPUT_LINES_MAX`] lines.
     pub fn new(output: &[u8], mut responses: Vec<FailedResponse>) -> Self {
         responses.truncate(RESPONSES_MAX);
         let text = String::from_utf8_lossy(output);
@@ -46,7 +47,7 @@ impl Evidence {
 
     /// Whether the output and the responses are within their size limits.
     pub fn is_within_limits(&self) -> bool {
-        // An invalid byte becomes a character of three bytes.
+        // Each byte that is not valid UTF-8 becomes a replacement character of three bytes.
         let is_short = |response: &FailedResponse| response.body.len() <= 3 * RESPONSE_BYTES_MAX;
         self.output.len() <= OUTPUT_BYTES_MAX
             && self.responses.len() <= RESPONSES_MAX

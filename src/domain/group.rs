@@ -9,7 +9,7 @@ use super::{AppId, RunSpec};
 /// Path of the group that contains all others.
 pub const ROOT_GROUP: &str = "/";
 
-/// What a group has besides its apps and subgroups.
+/// Properties of a group other than its apps and subgroups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupSettings {

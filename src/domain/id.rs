@@ -133,7 +133,7 @@ pub const APP_ID_BYTES_MAX: usize = 160;
 /// Leaves room for the id of a run, because [`AppId::of_run`] contains both.
 pub const JOB_ID_BYTES_MAX: usize = APP_ID_BYTES_MAX - RUN_ID_BYTES - "//".len();
 
-/// `yyyyMMddHHmmss` and [`RUN_ID_SUFFIX_CHARS`].
+/// Length of a run id: `yyyyMMddHHmmss`, followed by [`RUN_ID_SUFFIX_CHARS`] random characters.
 const RUN_ID_BYTES: usize = 14 + RUN_ID_SUFFIX_CHARS;
 
 const RUN_ID_SUFFIX_CHARS: usize = 5;
@@ -141,7 +141,7 @@ const RUN_ID_SUFFIX_CHARS: usize = 5;
 /// Segments that an id must not end with.
 const RESERVED_ENDS: [&str; 5] = ["restart", "tasks", "versions", ".", ".."];
 
-/// Finds apps in a table by their path.
+/// Allows looking up apps in a table by their path.
 impl Borrow<str> for AppId {
     fn borrow(&self) -> &str {
         &self.0
@@ -195,7 +195,8 @@ impl AppId {
         self.0.trim_start_matches('/').replace('/', "_")
     }
 
-    /// The owner of the instances of a run. Ids of runs have a capital letter, so no app has the same id.
+    /// The app id under which the instances of a job run are stored. Run ids contain a capital letter, so it cannot
+    /// collide with the id of a real app.
     pub fn of_run(job: &JobId, run: &RunId) -> Self {
         Self(format!("{}{run}", Self::run_prefix(job)).into())
     }
@@ -281,7 +282,7 @@ impl InstanceId {
         Self(format!("{}{INSTANCE_MARK}", app.joined_with_underscores()).into())
     }
 
-    /// The UUID with which [`Self::new_id`] returns this id for `app`, if there is one.
+    /// The inverse of [`Self::new_id`]: returns the UUID, or `None` if this is not an instance id of `app`.
     pub fn uuid(&self, app: &AppId) -> Option<uuid::Uuid> {
         let (prefix, text) = self.0.split_at_checked(self.0.len().checked_sub(UUID_CHARS)?)?;
         let name = prefix.strip_suffix(INSTANCE_MARK)?;
@@ -337,7 +338,7 @@ impl TaskId {
         self.pod().unwrap_or_else(|| self.clone())
     }
 
-    /// The task before this one of the same instance.
+    /// The previous attempt of the same instance.
     pub fn previous(&self) -> Option<Self> {
         let (instance, attempt) = self.parts()?;
         Some(Self::new(format!("{instance}{ATTEMPT_MARK}{}", attempt.checked_sub(1).filter(|it| *it > 0)?)))
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn owner_of_run_is_never_an_app() {
+    fn app_id_of_job_run_never_collides_with_an_app() {
         let job = JobId::parse("shop.db.backup").unwrap();
         let at = Timestamp::parse("2026-01-05T13:12:59.735Z").unwrap();
         let run = RunId::at(at, 0);

@@ -1,4 +1,4 @@
-//! Jobs: commands that run once, or at scheduled times, and end.
+//! Jobs: commands that run to completion, once or on a schedule.
 
 use std::time::Duration;
 

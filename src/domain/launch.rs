@@ -26,12 +26,12 @@ pub struct TaskLaunch {
     /// The complete environment.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Variables whose values are secrets, with the files of the secrets.
+    /// Maps each environment variable whose value is a secret to the file of that secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fetch: Vec<Artifact>,
-    /// Host directories to which a plain process gets links in its sandbox.
+    /// Host directories that are linked into the sandbox of a plain process.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
     /// Volumes that are not directories of the host.
@@ -57,7 +57,7 @@ pub struct TaskLaunch {
     /// Time that the task must run before it is ready, if it has no health checks.
     #[serde(default = "default_min_ready")]
     pub min_ready: Duration,
-    /// The task gets SIGHUP when the leader sends a greater number.
+    /// The task gets SIGHUP when the leader sends a greater value, after a key that the app uses has changed.
     #[serde(default)]
     pub reload_index: u64,
     /// The containers of a pod. Empty for an app.
@@ -114,7 +114,7 @@ impl TaskLaunch {
                 && self.agent_volumes.is_empty())
     }
 
-    /// The container of this pod that defines a health check.
+    /// The container of this pod that defines the health check with this index.
     pub fn container_of_check(&self, index: u32) -> Option<&PodContainer> {
         let defines = |container: &&PodContainer| {
             container.launch.health_checks.iter().any(|check| check.index == index)
@@ -137,13 +137,13 @@ pub enum VolumeSource {
     Persistent,
     /// The file of a secret.
     Secret(String),
-    /// A directory that the containers of a pod share, deleted with it.
+    /// A directory that the containers of a pod share. It is deleted with the pod's task.
     Pod(String),
     /// A file with the value of a key.
     File(FileContent),
 }
 
-/// A file or directory of the agent that a container gets.
+/// A file or directory of the agent that is mounted into a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostMount {
     pub source: PathBuf,

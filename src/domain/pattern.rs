@@ -44,7 +44,7 @@ pub enum PatternError {
 
 impl Pattern {
     /// # Errors
-    /// [`PatternError`]; its text follows the pattern, as in `'(' is not a valid regular expression`.
+    /// [`PatternError`]. Its message is meant to follow the pattern, as in `'(' is not a valid regular expression`.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(PatternError::TooLarge);
@@ -60,13 +60,13 @@ impl Pattern {
     fn compile(text: &str) -> Result<Self, PatternError> {
         // Checked without the parentheses added below, which could make an invalid pattern valid.
         if let Err(error) = regex_syntax::parse(text) {
-            return Err(validation_error(&error.to_string()));
+            return Err(parse_error(&error.to_string()));
         }
         let mut builder = RegexBuilder::new(&format!(r"\A(?:{text})\z"));
         builder.size_limit(COMPILED_BYTES_MAX).dfa_size_limit(MATCHING_BYTES_MAX);
         builder.build().map(Self).map_err(|error| match error {
             regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
-            other => validation_error(&other.to_string()),
+            other => parse_error(&other.to_string()),
         })
     }
 
@@ -93,7 +93,7 @@ fn with_cache<T>(work: impl FnOnce(&mut PatternCache) -> T) -> T {
     work(&mut CACHE.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-fn validation_error(message: &str) -> PatternError {
+fn parse_error(message: &str) -> PatternError {
     if is_unsupported(message) { PatternError::LookAround } else { PatternError::Syntax }
 }
 

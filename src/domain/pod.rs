@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Container, ContainerKind, HealthCheck, PortDefinition, PortMapping, RunSpec, Scalar, Volume};
 
-/// What a pod has and an app does not.
+/// The parts of a definition that only pods have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PodSpec {
@@ -20,7 +20,8 @@ pub struct PodSpec {
 pub struct ContainerSpec {
     /// Unique within the pod.
     pub name: String,
-    /// The container as an app, without what it gets from the pod. Its ports are the host ports that it requires.
+    /// The container as an app definition, without the settings that it inherits from the pod. Its ports are the
+    /// host ports that it requires.
     pub spec: RunSpec,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<VolumeMount>,
@@ -97,7 +98,7 @@ impl RunSpec {
         }
     }
 
-    /// The containers of a pod, each as an app with everything that it gets from the pod.
+    /// The containers of a pod, each as an app definition that includes the settings inherited from the pod.
     pub fn containers(&self) -> impl Iterator<Item = (&str, Self)> {
         let pod = self.pod.iter();
         pod.flat_map(move |pod| {
@@ -128,7 +129,7 @@ impl RunSpec {
 }
 
 impl ContainerSpec {
-    /// The definition with the volumes that it mounts. Leaves out unknown ones.
+    /// The container's definition with the volumes that it mounts. Omits mounts of volumes that the pod lacks.
     pub(super) fn with_volumes(&self, pod: &PodSpec) -> RunSpec {
         let mounted = |mount: &VolumeMount| {
             pod.volumes.iter().find(|volume| volume.name == mount.volume).map(|volume| volume.mounted(mount))
@@ -154,7 +155,7 @@ impl ContainerSpec {
     }
 }
 
-/// All health checks, with the positions of their ports in the whole pod.
+/// The health checks of all containers, with port indexes that count across the whole pod.
 fn health_checks(pod: &PodSpec) -> Vec<HealthCheck> {
     let (mut checks, mut ports_before) = (Vec::new(), 0u32);
     for ContainerSpec { spec, .. } in &pod.containers {
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn gives_containers_what_the_pod_defines() {
+    fn containers_inherit_settings_of_pod() {
         let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::violation::Violations;
 use super::{AppId, Constraint, Operator, Pattern, Violation};
 
-/// Attribute preferences per app; the scheduler evaluates each for every agent.
+/// Maximum number of attribute preferences per app; the scheduler evaluates each for every agent.
 pub const PREFERENCES_MAX: usize = 16;
-/// Spread attributes per app.
+/// Maximum number of spread attributes per app.
 pub const SPREADS_MAX: usize = 4;
-/// Targets per spread.
+/// Maximum number of targets per spread.
 pub const TARGETS_MAX: usize = 64;
-/// Affinities per app.
+/// Maximum number of affinities per app.
 pub const AFFINITIES_MAX: usize = 16;
 /// Weights are between `-WEIGHT_MAX` and `WEIGHT_MAX`.
 pub const WEIGHT_MAX: i32 = 100;
@@ -108,7 +108,7 @@ pub struct Spread {
     pub attribute: String,
     /// 1 to 100.
     pub weight: i32,
-    /// Shares of values. If empty, all values get equal shares.
+    /// Desired share of the instances for each attribute value. If empty, all values get equal shares.
     #[serde(default)]
     pub targets: Vec<Target>,
 }

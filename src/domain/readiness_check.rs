@@ -51,7 +51,7 @@ impl RunSpec {
     }
 }
 
-/// Source of the rules: Marathon.
+/// Validates readiness checks by Marathon's rules.
 pub(super) fn violations(spec: &RunSpec) -> Vec<Violation> {
     let mut violations = Vec::new();
     if spec.readiness_checks.len() > 1 {

@@ -38,7 +38,7 @@ impl RunSpec {
         self.persistent_volumes().next().is_some()
     }
 
-    /// MiB of all persistent volumes of an instance.
+    /// Total size of the persistent volumes of an instance, in MiB.
     pub fn volume_size(&self) -> Scalar {
         self.persistent_volumes().filter_map(|volume| volume.persistent).fold(Scalar::ZERO, Scalar::plus)
     }

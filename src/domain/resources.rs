@@ -64,7 +64,7 @@ impl fmt::Display for Scalar {
 /// Maximum number of port ranges of an agent. More would slow down placements there.
 pub const RANGES_MAX: usize = 1_024;
 
-/// Maximum number of port ranges that other processes use on an agent: every second port.
+/// Maximum number of port ranges that other processes use on an agent. The worst case is every second port.
 pub const HELD_RANGES_MAX: usize = 32_768;
 
 /// Largest amount that an agent may report. Sums over all agents still fit into 64 bits.
@@ -90,8 +90,8 @@ impl PortRanges {
         Self(joined)
     }
 
-    /// Why received ranges are invalid, if they are. Ranges from [`PortRanges::new`] are always valid, except
-    /// for their number.
+    /// Returns an error message if deserialized ranges are invalid. Ranges from [`PortRanges::new`] are always valid,
+    /// unless there are too many.
     pub fn validation_error(&self, ranges_max: usize) -> Option<String> {
         if self.0.len() > ranges_max {
             return Some(format!("has {} ranges of ports, at most {ranges_max} are allowed", self.0.len()));
@@ -99,8 +99,8 @@ impl PortRanges {
         if let Some((from, to)) = self.0.iter().find(|(from, to)| from > to) {
             return Some(format!("has ports {from}-{to}, which end before they begin"));
         }
-        let shared = self.0.iter().zip(self.0.iter().skip(1)).find(|((_, end), (from, _))| from <= end);
-        shared.map(|((a, b), (c, d))| {
+        let overlapping = self.0.iter().zip(self.0.iter().skip(1)).find(|((_, end), (from, _))| from <= end);
+        overlapping.map(|((a, b), (c, d))| {
             format!("has ports {a}-{b} and {c}-{d}, which overlap or are out of order")
         })
     }
@@ -189,7 +189,7 @@ pub struct Resources {
     pub ports: PortRanges,
 }
 
-/// Resources with an amount, unlike ports.
+/// The scalar resources, that is, all except ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResourceKind {
     Cpus,

@@ -18,7 +18,7 @@ pub const ROLE_BYTES_MAX: usize = 128;
 /// Reserved resources by role. Never contains `*`.
 pub type Reserved = BTreeMap<String, Resources>;
 
-/// Why a role name is invalid, if it is. Source: Mesos, "Roles".
+/// Returns an error message if a role name is invalid. Source: Mesos, "Roles".
 pub fn role_error(name: &str) -> Option<&'static str> {
     if name.is_empty() {
         return Some("a role's name must not be empty");
@@ -91,11 +91,11 @@ pub struct ResourcePools {
 }
 
 impl ResourcePools {
-    /// For an agent with `totals`, of which `reserved` is reserved. Tasks use `used`, of which
+    /// Computes the pools of an agent with `totals`, of which `reserved` is reserved. Tasks use `used`, of which
     /// `reserved_part` came from reservations; other processes use the ports `held`.
     ///
     /// An agent may have restarted with fewer resources than its tasks use. What tasks use beyond their
-    /// role's reservation counts as unreserved, and what exceeds that reduces the other reservations in the
+    /// role's reservation counts as unreserved. Any remaining shortage reduces the other reservations in the
     /// order of their names. So nothing is offered twice.
     pub fn of(
         totals: &Resources,
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_reserved_resources_before_unreserved_ones() {
+    fn takes_reserved_resources_before_unreserved_ones() {
         let pools = ResourcePools { unreserved: cpus(4), reserved: by_role(&[("db", 2), ("ml", 1)]) };
         let accepted = |roles: &[&str]| AcceptedRoles::of(roles.iter().copied());
         assert_eq!(pools.split_reserved(&cpus(3), &accepted(&["*", "db"])), by_role(&[("db", 2)]));
@@ -312,7 +312,7 @@ mod tests {
     proptest! {
         /// The pools add up to the agent's free resources, and contain everything that is taken from them.
         #[test]
-        fn keeps_pool_totals_consistent_after_draws(
+        fn keeps_pool_totals_consistent_after_taking_resources(
             reserved in any_parts(), more in 0u64..9, used in any_parts(), plain in 0u64..9,
             need in 0u64..12, roles in proptest::collection::btree_set("[a-d*]", 0..4),
         ) {

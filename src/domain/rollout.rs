@@ -89,7 +89,8 @@ impl Traffic {
     }
 }
 
-/// Phases in order. An upgrade without a complete second set of instances begins with `Replacing`.
+/// The phases of an upgrade, in order. An upgrade that does not start a complete second set of instances begins
+/// with `Replacing`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RolloutPhase {
     /// New instances start. They get no requests yet.
@@ -120,7 +121,7 @@ pub struct Rollout {
     pub phase_since: Timestamp,
     /// When a new instance last became ready or an old one was asked to stop.
     pub progress_at: Timestamp,
-    /// How often new instances ended by their own fault.
+    /// Number of failures of new instances that the app itself caused.
     #[serde(default)]
     pub failures: u32,
     pub traffic: Traffic,

@@ -2,7 +2,7 @@
 
 use super::{HealthProtocol, PortProtocol, RunSpec};
 
-/// Apps with this label are served by marathon-lb, which listens on their service ports. `HAPROXY_{n}_GROUP` is the
+/// Apps with this label are served by marathon-lb, which listens on their service ports. `HAPROXY_{n}_GROUP` does the
 /// same for one port.
 const MARATHON_LB_LABEL: &str = "HAPROXY_GROUP";
 
@@ -11,7 +11,7 @@ pub struct RoutedPort {
     pub service_port: u16,
     /// Position in the host ports of a task.
     pub host_port_index: usize,
-    /// Whether requests are balanced, instead of connections.
+    /// Whether the proxy balances HTTP requests instead of TCP connections.
     pub is_http: bool,
 }
 
@@ -30,9 +30,9 @@ impl RunSpec {
         let mut routed: Vec<RoutedPort> = Vec::new();
         let on_host = ports.into_iter().enumerate().filter(|(_, (.., has_host_port))| *has_host_port);
         for (host_port_index, (index, (service_port, transport, _))) in on_host.enumerate() {
-            let is_known = routed.iter().any(|port| port.service_port == service_port);
+            let is_duplicate = routed.iter().any(|port| port.service_port == service_port);
             let is_external = self.labels.contains_key(&format!("HAPROXY_{index}_GROUP"));
-            if service_port != 0 && transport != PortProtocol::Udp && !is_known && !is_external {
+            if service_port != 0 && transport != PortProtocol::Udp && !is_duplicate && !is_external {
                 let is_http = self.is_http_port(index, service_port);
                 routed.push(RoutedPort { service_port, host_port_index, is_http });
             }
@@ -40,7 +40,7 @@ impl RunSpec {
         routed
     }
 
-    /// Labels that leave service ports to marathon-lb.
+    /// Names of the labels that assign service ports to marathon-lb.
     pub fn marathon_lb_labels(&self) -> impl Iterator<Item = &str> {
         self.labels.keys().map(String::as_str).filter(|name| {
             let index = name.strip_prefix("HAPROXY_").and_then(|rest| rest.strip_suffix("_GROUP"));

@@ -29,10 +29,10 @@ pub struct RunSpec {
     /// `None` means the agent's user.
     pub user: Option<String>,
     pub env: BTreeMap<String, String>,
-    /// Variables whose values are secrets, with the names of the secrets.
+    /// Maps each environment variable whose value is a secret to the name of that secret.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env_secrets: BTreeMap<String, String>,
-    /// Names of secrets, each with its file on the agents.
+    /// Maps the name of each secret to its file on the agents.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
     /// Variables whose values are in the key/value store.
@@ -86,7 +86,7 @@ pub struct RunSpec {
     pub pod: Option<PodSpec>,
 }
 
-/// A key whose value an environment variable gets.
+/// A key of the key/value store whose value a task gets in an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvKey {
     pub key: String,
@@ -158,6 +158,7 @@ impl RunSpec {
         self.placement.as_ref().and_then(|preferences| preferences.strategy).unwrap_or(cluster)
     }
 
+    /// The roles whose resources the app may use.
     /// Source: Marathon's `--accepted_resource_roles_default_behavior`, whose default is `any`.
     pub fn accepted(&self) -> AcceptedRoles {
         if self.accepted_resource_roles.is_empty() {
@@ -224,13 +225,13 @@ impl RunSpec {
         volumes.filter_map(|(at, volume)| Some((at, volume.kv.as_mut()?)))
     }
 
-    /// All keys whose values the app gets.
+    /// All keys of the key/value store that the app uses.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let variables = self.env_keys.values().map(|source| source.key.as_str());
         variables.chain(self.file_keys().map(|(_, file)| file.key.as_str()))
     }
 
-    /// Forgets the values of all keys, so that the app gets the current ones.
+    /// Clears the stored values of all keys, so that the app gets the current ones.
     pub fn reset_keys(&mut self) {
         self.env_keys.values_mut().for_each(|source| source.value = None);
         self.file_keys_mut().for_each(|(_, file)| file.index = None);

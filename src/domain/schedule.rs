@@ -1,7 +1,8 @@
 //! Schedules of jobs: cron expressions in a time zone.
 //!
 //! When clocks change, a scheduled time that does not exist is due at the first moment after the gap, and one that occurs
-//! twice is due at its first occurrence. A schedule with `*` as the hour follows real time instead.
+//! twice is due at its first occurrence. A schedule with `*` as the hour follows elapsed time instead: it is due in
+//! both occurrences of a repeated hour, and not at all in a skipped hour.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use super::{ConcurrencyPolicy, Timestamp};
 /// Longest cron expression.
 const EXPRESSION_BYTES_MAX: usize = 1024;
 
-/// Least time between two scheduled times.
+/// Minimum time between two scheduled times.
 const RESOLUTION: Duration = Duration::from_secs(60);
 
 /// Offsets from which to search for the next time. Later offsets are used if the cron library returns no future time.
-const SKIPPED_HOURS: [u64; 3] = [0, 1, 24];
+const SEARCH_OFFSET_HOURS: [u64; 3] = [0, 1, 24];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
@@ -78,7 +79,7 @@ impl Timetable {
 
     /// The first scheduled time after `at`. `None` if there is none.
     pub fn next_after(&self, at: Timestamp) -> Option<Timestamp> {
-        SKIPPED_HOURS.iter().find_map(|hours| {
+        SEARCH_OFFSET_HOURS.iter().find_map(|hours| {
             let from =
                 at.plus(Duration::from_secs(hours * 3600)).to_jiff().to_zoned_datetime(self.zone.clone());
             let next = self.cron.find_next_occurrence(&from, false).ok()?;
@@ -122,7 +123,7 @@ fn parse_cron(expression: &str) -> Result<Cron, String> {
     let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Optional);
     // Sloppy ranges are steps with only a start, such as `0/5`, which Metronome accepts.
     let parser = parser.sloppy_ranges(true).dom_and_dow(true).fixed_time_rule(rule).build();
-    // Without the zero, a sixth field would change the meaning of all others.
+    // Prepend the seconds. Otherwise the parser would read the first of six fields as seconds, not the last as the year.
     parser.parse(&format!("0 {}", fields.join(" "))).map_err(|error| error.to_string())
 }
 

@@ -59,7 +59,7 @@ struct Port<'a> {
     number: u16,
 }
 
-/// Settings of registrator without prefix, in lower case.
+/// Settings of registrator, by their name in lower case and without the prefix.
 type Settings = BTreeMap<String, String>;
 
 impl RunSpec {
@@ -126,8 +126,8 @@ impl RunSpec {
             .collect()
     }
 
-    /// Settings of one port, or with `None` of all ports. Only `name`, `tags` and `ignore` are read from the environment,
-    /// since other variables may hold secrets.
+    /// Settings of the port `number`, or the app-wide settings for `None`. Only `name`, `tags` and `ignore` are read
+    /// from the environment, since other variables may hold secrets.
     fn service_settings(&self, number: Option<u16>) -> Settings {
         let is_public = |name: &str| matches!(name, "name" | "tags" | "ignore");
         let setting = |(key, value): (&String, &String)| {
@@ -153,7 +153,7 @@ impl RunSpec {
     }
 }
 
-/// Parses the service names in a label, if it exists. An element that is `None` stands for the default name.
+/// Parses the service names in a label, if the label exists. An element that is `None` stands for the default name.
 fn names(label: Option<&String>) -> Option<Vec<Option<String>>> {
     let names = label?.split(',').map(str::trim);
     let names = names.filter(|name| *name != "false");
@@ -177,10 +177,10 @@ fn split_tags(text: &str) -> Vec<String> {
 
 fn meta(settings: &Settings) -> BTreeMap<String, String> {
     let is_valid = |(name, value): &(&String, &String)| {
-        let is_known =
+        let is_reserved =
             matches!(name.as_str(), "name" | "tags" | "ignore" | "id") || name.starts_with("check_");
         let characters = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        !is_known
+        !is_reserved
             && name.bytes().all(characters)
             && (1..=META_KEY_MAX).contains(&name.len())
             && value.len() <= META_VALUE_MAX

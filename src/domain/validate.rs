@@ -16,13 +16,13 @@ use super::{
     Pattern, RunSpec, Scalar, UnreachableStrategy, Violation,
 };
 
-/// Instances per app. Every master keeps all instances in memory.
+/// Maximum number of instances per app. Every master keeps all instances in memory.
 pub const INSTANCES_MAX: u32 = 100_000;
-/// Environment variables per app. The kernel limits environment and arguments to about 2 MiB in total.
+/// Maximum number of environment variables per app. The kernel limits environment and arguments to about 2 MiB.
 pub const ENV_ENTRIES_MAX: usize = 2048;
 pub const LABELS_MAX: usize = 1024;
 pub const ARGS_MAX: usize = 4096;
-/// Ports per app. Every instance uses that many ports of its agent.
+/// Maximum number of ports per app. Every instance uses that many ports of its agent.
 pub const PORTS_MAX: usize = 256;
 pub const HEALTH_CHECKS_MAX: usize = 32;
 pub const VOLUMES_MAX: usize = 128;
@@ -378,7 +378,7 @@ fn check_constraints(spec: &RunSpec, violations: &mut Violations) {
     }
 }
 
-/// Why a constraint is invalid, if it is.
+/// Returns an error message if the constraint is invalid.
 fn constraint_error(constraint: &Constraint) -> Option<String> {
     if constraint.field.is_empty() {
         return Some("illegal constraint specification".to_owned());

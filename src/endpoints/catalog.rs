@@ -28,7 +28,7 @@ pub struct Catalog {
     /// The leader first.
     masters: Vec<MasterAddress>,
     apps_by_service: Index<String, AppId>,
-    /// By the path of the app in reverse, as in mesos-dns: `web-shop` is `/shop/web`.
+    /// Keyed by the reversed path of the app, as in mesos-dns: `web-shop` is `/shop/web`.
     apps_by_reversed_path: Index<String, AppId>,
     nodes_by_name: Index<String, AgentId>,
     nodes_by_address: Index<IpAddr, AgentId>,
@@ -99,7 +99,7 @@ impl Catalog {
         self.is_known
     }
 
-    /// `masters` has the leader first.
+    /// The first element of `masters` must be the leader.
     pub fn set_masters(&mut self, masters: Vec<MasterAddress>) {
         if self.masters != masters {
             self.masters = masters;
@@ -163,7 +163,7 @@ impl Catalog {
         }
     }
 
-    /// What an agent needs to update its copy from `old`, or from nothing.
+    /// The changes that update an agent's copy from `old`. The full catalog if `old` is `None`.
     pub fn changes_since(&self, old: Option<&Self>, fence: Fence) -> CatalogChanges {
         let empty = Self::default();
         let before = old.unwrap_or(&empty);
@@ -214,7 +214,7 @@ impl Catalog {
         }
     }
 
-    /// Endpoints of a service, also those that receive no requests. Without ports to which clients cannot connect.
+    /// Endpoints of a service, including those that receive no requests. Omits ports to which clients cannot connect.
     pub fn service<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ServiceEndpoint<'a>> {
         let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
         apps.flat_map(|endpoints| endpoints.endpoints()).filter(move |endpoint| endpoint.service.name == name)
@@ -238,7 +238,7 @@ impl Catalog {
         self.apps.get(app).map(|endpoints| &**endpoints)
     }
 
-    /// Apps with this path, in reverse and joined with hyphens.
+    /// Apps whose path segments, reversed and joined with hyphens, equal `name`.
     pub fn apps_by_reversed_path(&self, name: &str) -> impl Iterator<Item = &AppEndpoints> {
         let apps = self.apps_by_reversed_path.get(name).iter();
         apps.filter_map(|app| self.app(app))
@@ -293,7 +293,7 @@ impl Catalog {
 }
 
 impl AppEndpoints {
-    /// Each instance with each of its ports in each service.
+    /// One endpoint for each combination of instance, port and service.
     pub fn endpoints(&self) -> impl Iterator<Item = ServiceEndpoint<'_>> {
         self.groups.iter().flat_map(move |group| {
             group.instances.iter().chain(&group.others).flat_map(move |instance| {
@@ -322,7 +322,7 @@ fn services(endpoints: &AppEndpoints) -> BTreeMap<String, BTreeSet<String>> {
     all
 }
 
-/// Whether two versions differ only in what agents do not get.
+/// Whether two versions differ only in data that is not sent to agents.
 fn is_same_for_agents(a: &AppEndpoints, b: &AppEndpoints) -> bool {
     a.groups.len() == b.groups.len()
         && a.groups.iter().zip(&b.groups).all(|(a, b)| a.instances == b.instances && a.ports == b.ports)
@@ -372,7 +372,7 @@ struct VersionPorts {
     has_own_address: bool,
 }
 
-/// Running instances of an app; `None` without any, or if it has no ports.
+/// Running instances of an app. `None` if there are none, or if the app has no ports.
 pub fn app_endpoints(state: &ClusterState, app: &AppId) -> Option<AppEndpoints> {
     let mut groups: Vec<EndpointGroup> = Vec::new();
     let mut versions: BTreeMap<SpecVersion, Option<VersionPorts>> = BTreeMap::new();

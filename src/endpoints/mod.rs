@@ -22,7 +22,7 @@ pub use crate::protocol::{ClosedPort, Endpoint, ServiceRoutes, TrafficMode};
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RoutingTable {
-    /// By service port. The first claim gets the traffic.
+    /// Claims by service port, in order of precedence. The first claim gets the traffic.
     ports: Table<u16, Vec<Claim>>,
 }
 
@@ -65,7 +65,7 @@ impl RoutingTable {
         table
     }
 
-    /// Only the service ports of one app, with the other apps that have them.
+    /// Builds a table with only the service ports of `app`, including the claims of other apps on those ports.
     pub fn of_app(state: &ClusterState, app: &AppId) -> Self {
         let mut table = Self::default();
         for (port, claim) in claims(state, app) {
@@ -142,8 +142,8 @@ fn routes(claims: &[Claim]) -> Option<&ServiceRoutes> {
     claims.first().map(|claim| &claim.routes)
 }
 
-/// Apps that were created, updated or removed, and those of which an instance began or ceased to take traffic. Fewer than
-/// [`ClusterState::apps_changed_since`], because all agents are notified of them.
+/// Apps that were created, updated or removed, and those with an instance that started or stopped taking traffic.
+/// Deliberately narrower than [`ClusterState::apps_changed_since`], because every such change is sent to all agents.
 fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
     changed_apps(old, new, |row| {
         let task = row.task.as_ref().filter(|_| row.may_take_traffic())?;
@@ -187,7 +187,7 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
     let mut claims: BTreeMap<u16, Claim> =
         current.iter().map(|port| (port.service_port, claim(port, false))).collect();
     let mut ports_by_version: BTreeMap<SpecVersion, Vec<RoutedPort>> = BTreeMap::new();
-    let mut with_ready: BTreeSet<u16> = BTreeSet::new();
+    let mut ports_with_ready_instance: BTreeSet<u16> = BTreeSet::new();
     let canary = state.apps.get(app).and_then(|row| row.rollout.as_ref()?.traffic.canary);
     let mut canaries: BTreeSet<TaskId> = BTreeSet::new();
     for row in state.app_instances(app).filter(|row| row.may_take_traffic() && state.has_traffic(row)) {
@@ -202,10 +202,10 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
             let Some(endpoint) = endpoint(task, port) else { continue };
             let routes = &mut claims.entry(port.service_port).or_insert_with(|| claim(port, true)).routes;
             // Unready instances count only until the first ready instance is found.
-            if row.is_ready() && with_ready.insert(port.service_port) {
+            if row.is_ready() && ports_with_ready_instance.insert(port.service_port) {
                 routes.endpoints.clear();
             }
-            if row.is_ready() || !with_ready.contains(&port.service_port) {
+            if row.is_ready() || !ports_with_ready_instance.contains(&port.service_port) {
                 routes.endpoints.push(endpoint);
             }
         }
@@ -216,7 +216,7 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
     for (port, backup) in backups(state, app) {
         let Some(routes) = claims.get_mut(&port).map(|claim| &mut claim.routes) else { continue };
         // A ready backup is better than an unready instance.
-        if with_ready.insert(port) {
+        if ports_with_ready_instance.insert(port) {
             routes.endpoints.clear();
         }
         routes.endpoints.push(backup);
@@ -224,8 +224,8 @@ fn claims(state: &ClusterState, app: &AppId) -> BTreeMap<u16, Claim> {
     claims
 }
 
-/// Ready instances of the good version while the new one has all requests, by service port. With them, proxies need not
-/// wait for the rollback if all new instances crash.
+/// Ready instances of the last good version, by service port, while the new version gets all requests. Proxies fall
+/// back to them if all new instances crash, without waiting for the rollback.
 fn backups(state: &ClusterState, app: &AppId) -> Vec<(u16, Endpoint)> {
     let Some(rollout) = state.apps.get(app).and_then(|row| row.rollout.as_ref()) else { return Vec::new() };
     let is_rollback = state.deployments.get(&rollout.deployment).is_some_and(|it| it.is_rollback);

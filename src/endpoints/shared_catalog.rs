@@ -1,4 +1,4 @@
-//! One catalog per process, which the first reader of a new state updates for all.
+//! The catalog that all readers in a process share. The first reader that sees a new state updates it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,7 +21,7 @@ impl SharedCatalog {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The catalog of this state, or of a later one if another reader has asked for that.
+    /// The catalog of this state, or of a later state if another reader has already requested one.
     pub fn at(&self, state: &ClusterState) -> Arc<Catalog> {
         let mut latest = self.lock();
         if latest.state.index < state.index {

@@ -156,7 +156,7 @@ fn lists_instances_by_service_from_start_to_stop() {
     assert_eq!(status(&cluster), [EndpointStatus::Critical], "before the process gets a signal");
 }
 
-/// A lost agent whose task was replaced on another one.
+/// Returns a cluster, its unreachable agent, and that agent's task, which was replaced on another agent.
 fn with_replaced_instance() -> (TestCluster, AgentId, BTreeSet<TaskId>) {
     let mut cluster = TestCluster::with_agents(2);
     cluster.deploy(&web(1).unreachable_after(Duration::ZERO, Duration::ZERO));
@@ -181,7 +181,7 @@ fn instances_of_lost_agent_leave_catalog_when_replacements_run() {
 }
 
 #[test]
-fn returning_agent_brings_back_no_old_registration() {
+fn does_not_list_replaced_instances_when_agent_returns() {
     let (mut cluster, agent, _) = with_replaced_instance();
     let before = listed(&Catalog::of(&cluster.state));
     cluster.register(agent.as_str());
@@ -215,10 +215,10 @@ fn raises_index_only_of_changed_services() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// After random changes, an updated table equals a new one, and contains no task that was asked to stop. The catalog
-    /// and its copy on agents have the same instances in the same log entry.
+    /// After random changes, an updated table equals a rebuilt one, and contains no task that was asked to stop.
+    /// The catalog and its copy on agents list the same passing instances after every change.
     #[test]
-    fn updated_table_equals_new_one(steps in proptest::collection::vec((0u8..9, any::<u8>()), 1..40)) {
+    fn incremental_update_equals_rebuilt_table(steps in proptest::collection::vec((0u8..9, any::<u8>()), 1..40)) {
         let mut cluster = TestCluster::default();
         ["a1", "a2"].into_iter().for_each(|agent| cluster.register(agent));
         let mut table = RoutingTable::default();

@@ -26,7 +26,7 @@ impl Clock for SystemClock {
 #[cfg(feature = "sim")]
 impl Clock for SystemClock {
     fn now_millis(&self) -> i64 {
-        // Simulated time starts at 2026-01-01T00:00:45Z, so that scheduled jobs run 15 s later, while there are faults.
+        // Simulated time starts at 2026-01-01T00:00:45Z, so that scheduled jobs run 15 s later, during fault injection.
         const EPOCH_MILLIS: i64 = 1_767_225_645_000;
         let elapsed = turmoil::sim_elapsed().unwrap_or(Duration::ZERO);
         EPOCH_MILLIS.saturating_add(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))

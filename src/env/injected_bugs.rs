@@ -13,7 +13,7 @@ pub static SKIP_FSYNC: AtomicBool = AtomicBool::new(false);
 #[cfg(feature = "sim")]
 pub static SKIP_TERM_CHECK: AtomicBool = AtomicBool::new(false);
 
-/// Stops draining instances before the proxies have applied a table without them.
+/// Stops a draining instance without waiting until the proxies have removed it from their tables.
 #[cfg(feature = "sim")]
 pub static SKIP_ROUTE_CHECK: AtomicBool = AtomicBool::new(false);
 

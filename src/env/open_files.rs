@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for everything except connections of clients and agents: the log, snapshots, other masters, Docker.
+/// Descriptors reserved for everything except client and agent connections: the log, snapshots, other masters, Docker.
 /// A master that cannot open its log has to stop.
 const RESERVED: usize = 256;
 
@@ -20,7 +20,7 @@ pub fn raise_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
 }
 
-/// The soft limit for tasks, which may use `select`: the one with which this process was started.
+/// The soft limit with which this process was started. Tasks get this limit, because they may use `select`.
 pub fn limit_for_tasks() -> Option<u64> {
     INHERITED.get().copied().flatten()
 }

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-/// Larger files are not secrets.
+/// A larger file is assumed to be the wrong file.
 const FILE_BYTES_MAX: u64 = 65_536;
 
 /// Callers add the flag and the path of the file before the message.

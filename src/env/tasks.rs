@@ -1,4 +1,4 @@
-//! Background tasks and random numbers. In the simulator, its seed determines both.
+//! Background tasks and random numbers. In the simulator, both are determined by the seed.
 
 use std::future::Future;
 

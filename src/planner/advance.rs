@@ -176,7 +176,7 @@ pub(super) fn count(rows: &[&InstanceRow]) -> u32 {
     rows.len().try_into().unwrap_or(u32::MAX)
 }
 
-/// Creates `count` instances of an app's current version, in parts of [`CREATED_MAX`].
+/// Creates `count` instances of an app's current version, in batches of at most [`CREATED_MAX`].
 pub(super) fn create(
     state: &ClusterState,
     app: &AppId,

@@ -5,7 +5,7 @@ use crate::state::{ClusterState, InstanceRow};
 
 #[derive(Default)]
 pub(super) struct AppInstances<'a> {
-    /// Desired, and neither inactive nor expunged.
+    /// Count towards the app's number of instances: desired, and neither inactive nor expunged.
     pub(super) counted: Vec<&'a InstanceRow>,
     /// Desired but unreachable for so long that they are replaced.
     pub(super) inactive: Vec<&'a InstanceRow>,

@@ -12,7 +12,7 @@ pub(super) struct Counts {
     pub(super) old_healthy: u32,
     /// Decommissioned instances whose task has not ended.
     pub(super) stopping: u32,
-    /// Instances that stay, including pending ones.
+    /// Instances that are not being replaced, including pending ones.
     pub(super) new: u32,
     /// New instances that serve.
     pub(super) new_ready: u32,
@@ -30,7 +30,7 @@ pub(super) struct Bounds {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RolloutBatch {
-    /// Old instances to stop, those that do not serve first.
+    /// Number of old instances to stop. The caller must stop those that do not serve first.
     pub(super) stop: u32,
     pub(super) start: u32,
 }
@@ -110,7 +110,8 @@ mod tests {
         Bounds::of(target, &strategy)
     }
 
-    /// The first batch with `healthy` of `existing` old instances; expects `(max_instances, stop)`.
+    /// Checks the first batch when `healthy` of the `existing` old instances are healthy. `expected` is
+    /// `(max_instances, stop)`.
     #[track_caller]
     fn check_first_batch(
         target: u32,
@@ -160,7 +161,7 @@ mod tests {
         }
     }
 
-    /// From `(old, healthy, stopping, new, ready)` to `(stop, start)`.
+    /// Checks that the counts `(old, healthy, stopping, new, ready)` result in the batch `(stop, start)`.
     #[track_caller]
     fn check(bounds: Bounds, counts: (u32, u32, u32, u32, u32), batch: (u32, u32)) {
         let (old, old_healthy, stopping, new, new_ready) = counts;

@@ -37,19 +37,19 @@ pub fn change_app(
         Some(AppChange { app: app.clone(), expected, content: Some(Box::new(app_version)), same_as })
     };
     let Some(current) = state.current(app) else { return change(spec, version, version, None) };
-    let (scaled, configured) = (current.last_scaling, current.last_config_change);
+    let (scaled_at, configured_at) = (current.last_scaling, current.last_config_change);
     let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
     match (spec.diff(&current.spec), source) {
-        (SpecChange::Nothing, SpecSource::Restarted) => change(spec, scaled, version, None),
+        (SpecChange::Nothing, SpecSource::Restarted) => change(spec, scaled_at, version, None),
         (_, SpecSource::Restarted) => change(spec, version, version, None),
-        // An earlier version can differ although the definitions are equal: the app was restarted since.
-        (difference, SpecSource::Restored(earlier)) if config_of(earlier) != Some(configured) => {
-            let scaled = if difference == SpecChange::Nothing { scaled } else { version };
+        // Equal definitions can have different configuration versions if the app was restarted in between.
+        (difference, SpecSource::Restored(earlier)) if config_of(earlier) != Some(configured_at) => {
+            let scaled_at = if difference == SpecChange::Nothing { scaled_at } else { version };
             let same_as = config_of(earlier).map(|config| config_to_keep(state, app, &spec, config));
-            change(spec, scaled, version, same_as)
+            change(spec, scaled_at, version, same_as)
         }
         (SpecChange::Nothing, _) => None,
-        (SpecChange::Scale, _) => change(spec, version, configured, None),
+        (SpecChange::Scale, _) => change(spec, version, configured_at, None),
         (SpecChange::Replace, _) => {
             let mut versions: Vec<&AppVersion> =
                 state.app_versions(app).map(|(_, app_version)| app_version).collect();
@@ -61,8 +61,8 @@ pub fn change_app(
     }
 }
 
-/// The configuration whose instances are kept when `spec` is restored from the configuration `restored`. If an earlier
-/// rollback has kept them already, they have the configuration of that rollback.
+/// The configuration version (`last_config_change`) whose instances are kept when `spec` is restored. This is
+/// `restored`, unless an earlier rollback has already moved those instances to its own configuration version.
 fn config_to_keep(state: &ClusterState, app: &AppId, spec: &RunSpec, restored: SpecVersion) -> SpecVersion {
     let usable = state.app_instances(app).filter(|row| row.goal == Goal::Running || state.can_stay(row));
     let in_use: BTreeSet<SpecVersion> = usable.filter_map(|row| state.config_of(row)).collect();

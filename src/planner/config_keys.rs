@@ -1,7 +1,7 @@
 //! Variables and files whose values are in the key/value store.
 //!
-//! A definition keeps the values that its instances get. A changed value is therefore a new version of the app: it is
-//! rolled out, and rolled back if the new instances fail.
+//! An app definition stores the values that its instances get. A changed value is therefore a new version of the app:
+//! it is rolled out, and rolled back if the new instances fail.
 
 use std::cell::LazyCell;
 
@@ -17,11 +17,12 @@ const VALUE_BYTES_MAX: usize = 100 * 1024;
 /// Largest file. Agents get it with each task.
 const FILE_BYTES_MAX: usize = 256 * 1024;
 
-/// Sets the values of variables and files that have none yet. A value that was rolled back stays until its key changes
-/// again. So does the value of a key that was deleted or became too large.
+/// Sets the values of variables and files that have none yet. A value that a rollback has restored stays until its key
+/// changes again. The previous value also stays if its key was deleted or became too large.
 ///
 /// # Errors
-/// Keys that the app did not use before, and that do not exist or cannot be the value of a variable or file.
+/// One violation for each key that the app did not use before, and that does not exist or cannot be the value of a
+/// variable or file.
 pub fn resolve_keys(
     state: &ClusterState,
     app: &AppId,
@@ -94,8 +95,8 @@ fn value_of(state: &ClusterState, key: &str) -> Result<String, String> {
     text.map(str::to_owned).ok_or_else(|| format!("the value of key '{key}' is not text"))
 }
 
-/// The index of a key's value, or why it cannot be a file. Keeps `known` if the value is the same, since locks change
-/// the index, too.
+/// The log index at which a key was last modified, or why its value cannot be a file. Returns `known` if the value has
+/// not changed since that index, because locking a key also changes its index.
 fn file_index(state: &ClusterState, key: &str, known: Option<u64>) -> Result<u64, String> {
     let entry = entry_of(state, key, FILE_BYTES_MAX)?;
     let content = |index| state.kv.file(&FileKey { key: key.to_owned(), index: Some(index) });
@@ -104,7 +105,7 @@ fn file_index(state: &ClusterState, key: &str, known: Option<u64>) -> Result<u64
     Ok(known.unwrap_or(entry.modified))
 }
 
-/// Keys that have changed since the current version, with the log index of the change.
+/// Returns the log index of the change for each key that has changed since the current version.
 ///
 /// An error says why instances keep the earlier value. Deleted keys do not count.
 pub fn changed_keys(state: &ClusterState, current: &AppVersion) -> Vec<(u64, Result<(), String>)> {
@@ -131,7 +132,7 @@ pub fn update_keys(
 ) -> Option<StartDeployment> {
     let current = state.current(app)?;
     let mut spec = current.spec.clone();
-    // A value that was rolled back must not return with the change of another key.
+    // A change of one key must not redeploy the rolled-back value of another key.
     let is_changed =
         |key: &str| state.kv.entries.get(key).is_some_and(|entry| entry.modified > current.keys_index);
     for source in spec.env_keys.values_mut().filter(|source| is_changed(&source.key)) {

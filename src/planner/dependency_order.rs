@@ -20,11 +20,11 @@ fn names(apps: &[AppId]) -> String {
 /// Ignores dependencies on unknown apps and groups.
 pub(super) fn layers(apps: &BTreeMap<&AppId, BTreeSet<&str>>) -> Result<Vec<Vec<AppId>>, CyclicDependencies> {
     let mut graph = Graph::of(apps);
-    let mut ready: Vec<usize> = graph.positions(|node| node.missing == 0);
+    let mut ready: Vec<usize> = graph.positions(|node| node.unfinished_dependencies == 0);
     while let Some(at) = ready.pop() {
         ready.extend(graph.finish(at));
     }
-    let in_cycle = graph.positions(|node| node.missing > 0);
+    let in_cycle = graph.positions(|node| node.unfinished_dependencies > 0);
     if !in_cycle.is_empty() {
         let apps = in_cycle.into_iter().filter_map(|at| graph.ids.get(at).copied().cloned());
         return Err(CyclicDependencies(apps.collect()));
@@ -50,8 +50,8 @@ struct Graph<'a> {
 
 #[derive(Default)]
 struct Node {
-    /// Dependencies that are not finished.
-    missing: usize,
+    /// Number of dependencies that have no layer yet.
+    unfinished_dependencies: usize,
     /// First layer after those of all finished dependencies.
     layer: usize,
     dependents: Vec<usize>,
@@ -84,11 +84,12 @@ impl<'a> Graph<'a> {
             node.dependents.push(dependent);
         }
         if let Some(node) = self.nodes.get_mut(dependent) {
-            node.missing += 1;
+            node.unfinished_dependencies += 1;
         }
     }
 
-    /// An app in the group depends on all others in it. If there are two such apps, they form a cycle.
+    /// Makes `app` depend on the group `name`. An app that depends on its own group depends on all other apps in it, so
+    /// two such apps form a cycle.
     fn add_group_edges(&mut self, app: usize, name: &'a str) {
         let members = self.members(name);
         if members.is_empty() {
@@ -123,7 +124,7 @@ impl<'a> Graph<'a> {
         self.nodes.iter().enumerate().filter(|(_, node)| is_selected(node)).map(|(at, _)| at).collect()
     }
 
-    /// Returns the dependents that have no other unfinished dependency.
+    /// Marks a node as finished. Returns the dependents that have no other unfinished dependency.
     fn finish(&mut self, at: usize) -> Vec<usize> {
         let is_app = at < self.ids.len();
         let Some(node) = self.nodes.get_mut(at) else { return Vec::new() };
@@ -132,8 +133,8 @@ impl<'a> Graph<'a> {
         dependents.retain(|dependent| {
             let Some(node) = self.nodes.get_mut(*dependent) else { return false };
             node.layer = node.layer.max(next_layer);
-            node.missing = node.missing.saturating_sub(1);
-            node.missing == 0
+            node.unfinished_dependencies = node.unfinished_dependencies.saturating_sub(1);
+            node.unfinished_dependencies == 0
         });
         dependents
     }

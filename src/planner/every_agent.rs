@@ -23,7 +23,7 @@ pub(super) fn wanted_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<
 }
 
 /// Creates instances for agents in `wanted` that have none, and removes surplus instances. At most one runs on each
-/// agent. Instances on unreachable agents stay until `unreachableStrategy` gives them up.
+/// agent. Instances on unreachable agents stay until the timeouts of `unreachableStrategy` expire.
 pub(super) fn balance(
     state: &ClusterState,
     app: &AppId,
@@ -70,12 +70,16 @@ fn is_draining_other_tasks(state: &ClusterState, agent: &AgentId) -> bool {
 
 /// Whether agents changed in a way that may affect [`wanted_agents`] of any app, or [`is_draining_other_tasks`].
 pub(super) fn agents_changed(old: &ClusterState, new: &ClusterState) -> bool {
-    let matters = |agent: &AgentId| {
+    let has_changed = |agent: &AgentId| {
         let (old, new) = (old.agents.get(agent), new.agents.get(agent));
         old.map(|row| (&row.info, row.availability)) != new.map(|row| (&row.info, row.availability))
     };
     !new.drains.changes_since(&old.drains).is_empty()
-        || new.agents.keys_changed_since(&old.agents).iter().any(|it| new.drains.contains(it) || matters(it))
+        || new
+            .agents
+            .keys_changed_since(&old.agents)
+            .iter()
+            .any(|it| new.drains.contains(it) || has_changed(it))
 }
 
 #[cfg(test)]

@@ -34,11 +34,11 @@ pub enum Intent {
     },
     /// Stop counting unreachable instances, so that replacements start.
     MarkInactive(Vec<InstanceId>),
-    /// Replace unreachable instances by new ones of the same version.
+    /// Replace unreachable instances with new ones of the same version.
     ReplaceLost(Vec<(InstanceId, InstanceId)>),
     /// Hide unreachable instances from the API.
     Expunge(Vec<InstanceId>),
-    /// Count expunged instances again whose agent returned.
+    /// Restore expunged instances whose agent has reconnected.
     RestoreInstances(Vec<InstanceId>),
 }
 

@@ -20,7 +20,7 @@ pub enum JobIntent {
         job: JobId,
         cause: RunCause,
     },
-    /// End a run of which no task has started in time.
+    /// End a run if none of its tasks has started by its starting deadline.
     Expire {
         run: AppId,
     },
@@ -28,7 +28,7 @@ pub enum JobIntent {
     ExpirePinned {
         run: AppId,
     },
-    /// Replace an instance whose agent is unreachable for too long.
+    /// Replace an instance whose agent has been unreachable for too long.
     ReplaceLost {
         run: AppId,
         instance: InstanceId,
@@ -50,13 +50,13 @@ pub struct JobPlanner {
     jobs: Table<JobId, JobRow>,
     runs: Table<AppId, RunRow>,
     instances: Table<InstanceId, InstanceRow>,
-    /// Jobs by each of their dependencies.
+    /// For each job, the jobs that depend on it.
     dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     due: Timers<JobId>,
     timeouts: Timers<AppId>,
 }
 
-/// One time for each key.
+/// At most one expiry time per key.
 #[derive(Clone, Debug)]
 struct Timers<K> {
     by_key: BTreeMap<K, Timestamp>,
@@ -124,7 +124,7 @@ impl JobPlanner {
         plan
     }
 
-    /// Starts a run if one is due, and sets the next time.
+    /// Starts a run if one is due, and sets the job's timer for the next check.
     fn check_job(&mut self, state: &ClusterState, id: &JobId, now: Timestamp, plan: &mut JobPlan) {
         self.index_dependencies(state, id);
         let Some(row) = state.jobs.get(id) else { return self.due.set(id, None) };
@@ -181,7 +181,7 @@ pub fn plan_start(
     StartRun { job, run, instance, cause, request: None, pinned }
 }
 
-/// Starts a run for the latest scheduled time that has come, and skips earlier times. Returns when to check again;
+/// Starts a run for the latest scheduled time that has passed, and skips earlier times. Returns when to check again;
 /// that time stays in the past until the run is recorded.
 fn check_schedule(job: &JobId, row: &ScheduleRow, now: Timestamp, plan: &mut JobPlan) -> Option<Timestamp> {
     let timetable = row.schedule.timetable().ok()?;

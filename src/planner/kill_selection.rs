@@ -109,7 +109,7 @@ mod tests {
     use crate::domain::AppId;
     use crate::testkit::{TestCluster, an_app};
 
-    /// Four running instances, the fourth the youngest.
+    /// Runs four instances and returns their ids, oldest first.
     fn four() -> (TestCluster, Vec<InstanceId>) {
         let mut test_cluster = TestCluster::with_agents(1);
         test_cluster.put(&an_app("/web").instances(0));

@@ -53,8 +53,8 @@ fn action(app: &AppId, kind: ActionKind) -> Action {
     Action { app: app.clone(), kind, tasks_to_kill: Vec::new() }
 }
 
-/// Whether a cancelled deployment has left outdated instances. Scaling the app then replaces them, too. So does
-/// an unchanged definition, unless another deployment is about to replace them.
+/// Whether this deployment must also replace outdated instances that a cancelled deployment has left. It does so even
+/// if it only scales the app. With an unchanged definition, it does so only if the app has no other deployment.
 fn should_finish_replacement(state: &ClusterState, app: &AppId, old: &RunSpec, new: &RunSpec) -> bool {
     state.app_instances(app).any(|row| row.goal == Goal::Running && !row.expunged && state.is_outdated(row))
         && (new != old || state.app_deployments(app).next().is_none())
@@ -119,7 +119,7 @@ impl<'a> Target<'a> {
                 continue;
             }
             let Some(names) = self.dependencies_of(app) else { continue };
-            // Changed apps are in `next` from the start, so that only the others have to be looked up.
+            // Changed apps are in `next` from the start, so only unchanged apps have to be looked up.
             for name in names.iter().filter(|name| visited.insert(name)) {
                 next.extend(self.state.apps.key(*name));
                 next.extend(self.state.apps_in_group(name));

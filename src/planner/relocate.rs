@@ -11,12 +11,12 @@ use super::kill_selection::victims;
 use crate::domain::{AppId, AppVersion, InstanceId, RunSpec};
 use crate::state::{ClusterState, InstanceRow};
 
-/// Whether the app's `upgradeStrategy` allows to start a replacement before the old instance stops.
+/// Whether the app's `upgradeStrategy` allows a replacement to start before the old instance stops.
 pub fn starts_replacement_first(spec: &RunSpec) -> bool {
     Bounds::of(spec.instances, &spec.upgrade).allows_surge()
 }
 
-/// `None` if the app has no relocating instances.
+/// Plans the next batch of moves. `None` if the app has no relocating instances.
 pub(super) fn relocate(
     state: &ClusterState,
     app: &AppId,

@@ -83,7 +83,7 @@ pub fn rollout_failure(
         return Ok(starting.into_iter().min());
     }
     if counts.new_ready >= target || rollout.paused.is_some() {
-        return Ok(None); // Only old instances are left to stop, or the deadline does not run.
+        return Ok(None); // Only old instances are left to stop, or the upgrade is paused.
     }
     let deadline = current.spec.upgrade.options.deadline.unwrap_or(PROGRESS_DEADLINE);
     let due = progress_since(rollout, leading_since).plus(deadline);
@@ -100,12 +100,12 @@ pub fn rollout_failure(
 /// End of the grace period of an instance that is starting, or whose task ended for an external reason such as a
 /// restart of the container engine. `None` for other instances, and after the period.
 fn grace_period_end(row: &InstanceRow, now: Timestamp) -> Option<Timestamp> {
-    let is_blameless = row.task.as_ref().is_none_or(|task| match task.status.state {
+    let is_eligible = row.task.as_ref().is_none_or(|task| match task.status.state {
         TaskState::Killed => task.failed_check().is_none(),
         state => state == TaskState::Dropped || (task.is_live() && task.ready_at.is_none()),
     });
     let until = row.pending_since.plus(START_TIME_MAX);
-    (is_blameless && until > now).then_some(until)
+    (is_eligible && until > now).then_some(until)
 }
 
 fn progress_since(rollout: &Rollout, leading_since: Timestamp) -> Timestamp {
@@ -142,7 +142,7 @@ fn roll_back(
     fit_to_agents(state, &mut spec);
     let mut change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
     if let Some((restored, current)) = change.content.as_mut().zip(state.current(app)) {
-        // A key that was corrected while the upgrade failed is deployed after the rollback.
+        // A key that was corrected while the upgrade was failing is deployed after the rollback.
         restored.keys_index = current.keys_index.max(earlier.keys_index);
     }
     let force_replace = true;

@@ -14,12 +14,13 @@ use super::kill_selection::victims;
 use crate::domain::{AppId, AppVersion, MIN_READY, Rollout, RolloutPhase, TaskId, Timestamp, Traffic};
 use crate::state::{AdvanceRollout, ClusterState, Command, DeploymentRow, InstanceRow, TaskRow};
 
-/// If a new instance is pending for this long, the planner assumes that a second set of instances does not fit.
-const NO_ROOM_AFTER: Duration = Duration::from_secs(10);
+/// If a new instance is pending for this long, the planner assumes that the agents lack capacity for a second set of
+/// instances.
+const NO_CAPACITY_AFTER: Duration = Duration::from_secs(10);
 
 const REPLACED: &str = "replaced by a newer version";
 
-const NO_ROOM: &str =
+const NO_CAPACITY_NOTE: &str =
     "the agents have no room for a second set of instances, so old ones are replaced in batches";
 
 /// Numbers of old and new instances of an app during an upgrade. Includes only those that count towards the desired
@@ -112,14 +113,14 @@ impl StepPlanner<'_> {
         if is_due {
             let next = next_phase(self.deployment, rollout, app_version, counts);
             self.intents.push(Intent::AdvanceRollout(Box::new(next)));
-        } else if rollout.phase == RolloutPhase::Starting && self.has_no_room(app, app_version) {
-            self.continue_without_room(rollout, app_version, counts);
+        } else if rollout.phase == RolloutPhase::Starting && self.lacks_capacity(app, app_version) {
+            self.fall_back_to_rolling(rollout, app_version, counts);
         }
         false
     }
 
     /// Turns a blue-green upgrade into a rolling one. If the app has a canary, the new instances that fit are the canary.
-    fn continue_without_room(&mut self, rollout: &Rollout, app_version: &AppVersion, counts: RolloutCounts) {
+    fn fall_back_to_rolling(&mut self, rollout: &Rollout, app_version: &AppVersion, counts: RolloutCounts) {
         let (state, app) = (self.state, &app_version.app);
         let mut next = next_phase(self.deployment, rollout, app_version, counts);
         if next.to != RolloutPhase::Canary {
@@ -131,7 +132,7 @@ impl StepPlanner<'_> {
             let pending = new.filter(|row| row.is_pending()).map(|row| row.id.clone()).collect();
             self.decommission(app, pending, None, "no room beside the canary");
         }
-        let note = Some(NO_ROOM.to_owned());
+        let note = Some(NO_CAPACITY_NOTE.to_owned());
         self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { note, ..next })));
     }
 
@@ -156,7 +157,7 @@ impl StepPlanner<'_> {
         at <= self.now
     }
 
-    /// Stops instances of other versions that have never got requests, for example after two changes in a row.
+    /// Stops instances of other versions that have never received requests, for example after two changes in a row.
     fn stop_unused(&mut self, app: &AppId, app_version: &AppVersion) {
         let state = self.state;
         let unused = state
@@ -172,8 +173,8 @@ impl StepPlanner<'_> {
         !is_waiting && counts.new > 0 && counts.new_ready == counts.new
     }
 
-    /// Whether a new instance has been pending for `NO_ROOM_AFTER` past any backoff, while all placed new instances serve.
-    fn has_no_room(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
+    /// Whether a new instance has been pending for `NO_CAPACITY_AFTER` past any backoff, while all placed new instances serve.
+    fn lacks_capacity(&mut self, app: &AppId, app_version: &AppVersion) -> bool {
         let state = self.state;
         if !app_version.spec.upgrade.is_blue_green() {
             return false;
@@ -186,7 +187,7 @@ impl StepPlanner<'_> {
         let Some(since) = pending.iter().map(|row| row.pending_since).min() else { return false };
         let delayed_until = state.apps.get(app).and_then(|row| row.delay).map(|delay| delay.until());
         let since = delayed_until.map_or(since, |until| until.max(since));
-        self.is_due(since.plus(NO_ROOM_AFTER))
+        self.is_due(since.plus(NO_CAPACITY_AFTER))
     }
 
     /// Stops and starts instances within the bounds. Returns whether any are created or are stopping.
@@ -226,7 +227,7 @@ impl StepPlanner<'_> {
         is_waiting
     }
 
-    /// Restarts instances with persistent volumes, which keep their agents and get the new version when they have stopped.
+    /// Restarts instances with persistent volumes. They stay on their agents and get the new version once they stop.
     /// Returns whether any instances are created or are stopping.
     fn restart_batch(&mut self, app: &AppId, app_version: &AppVersion, counts: RolloutCounts) -> bool {
         let state = self.state;
@@ -286,7 +287,8 @@ impl StepPlanner<'_> {
     }
 }
 
-/// Whether the upgrade starts a complete second set of instances. It has a note if there was no room for one.
+/// Whether the upgrade starts a complete second set of instances. A `note` on the rollout means that the set did not
+/// fit, and that the upgrade fell back to batches.
 fn is_blue_green(rollout: &Rollout, app_version: &AppVersion) -> bool {
     app_version.spec.upgrade.is_blue_green() && rollout.note.is_none()
 }
@@ -365,7 +367,7 @@ fn advance_to(
     }
 }
 
-/// Ends the canary or baking phase of all upgrades in a deployment. `None` if there is none.
+/// Ends the canary or baking phase of all upgrades in a deployment. `None` if no upgrade is in either phase.
 pub fn promote(state: &ClusterState, deployment: &DeploymentRow, now: Timestamp) -> Option<Vec<Command>> {
     let promote_app = |app: &AppId| {
         let rollout = state.apps.get(app)?.rollout.as_ref()?;

@@ -56,8 +56,8 @@ impl<'a> SpreadGroups<'a> {
         while taken.len() < count {
             let Some((size, _, group_key)) = largest.pop() else { break };
             let Some(left) = members.get_mut(&group_key) else { continue };
-            // Sizes only decrease, also when an instance is taken from another group with a common value. An
-            // outdated entry is pushed again with the current size.
+            // A group also shrinks when an instance is taken from another group that shares an attribute value. Sizes
+            // never grow, so an outdated heap entry is simply pushed again with the current size.
             if self.size(&group_key) == size
                 && let Some(row) = left.pop_front().and_then(|at| rows.get(at))
             {
@@ -104,7 +104,8 @@ mod tests {
     use crate::domain::InstanceId;
     use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
-    /// Runs instances of `app` on agents with these attributes; each number is one agent's instances.
+    /// Runs instances of `app` on agents with these attributes; `agents` holds each agent's attributes and instance
+    /// count.
     fn test_cluster(app: &AppBuilder, agents: &[(&[(&str, &str)], usize)]) -> TestCluster {
         let mut test_cluster = TestCluster::default();
         test_cluster.put(app);

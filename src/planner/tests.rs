@@ -26,7 +26,7 @@ fn with_proxies() -> TestCluster {
     cluster
 }
 
-/// Commands of the planner, without recording them.
+/// Returns the planner's commands without recording them.
 fn decide(cluster: &mut TestCluster) -> Vec<Command> {
     let state = cluster.state.clone();
     let now = cluster.now();
@@ -203,7 +203,7 @@ fn report(cluster: &mut TestCluster, id: &InstanceId, ready: bool) {
     cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses: vec![(task.id, status)] }]);
 }
 
-/// Instances of `/web` that serve, and how many must.
+/// Number of serving instances of `/web`, and the required minimum.
 fn capacity(state: &ClusterState) -> (u32, u32) {
     let app = AppId::parse("/web").unwrap();
     let serves = state.counts_as_capacity(&app);
@@ -224,21 +224,21 @@ proptest! {
         cluster.put(&web(3));
         cluster.settle();
         let mut late: Vec<Command> = Vec::new();
-        for (what, number) in steps {
+        for (action, number) in steps {
             let ids: Vec<InstanceId> = cluster.state.instances.iter().map(|(id, _)| id.clone()).collect();
             let picked = ids.get(usize::from(number) % ids.len().max(1)).cloned();
             let picked = picked.filter(|id| cluster.row(id).is_live());
             let agent = AgentId::new(AGENTS[usize::from(number % 3)]);
             let before = capacity(&cluster.state).0;
             let mut is_planned = false;
-            match (what, picked) {
+            match (action, picked) {
                 (0, _) => {
                     let app = web(u32::from(number % 5)).cmd(&format!("{}", number / 5 % 2));
                     cluster.deploy(&app.upgrade(f64::from(number / 10 % 3) / 2.0, f64::from(number / 30 % 2)));
                 }
                 (1, _) => late = decide(&mut cluster),
                 (2..=6, _) => {
-                    let commands = if what == 2 { std::mem::take(&mut late) } else { decide(&mut cluster) };
+                    let commands = if action == 2 { std::mem::take(&mut late) } else { decide(&mut cluster) };
                     is_planned = !commands.is_empty();
                     if is_planned {
                         cluster.record(commands);

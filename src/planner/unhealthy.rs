@@ -32,7 +32,7 @@ impl UnhealthyInstances {
         let failed = tasks.filter(|task| has_failed(task));
         let (mut served, never_ready): (Vec<&TaskRow>, Vec<&TaskRow>) =
             failed.partition(|task| task.ready_at.is_some());
-        // These never had traffic, so nothing is lost if all of them stop.
+        // Tasks that were never ready have no traffic, so all of them can stop at once.
         self.to_replace.extend(never_ready.iter().map(|task| task.id.clone()));
         if served.is_empty() {
             return;
@@ -53,7 +53,7 @@ fn has_failed(task: &TaskRow) -> bool {
     task.failed_check().is_some() && task.unreachable_since.is_none() && !task.is_stopping()
 }
 
-/// Until when other instances wait for the replacement of this one. `None` if it is not being replaced.
+/// The time until which this instance's replacement delays other replacements. `None` if it is not being replaced.
 fn blocks_others_until(state: &ClusterState, row: &InstanceRow, now: Timestamp) -> Option<Timestamp> {
     // A replacement that fails its checks before it was ever ready still blocks the others.
     let task = row.task.as_ref().filter(|task| !has_failed(task) || task.ready_at.is_none())?;
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn replaces_few_failed_instances_at_once_and_many_in_turn() {
+    fn limits_concurrent_replacements_to_a_fifth_of_instances() {
         check(1, 1, 1);
         check(3, 1, 1);
         check(3, 3, 1);

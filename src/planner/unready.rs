@@ -40,7 +40,7 @@ fn instance_unready_reason(state: &ClusterState, row: &InstanceRow, now: Timesta
         None if !task.status.message.is_empty() => {
             format!("a health check on {host} fails: {}", task.status.message)
         }
-        // If the upgrade has a note, that note is more useful.
+        // If the upgrade has a note, such as a lack of capacity, the note explains the delay better.
         None if !has_note && !spec.health_checks.is_empty() && task.status.health.is_empty() => {
             format!("no health check on {host} has passed yet")
         }

@@ -63,7 +63,7 @@ pub struct EndpointGroup {
     pub ports: Vec<NamedPort>,
     /// Instances that receive requests.
     pub instances: Vec<InstanceEndpoint>,
-    /// Other running instances. Agents do not need them.
+    /// Running instances that receive no requests. Not sent to agents.
     #[serde(skip)]
     pub others: Vec<InstanceEndpoint>,
 }
@@ -125,9 +125,9 @@ fn yes() -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MasterAddress {
     pub node: u64,
-    /// Host name or IP address for masters and agents.
+    /// Host name or IP address at which other masters and agents reach this master.
     pub host: String,
-    /// Port for masters and agents.
+    /// Cluster port, to which other masters and agents connect.
     pub port: u16,
     /// Port of the API.
     pub http_port: u16,

@@ -40,7 +40,7 @@ pub enum ExecInput {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExecOutput {
-    /// With a terminal, all output.
+    /// Also carries stderr if the command has a terminal.
     Stdout(#[serde(with = "serde_bytes")] Vec<u8>),
     Stderr(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The last message, with the exit code.

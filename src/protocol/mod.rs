@@ -5,7 +5,7 @@
 //! * An agent connects to any master. The leader responds with [`FromMaster::Welcome`], others with
 //!   [`FromMaster::Redirect`].
 //! * Every message of the leader carries a [`Fence`]. Agents ignore leaders of older terms.
-//! * A task stops only if a message names it.
+//! * An agent stops a task only if a message names it, never because a message omits it.
 //! * An agent repeats a status update until the leader acknowledges it. The leader does so after the update is
 //!   committed.
 
@@ -32,7 +32,7 @@ pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
 pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic, Traffic};
 
-/// A connection uses the lower version of the master's and the agent's.
+/// A connection uses the lower of the master's and the agent's versions.
 pub const PROTOCOL_VERSION: u16 = 1;
 
 /// Identifies a leader and the state that a message is based on. A higher (epoch, term) takes precedence.
@@ -72,17 +72,17 @@ pub enum FromAgent {
     Status { updates: Vec<StatusUpdate> },
     /// All ports of the agent's ranges that other programs use. Sent when they change.
     HeldPorts { ports: PortRanges },
-    /// Sent when they change, and after each registration.
+    /// Sent when the agent's conditions change, and after each registration.
     Conditions { conditions: AgentConditions },
-    /// Tasks that the agent has found without a record of them. Sent repeatedly until the leader assigns or stops
-    /// them, or they end.
+    /// Tasks that the agent has found on its host but has no record of. Sent repeatedly until the leader assigns or
+    /// stops them, or they end.
     OrphanedTasks { tasks: Vec<OrphanedTask> },
     /// Explains why a task failed. Sent once, after the status that reports the failure.
     Evidence { task: TaskId, evidence: Evidence },
     /// State of the proxy on the agent's host. Sent when it changes, and after each registration. An agent
     /// without a proxy never sends it.
     RoutesApplied(RoutesApplied),
-    /// Instances whose persistent volumes the agent has, without a task. Sent repeatedly.
+    /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
     UnusedVolumes { instances: Vec<InstanceId> },
 }
 
@@ -225,7 +225,7 @@ mod tests {
         );
     }
 
-    /// Heartbeats before `quiet` was added.
+    /// The heartbeat format before `quiet` was added.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum OldMessage {
         Heartbeat { seq: u64 },

@@ -30,7 +30,7 @@ pub struct ServiceRoutes {
     pub service_port: u16,
     pub app: AppId,
     pub mode: TrafficMode,
-    /// In the order of their tasks. Without endpoints the port accepts connections and answers 503 or closes them.
+    /// Sorted by instance id, backups last. Without endpoints the port accepts connections and answers 503 or closes them.
     pub endpoints: Vec<Endpoint>,
 }
 

@@ -27,7 +27,7 @@ pub struct Traffic {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceTraffic {
     pub service_port: u16,
-    /// Numbers by result: the class of the status code, such as `2xx`; `connected` in TCP mode; or `failed`.
+    /// Request counts by result: the class of the status code, such as `2xx`; `connected` in TCP mode; or `failed`.
     pub results: Vec<(String, u64)>,
     pub retries: u64,
     /// Requests, or connections in TCP mode, that have not ended.
@@ -45,7 +45,7 @@ pub struct DurationHistogram {
     pub sum_micros: u64,
 }
 
-/// Requests that one proxy has forwarded within the last seconds, by app. Agents send it to masters in JSON.
+/// Requests that one proxy has forwarded in the last few seconds, by app. Agents send it to masters in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentTraffic {
     /// Identifies the proxy, because several agents on one host share it.

@@ -86,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
     }
 }
 
-/// Counts checks in a row that found no progress.
+/// Counts consecutive checks that found no progress.
 #[derive(Default)]
 pub struct StallDetector {
     progress: u64,

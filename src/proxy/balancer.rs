@@ -17,7 +17,7 @@ pub struct Balancer {
     /// Instances with weight 0.
     backups: Vec<Arc<Upstream>>,
     total_weight: u64,
-    turn: AtomicU64,
+    counter: AtomicU64,
 }
 
 /// Instances with equal weight.
@@ -25,7 +25,7 @@ struct Group {
     /// Sum of the weights of this group and the ones before.
     weight_end: u64,
     upstreams: Vec<Arc<Upstream>>,
-    turn: AtomicU64,
+    counter: AtomicU64,
 }
 
 impl Balancer {
@@ -37,9 +37,9 @@ impl Balancer {
         let groups = upstreams.chunk_by(|(a, _), (b, _)| a == b).map(|group| {
             total_weight += group.iter().map(|(weight, _)| u64::from(*weight)).sum::<u64>();
             let upstreams = group.iter().map(|(_, upstream)| Arc::clone(upstream)).collect();
-            Group { weight_end: total_weight, upstreams, turn: AtomicU64::new(0) }
+            Group { weight_end: total_weight, upstreams, counter: AtomicU64::new(0) }
         });
-        Self { groups: groups.collect(), backups, total_weight, turn: AtomicU64::new(0) }
+        Self { groups: groups.collect(), backups, total_weight, counter: AtomicU64::new(0) }
     }
 
     /// Returns `None` if there are no instances besides those in `tried`.
@@ -60,27 +60,27 @@ impl Balancer {
         if let [group] = self.groups.as_slice() {
             return Some(group);
         }
-        let position = scale(next(&self.turn), self.total_weight);
+        let position = scale(next(&self.counter), self.total_weight);
         self.groups.iter().find(|group| position < group.weight_end)
     }
 }
 
 impl Group {
     fn choose(&self) -> Option<&Arc<Upstream>> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let counter = self.counter.fetch_add(1, Ordering::Relaxed);
         let count = self.upstreams.len() as u64;
         let at = |index: u64| self.upstreams.get(usize::try_from(index % count.max(1)).ok()?);
-        let first = at(turn)?;
+        let first = at(counter)?;
         if count == 1 || first.open_requests() == 0 {
             return Some(first);
         }
-        let other = at(turn + 1 + scale(turn.wrapping_mul(SPREAD), count - 1))?;
+        let other = at(counter + 1 + scale(counter.wrapping_mul(SPREAD), count - 1))?;
         Some(if other.open_requests() < first.open_requests() { other } else { first })
     }
 }
 
-fn next(turn: &AtomicU64) -> u64 {
-    turn.fetch_add(1, Ordering::Relaxed).wrapping_mul(SPREAD)
+fn next(counter: &AtomicU64) -> u64 {
+    counter.fetch_add(1, Ordering::Relaxed).wrapping_mul(SPREAD)
 }
 
 /// Maps `value` from the whole range of `u64` to `0..end`.

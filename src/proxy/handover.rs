@@ -22,7 +22,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::ROUTES_MAX;
+use super::QUEUED_ROUTES_MAX;
 use crate::env;
 use crate::protocol::{ProxyReport, Routes, RoutesApplied};
 use crate::transport::Connection;
@@ -35,7 +35,7 @@ const LISTENERS_PER_MESSAGE_MAX: usize = 64;
 const LISTENERS: u8 = 1;
 const END: u8 = 0;
 
-/// The socket for the next proxy.
+/// Path of the socket to which the next proxy connects for a handover.
 pub fn socket_path(control_socket: &Path) -> PathBuf {
     control_socket.with_extension("next")
 }
@@ -95,7 +95,7 @@ impl Handover {
         timeout(STEP_TIMEOUT, self.connection.send(&self.routes)).await??;
         let report = timeout(STEP_TIMEOUT, self.connection.receive::<ProxyReport>()).await??;
         let report = report.ok_or(io::ErrorKind::UnexpectedEof)?.routes;
-        let (routes, unsent) = mpsc::channel(ROUTES_MAX);
+        let (routes, unsent) = mpsc::channel(QUEUED_ROUTES_MAX);
         let (reports, latest_report) = watch::channel(report);
         env::spawn(exchange(self.connection, unsent, reports));
         Ok(PreviousProxy { routes, report: latest_report })
@@ -126,7 +126,7 @@ fn receive_listeners(previous: StdUnixStream) -> io::Result<(StdUnixStream, Vec<
     }
 }
 
-/// The previous proxy, while it has connections.
+/// Handle to the previous proxy, which runs until its client connections have ended.
 pub struct PreviousProxy {
     routes: mpsc::Sender<Routes>,
     report: watch::Receiver<RoutesApplied>,

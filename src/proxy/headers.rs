@@ -67,7 +67,7 @@ pub fn add_forwarded(headers: &mut HeaderMap, client: &HeaderValue) {
     }
 }
 
-/// One list of all addresses, since many apps read the first header only.
+/// Joins all `X-Forwarded-For` values and `client` into one value, because many apps read only the first header.
 fn append(headers: &HeaderMap, client: &HeaderValue) -> HeaderValue {
     let earlier = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
     let all: Vec<&[u8]> = earlier.chain([client.as_bytes()]).collect();

@@ -30,7 +30,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of attempts to forward one request.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Time-outs are multiples of this interval, so that a connection needs one timer and a request none.
+/// Timeouts are multiples of this interval, so that one timer per connection suffices and requests need no timers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A new connection must send a request within 30 s.
 const FIRST_REQUEST_CHECKS_MAX: u32 = 3;
@@ -38,7 +38,8 @@ const FIRST_REQUEST_CHECKS_MAX: u32 = 3;
 const IDLE_CHECKS_MAX: u32 = 18;
 /// Idle connections are closed after 10 to 20 s while the connection limit is reached.
 const IDLE_CHECKS_MAX_IF_FULL: u32 = 1;
-/// During a request, no byte for 10 minutes ends the connection, after a response with status 504 if possible.
+/// A connection is closed if no byte is transferred for 10 minutes during a request. If possible, the client gets
+/// status 504 first.
 const STALLED_CHECKS_MAX: u32 = 60;
 
 /// A client's connection.
@@ -52,7 +53,7 @@ pub struct ClientConnection {
     /// Requests whose response has not ended. Hyper handles one at a time.
     open_requests: AtomicU32,
     response_timeout: Notify,
-    /// Counts the connection until it and its tunnel have ended.
+    /// Counts towards the connection limit until the connection and its tunnel have ended.
     permit: OwnedSemaphorePermit,
 }
 
@@ -113,7 +114,8 @@ pub async fn serve(
 impl ClientConnection {
     fn is_timed_out(&self, stall: &mut StallDetector) -> bool {
         if self.open_requests.load(Ordering::Relaxed) == 0 {
-            // Bytes do not count, so that a client cannot hold a connection by sending a request slowly.
+            // Only new requests count as progress, not bytes, so that a client cannot hold a connection by sending a
+            // request slowly.
             let requests = self.requests.load(Ordering::Relaxed);
             let is_full = self.permit.semaphore().available_permits() == 0;
             let checks_max = match requests {
@@ -170,7 +172,7 @@ impl ClientConnection {
         let mut request = request.map(RequestBody::Left);
         let mut tried = Vec::new();
         let mut last_error = None;
-        // A request that was sent completely may have had an effect. It is repeated only if that does not matter.
+        // A request that was sent completely may have had an effect. It is retried only if it is idempotent.
         let mut repeat = repeatable_copy(&request);
         for attempt in 0..ATTEMPTS_MAX {
             let Some(upstream) = self.service.begin_request(&tried) else { break };

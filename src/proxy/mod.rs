@@ -40,10 +40,10 @@ use crate::protocol::{ProxyReport, Routes};
 
 /// Idle time after which the kernel checks whether the peer of a connection still exists.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Client connections. Further ones wait until others end.
+/// Maximum number of client connections. Further connections wait until others end.
 const CONNECTIONS_MAX: usize = 100_000;
-/// Routing tables that wait to be applied.
-const ROUTES_MAX: usize = 16;
+/// Maximum number of routing tables that wait to be applied.
+const QUEUED_ROUTES_MAX: usize = 16;
 /// How often expired idle connections are closed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,13 +74,14 @@ pub fn run(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) -> Res
     let _best_effort = std::env::set_current_dir("/");
     let runtime = Builder::new_current_thread().enable_all().build().map_err(ProxyError::Threads)?;
     let result = runtime.block_on(serve(&socket, listen, stop));
-    // Threads that search for processes may still run.
+    // Do not wait for threads that are still looking up which process uses a port.
     runtime.shutdown_background();
     result
 }
 
 async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) -> Result<(), ProxyError> {
-    // Each connection of a client may need one to an instance. The rest is for listeners and idle connections.
+    // Each client connection may need a second file descriptor for its connection to an instance. The remaining
+    // descriptors are for listeners and idle connections.
     let connections_max = env::open_files::client_connections_max().min(CONNECTIONS_MAX);
     let workers = Workers::start(listen, connections_max).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers);
@@ -88,7 +89,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     let agents = control::bind(socket)?;
     let successors = control::bind(&handover::socket_path(socket))?;
     let socket_id = control::socket_id(socket);
-    let (routes, mut received) = mpsc::channel::<Routes>(ROUTES_MAX);
+    let (routes, mut received) = mpsc::channel::<Routes>(QUEUED_ROUTES_MAX);
     let reports = watch::Sender::new(ProxyReport { routes: table.report(), traffic: table.traffic() });
     let control = env::spawn(control::serve(agents, routes.clone(), reports.subscribe()));
     let mut successor: Option<Successor> = None;
@@ -151,11 +152,11 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
             }
         }
         let own = table.report();
-        let joint = match &previous_proxy {
+        let merged = match &previous_proxy {
             Some(previous_proxy) => previous_proxy.merge_reports(own),
             None => own,
         };
-        reports.send_if_modified(|report| replace(&mut report.routes, joint) || must_respond);
+        reports.send_if_modified(|report| replace(&mut report.routes, merged) || must_respond);
     }
 
     tracing::info!("proxy stopping");
@@ -195,7 +196,7 @@ async fn changed(previous_proxy: &mut Option<PreviousProxy>) -> bool {
     }
 }
 
-/// Returns whether this changes the value.
+/// Stores `new` in `value`. Returns whether the value changed.
 fn replace<T: PartialEq>(value: &mut T, new: T) -> bool {
     let is_changed = *value != new;
     *value = new;

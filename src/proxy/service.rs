@@ -20,7 +20,7 @@ pub struct Service {
     routes: ArcSwap<ActiveRoutes>,
     /// Cancelled when the port is closed: connections end after their current request.
     pub closed: CancellationToken,
-    /// Another proxy accepts new connections. This proxy's connections end after their next response.
+    /// Set when another proxy has taken over. This proxy's connections end after their next response.
     pub is_replaced: Arc<AtomicBool>,
     pub counts: RequestCounts,
     pub response_times: ResponseTimes,

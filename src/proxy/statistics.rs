@@ -14,7 +14,7 @@ const BOUNDS_MICROS: [u64; 12] =
 pub struct RequestCounts {
     /// Responses of instances, by the first digit of the status code. Index 0 counts connections in TCP mode.
     responses: [AtomicU64; 6],
-    /// No instance responded.
+    /// Requests or connections to which no instance responded.
     failures: AtomicU64,
     /// Further attempts, with other instances or new connections.
     retries: AtomicU64,
@@ -39,7 +39,7 @@ impl RequestCounts {
         self.retries.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Numbers by result, without those that are 0.
+    /// Counts by result. Omits counts of 0.
     pub fn results(&self) -> Vec<(String, u64)> {
         let names = ["connected", "1xx", "2xx", "3xx", "4xx", "5xx", "failed"];
         let counts = self.responses.iter().chain([&self.failures]).map(|count| count.load(Ordering::Relaxed));

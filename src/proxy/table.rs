@@ -153,7 +153,7 @@ impl RoutingTable {
         self.drain(port.upstreams);
     }
 
-    /// Call it after the table without these instances is published.
+    /// Starts draining these instances. Call it after a table without them is published.
     fn drain(&mut self, upstreams: BTreeMap<TaskId, Arc<Upstream>>) {
         upstreams.values().for_each(|upstream| upstream.drain());
         self.draining.extend(upstreams.into_values());
@@ -230,7 +230,7 @@ impl RoutingTable {
         Some((listeners, Routes { fence, full: true, services, removed: Vec::new() }))
     }
 
-    /// Leaves new connections to the next proxy.
+    /// Stops accepting connections, because the next proxy accepts them now.
     pub fn set_replaced(&mut self) {
         self.is_replaced.store(true, Ordering::Relaxed);
         for port in self.ports.values_mut() {
@@ -249,7 +249,7 @@ impl RoutingTable {
         self.workers.connections()
     }
 
-    /// Tries to listen on closed ports again, and finds out who uses them.
+    /// Tries to listen on closed ports again, and looks up which process uses them.
     pub async fn retry_closed_ports(&mut self) {
         if self.is_replaced() {
             return;

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::activity::{Activity, Monitored, StallDetector};
 use super::service::Service;
 
-/// Per direction.
+/// Buffer size per direction.
 const BUFFER_BYTES: usize = 16 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A connection with one closed direction ends after an hour without data. Others may be idle forever; keep-alive

@@ -28,7 +28,7 @@ const AVOID_TIME: Duration = Duration::from_secs(2);
 /// Common servers close idle connections after 2 s or more. The proxy closes them earlier, because a request that
 /// is sent while the server closes the connection may be lost.
 const IDLE_TIME_MAX: Duration = Duration::from_millis(1500);
-/// Per instance and worker.
+/// Limit per instance and worker.
 const IDLE_CONNECTIONS_MAX: usize = 1_000;
 /// How long the resolved addresses of a host name are cached.
 const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
@@ -39,12 +39,12 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub struct Upstream {
     pub service_port: u16,
     pub endpoint: Endpoint,
-    /// Requests, or connections in TCP mode.
+    /// Number of open requests, or of connections in TCP mode.
     open: AtomicUsize,
     is_draining: AtomicBool,
-    /// Milliseconds since [`START`]; 0 after a successful connect.
+    /// Other instances are preferred until this time, in milliseconds since [`START`]. 0 after a successful connect.
     avoid_until: AtomicU64,
-    /// By worker, so that workers do not wait for each other.
+    /// One pool per worker, so that workers do not wait for each other.
     idle: Vec<Mutex<Vec<IdleConnection>>>,
     resolved: Mutex<Option<Resolved>>,
     /// Notified when the last request to a draining instance ends.

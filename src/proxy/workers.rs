@@ -83,7 +83,7 @@ impl Workers {
         };
         let stop = service.closed.child_token();
         let mut tasks = Vec::with_capacity(sockets.len());
-        // The previous proxy may have had another number of workers.
+        // The previous proxy may have had a different number of workers.
         for (socket, (worker, runtime)) in sockets.iter().zip(self.runtimes.iter().enumerate().cycle()) {
             let socket = socket.try_clone()?;
             let (service, connections, stop) =
@@ -112,7 +112,7 @@ impl Workers {
 }
 
 impl Listeners {
-    /// Leaves new connections to the next proxy.
+    /// Stops accepting connections, because the next proxy accepts them now.
     pub fn stop(&mut self) {
         self.stop.cancel();
         self.sockets.clear();
@@ -122,7 +122,7 @@ impl Listeners {
     pub async fn closed(self) {
         drop(self.sockets);
         for mut task in self.tasks {
-            // The task may wait because there are too many connections.
+            // The accept task may be blocked by the connection limit.
             if tokio::time::timeout(CLOSE_TIMEOUT, &mut task).await.is_err() {
                 task.abort();
                 let _cancelled = task.await;

@@ -28,7 +28,7 @@ struct IdentityFile {
     has_log: bool,
 }
 
-/// The node id, which is created once and never changes.
+/// The identity file. Its node id is created once and never changes.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     path: PathBuf,

@@ -45,7 +45,7 @@ impl LeaderContact {
     }
 
     /// Whether any leader has contacted this master since it started.
-    pub(crate) fn has_been_made(&self) -> bool {
+    pub(crate) fn has_had_contact(&self) -> bool {
         self.state().last.is_some()
     }
 
@@ -72,10 +72,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn detects_start_and_end_of_leader_silence() {
         let contact = LeaderContact::new();
-        assert!(contact.remaining().is_none() && !contact.has_been_made());
+        assert!(contact.remaining().is_none() && !contact.has_had_contact());
         contact.record();
         contact.resumed().await;
-        assert!(contact.has_been_made());
+        assert!(contact.has_had_contact());
         tokio::time::advance(LEADER_TIMEOUT - Duration::from_millis(1)).await;
         assert_eq!(contact.remaining(), Some(Duration::from_millis(1)));
         contact.record();

@@ -36,7 +36,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// snapshot, so that snapshots remain a limited share of all disk writes.
 const LOG_GROWTH_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes of entries that stay in the log although a snapshot contains them, for followers that lag by a
+/// Total size of the entries that stay in the log although a snapshot contains them, for followers that lag by a
 /// few seconds.
 const CATCH_UP_BYTES: usize = 32 << 20;
 
@@ -136,7 +136,7 @@ impl LeadershipWatcher {
             has_applied: metrics.last_applied.is_some()
                 && entries_up_to(metrics.last_applied.as_ref()) >= membership_version,
             is_leader,
-            has_leader_contact: self.leader_contact.has_been_made(),
+            has_leader_contact: self.leader_contact.has_had_contact(),
         };
         let peer_reports = self.peer_reports.borrow();
         self.membership_status.send_if_modified(|current| {

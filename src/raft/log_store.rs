@@ -201,7 +201,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 }
 
-/// `BTreeMap::range` panics on such bounds.
+/// Whether the range is empty or inverted. `BTreeMap::range` panics on inverted bounds.
 fn is_empty_range(bounds: (Bound<u64>, Bound<u64>)) -> bool {
     match bounds {
         (Bound::Included(start), Bound::Excluded(end)) => start >= end,

@@ -45,7 +45,7 @@ pub struct Member {
     pub is_voter: bool,
     /// May be outdated if this master is not the leader.
     pub is_leader: bool,
-    /// Log entries that it has not received yet. Only the leader knows.
+    /// Number of log entries that the member has not received yet. `None` unless this master is the leader.
     pub entries_behind: Option<u64>,
 }
 
@@ -143,7 +143,7 @@ impl Membership {
         join_all(queries).await.into_iter().flatten().collect()
     }
 
-    /// Replaces the voter `old`, which may have failed, by `new`.
+    /// Replaces the voter `old`, which may have failed, with `new`.
     ///
     /// # Errors
     /// After [`MembershipError::TimedOut`] the change may still complete. It is safe to retry.

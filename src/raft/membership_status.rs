@@ -48,7 +48,7 @@ pub(crate) struct LocalState {
 
 impl MembershipStatus {
     /// The status that follows `self`. A [`MembershipStatus::Member`] does not fall back to catching up:
-    /// a later membership change reaches its log before it is applied.
+    /// otherwise every later membership change would cause that, because it is in the log before it is applied.
     pub(crate) fn next(self, local: LocalState, peer_reports: &PeerReports) -> Self {
         if !local.is_member {
             return Self::NotAMember;

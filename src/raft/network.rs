@@ -97,7 +97,7 @@ pub(crate) struct Client {
     outage: Option<Outage>,
 }
 
-/// Logs once when a master stops to respond to the leader's heartbeats, and once when it responds again.
+/// Logs once when a master stops responding to the leader's heartbeats, and once when it responds again.
 #[derive(Default)]
 struct Outage {
     /// When the first unanswered heartbeat was sent.
@@ -106,7 +106,7 @@ struct Outage {
 }
 
 impl Outage {
-    /// Must precede each heartbeat: openraft drops calls that take too long.
+    /// Call it before each heartbeat. The outage cannot be detected afterwards, because openraft cancels slow calls.
     fn on_request(&mut self, peer: &Peer) {
         let since = *self.since.get_or_insert_with(Instant::now);
         if !self.is_logged && since.elapsed() >= OUTAGE_LOG_DELAY {

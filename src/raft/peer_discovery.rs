@@ -31,7 +31,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest pause while a listed master does not answer or this master is not ready.
 const PAUSE_WHILE_SEARCHING: Duration = Duration::from_secs(2);
 
-/// Longest pause in a complete cluster.
+/// Longest pause when all listed masters answer and this master is ready.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct PeerDiscovery {
@@ -102,8 +102,8 @@ impl PeerDiscovery {
     }
 
     fn update_peer_reports(&self, own: &PeerInfo, peers: &PeerInfos) {
-        // A master without a member in common with this one belongs to another cluster, which reuses an
-        // old address.
+        // If a peer lists none of the members that this master knows, it belongs to another cluster that reuses an old
+        // address.
         let is_same_cluster =
             |peer: &&PeerInfo| peer.members.keys().any(|node| own.members.contains_key(node));
         let excluded_in_version = peers

@@ -101,7 +101,7 @@ impl RaftSettings {
             replication_lag_threshold: self.trailing_log_entries.max(1),
             purge_batch_size: self.trailing_log_entries.clamp(1, 4096),
             backoff: "50ms 100ms ...500ms".into(),
-            // Enough for a snapshot of a million tasks over one gigabit.
+            // Enough for a snapshot of a million tasks over a 1 Gbit/s link.
             install_snapshot_timeout: 60_000,
             ..Config::default()
         };

@@ -1,4 +1,4 @@
-//! Crashes three masters in turn, on simulated disks that lose all data without fsync.
+//! Crashes three masters in turn, on simulated disks that lose all unsynced data.
 //!
 //! `tests/sim` tests whole clusters.
 

@@ -57,7 +57,7 @@ pub struct RaftStats {
     pub last_index: u64,
     /// Entries that are not purged yet.
     pub log_entries: u64,
-    /// Size of these entries.
+    /// Total size of the entries that are not purged yet.
     pub log_bytes: u64,
     /// Total time of all fsyncs, in microseconds.
     pub fsync_us: u64,

@@ -25,7 +25,7 @@ pub(super) enum Predicate {
     /// Allows no agent, because the operand is invalid.
     Never,
     Unique,
-    /// Equal to this value, or if it is `None`, to the value of the instance that was placed first.
+    /// Requires this value. `None` requires the value of the instance that was placed first.
     Cluster(Option<String>),
     Like(Pattern),
     Unlike(Pattern),
@@ -92,7 +92,7 @@ impl ConstraintSet {
         }
     }
 
-    /// Counts one instance less on an agent. Does not change which instance was placed first.
+    /// Removes one instance on an agent from the counts. Does not change which instance was placed first.
     pub(super) fn remove_instance(&mut self, agent: &AgentInfo) {
         for constraint in self.0.iter_mut().filter(|constraint| constraint.predicate.depends_on_instances()) {
             if let Some(value) = constraint.definition.attribute_value_of(agent) {
@@ -116,7 +116,7 @@ impl ConstraintSet {
 
     /// Whether every constraint that counts instances limits them per host. Then an instance that ends affects
     /// only its host, and a new instance makes no other agent eligible.
-    pub(super) fn limits_hosts_only(&self) -> bool {
+    pub(super) fn has_only_per_host_limits(&self) -> bool {
         self.0.iter().filter(|constraint| constraint.predicate.depends_on_instances()).all(|constraint| {
             matches!(constraint.predicate, Predicate::Unique | Predicate::MaxPer(_))
                 && is_hostname(constraint.definition.attribute_name())
@@ -128,9 +128,9 @@ impl ConstraintSet {
         self.0.iter().any(|constraint| matches!(constraint.predicate, Predicate::Cluster(None)))
     }
 
-    /// Checks only constraints on attributes for which `is_shared` holds, once for all agents with the same
-    /// values. Returns `None` if these agents are never eligible; otherwise the positions of the constraints
-    /// that count instances, with the agents' values.
+    /// Checks the constraints on attributes for which `is_shared` returns true, so the result holds for all agents that
+    /// share those values with `agent`. Returns `None` if these agents are never eligible. Otherwise returns the
+    /// position of each constraint that counts instances, with the shared value of its attribute.
     pub(super) fn shared_values(
         &self,
         agent: &AgentInfo,
@@ -178,8 +178,8 @@ impl ConstraintSet {
 }
 
 /// The task of an instance, if constraints count the instance. Constraints ignore instances that are expunged,
-/// relocating, or unreachable but not yet inactive. An instance whose task has ended counts only if it returns to
-/// the agent with its volumes.
+/// relocating, or unreachable but not yet inactive. An instance whose task has ended counts only if it must restart on
+/// the agent that has its volumes.
 pub(super) fn counted_task(row: &InstanceRow) -> Option<&TaskRow> {
     let is_counted =
         (row.is_live() || row.returning_task().is_some()) && !row.expunged && !row.is_relocating();

@@ -42,7 +42,7 @@ pub struct CycleReport {
     pub pending: BTreeMap<AppId, PendingApp>,
     /// App versions of which no further instance fits, in queue order.
     pub blocked: Vec<(AppId, SpecVersion)>,
-    /// Number of all instances that stay pending.
+    /// Total number of instances that stay pending.
     pub left: usize,
     /// When to run the next cycle even if nothing changes: now if the cycle reached its placement limit, or when the first
     /// backoff ends.

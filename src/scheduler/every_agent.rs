@@ -1,4 +1,4 @@
-//! The agents of apps that run on every agent.
+//! Selects the agents for apps with `everyAgent`, which are like Kubernetes DaemonSets.
 
 use std::collections::BTreeSet;
 

@@ -26,7 +26,7 @@ pub const PLACED_MAX: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// State index of the explanation.
+    /// Log index of the state that the explanation describes.
     pub index: u64,
     pub app: AppId,
     pub instances: InstanceCounts,
@@ -52,7 +52,7 @@ pub struct Explanation {
     pub suggestions: Vec<String>,
     /// Other reasons why the app is delayed or instances do not serve.
     pub notes: Vec<String>,
-    /// At most [`PLACED_MAX`].
+    /// Placed tasks with the scores of their agents, at most [`PLACED_MAX`].
     pub placed: Vec<PlacedTask>,
     pub placed_left_out: usize,
     /// The agent that would run the next instance.
@@ -98,8 +98,8 @@ pub fn explain(
     strategy: Strategy,
 ) -> Option<Explanation> {
     let pending = pending_of(state, app, now);
-    // The current version counts, even if instances are pending with an earlier one. A run of a job has only the version of
-    // its pending instance.
+    // Explain the current version, even if instances are pending with an earlier one. A run of a job has only the
+    // version of its pending instance.
     let app_version = state.current(app).or_else(|| pending.first().map(|group| group.app_version))?;
     let requirements = Requirements::of(state, app_version);
     let longest_pending = pending.first().and_then(|group| group.instances.first());
@@ -163,7 +163,7 @@ pub fn explain(
 }
 
 impl InfeasibleAgent {
-    /// The number of unmet requirements, then the largest shortage.
+    /// Sort key for how far the agent is from eligible: the number of unmet requirements, then the largest shortage.
     fn distance(&self) -> (usize, u64) {
         (self.unmet.len(), self.unmet.iter().map(UnmetRequirement::shortage).max().unwrap_or(0))
     }
@@ -192,7 +192,7 @@ fn count_reasons(ineligible: &[InfeasibleAgent]) -> Vec<ReasonSummary> {
 
 type AgentGroup<'a> = Vec<(&'a InfeasibleAgent, &'a UnmetRequirement)>;
 
-/// Each agent once, with its first unmet requirement.
+/// Groups agents by their first unmet requirement.
 fn group_by_reason(ineligible: &[InfeasibleAgent]) -> Vec<AgentGroup<'_>> {
     let mut groups: Vec<AgentGroup<'_>> = Vec::new();
     for agent in ineligible {

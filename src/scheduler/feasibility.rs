@@ -23,7 +23,7 @@ pub(super) fn check(
     checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, reason)| Err(reason))
 }
 
-/// Whether enough is free, but too much of it is reserved for roles that the app does not accept.
+/// Whether enough resources are free, but too many of them are reserved for roles that the app does not accept.
 pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     requirements.fits(&capacity.available)
         && !requirements.fits(&capacity.available_to(&requirements.accepted))

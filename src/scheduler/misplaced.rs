@@ -18,8 +18,8 @@ pub fn share(totals: &Resources, taken: &Resources) -> u64 {
     rank::load_of_used((totals.cpus, totals.mem), (taken.cpus, taken.mem))
 }
 
-/// Instances of an app that violate its constraints, with the violation, the youngest first. Each instance is
-/// checked as if it had been placed last. Without the returned instances all constraints hold.
+/// Instances of an app that violate its constraints, newest first, each with a message about the violation. Each
+/// instance is checked as if it had been placed last. Without the returned instances all constraints hold.
 pub fn misplaced(state: &ClusterState, app: &AppId) -> Vec<(InstanceId, String)> {
     let Some(app_version) = state.current(app).filter(|app_version| !app_version.spec.constraints.is_empty())
     else {

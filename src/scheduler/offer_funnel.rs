@@ -18,7 +18,7 @@ pub struct Funnel {
     pub processed: u32,
     /// Number of offers that fit.
     pub suitable: u32,
-    /// All ten reasons in funnel order.
+    /// One count for each reason, in the order of [`RejectionReason::ALL`].
     pub summary: Vec<ReasonCount>,
     /// Offers that do not fit, in id order of their agents, up to the requested number.
     pub unused: Vec<UnusedOffer>,
@@ -29,7 +29,7 @@ pub struct ReasonCount {
     pub reason: RejectionReason,
     /// Number of offers that do not fit for this reason.
     pub declined: u32,
-    /// Number of offers without an earlier reason.
+    /// Number of offers that were not rejected for an earlier reason.
     pub processed: u32,
 }
 

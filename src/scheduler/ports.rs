@@ -1,7 +1,7 @@
 //! Assigns host ports from an agent's free ranges.
 //!
-//! Dynamic ports are consecutive free ports from a start that derives from the task id, so that the choice is reproducible.
-//! Ports that were freed lately come last, because proxies and clients may still connect to the ended task there.
+//! Dynamic ports are consecutive free ports. The first one is derived from the task id, so that the choice is
+//! reproducible. Recently freed ports come last, because proxies and clients may still connect to the ended task there.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +39,8 @@ pub(super) fn fit(demands: &[PortDemand], available: &PortRanges) -> bool {
     fixed.iter().all(|port| available.contains(*port)) && free >= needed(demands)
 }
 
-/// One port per demand, in the order of the demands; `None` if not all are available. `freed` are the ports that were freed
-/// lately, oldest first.
+/// One port per demand, in the order of the demands; `None` if not all are available. `freed` are the recently freed
+/// ports, oldest first.
 pub(super) fn assign(
     demands: &[PortDemand],
     available: &PortRanges,
@@ -52,7 +52,7 @@ pub(super) fn assign(
     }
     let fixed = fixed(demands);
     let free = if fixed.is_empty() { available.clone() } else { available.minus(&PortRanges::of(fixed)) };
-    let unused = from_start(&free, seed).filter(|port| !freed.contains(port));
+    let unused = ports_from_seed(&free, seed).filter(|port| !freed.contains(port));
     let mut dynamic = unused.chain(freed.iter().copied().filter(|port| free.contains(*port)));
     let port_of = |demand: &PortDemand| match demand {
         PortDemand::Exactly(port) => Some(*port),
@@ -62,7 +62,7 @@ pub(super) fn assign(
 }
 
 /// Every free port once, in ascending order from a start that depends on the seed, wrapping around at the end.
-fn from_start(free: &PortRanges, seed: u64) -> impl Iterator<Item = u16> + '_ {
+fn ports_from_seed(free: &PortRanges, seed: u64) -> impl Iterator<Item = u16> + '_ {
     let count = free.count().max(1);
     let mut skipped = u32::try_from(seed % u64::from(count)).unwrap_or(0);
     let mut start = 0;

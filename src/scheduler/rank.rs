@@ -19,7 +19,7 @@ pub(super) fn spread_score(load: u64, tie_breaker: u16) -> u32 {
     u32::from(free_share(load)) << 16 | u32::from(tie_breaker)
 }
 
-/// The score of an agent for packed apps: the highest load wins. Gives the same order as the points of
+/// The score of an agent for bin-packing: the highest load wins. Gives the same order as the points of
 /// [`Scorer`](super::scorer::Scorer).
 pub(super) fn binpack_score(load: u64, tie_breaker: u16) -> u32 {
     u32::try_from(load.min(1_000_000) / 100).unwrap_or(0) << 16 | u32::from(tie_breaker)

@@ -16,7 +16,7 @@ pub(super) struct Requirements {
     pub(super) ports: Vec<PortDemand>,
     pub(super) needs_containers: bool,
     pub(super) accepted: AcceptedRoles,
-    /// With the app's other instances counted.
+    /// The app's constraints, with its other instances counted.
     pub(super) constraints: ConstraintSet,
     /// Whether an agent runs at most one instance of the app, of any version.
     pub(super) one_per_agent: bool,

@@ -48,10 +48,11 @@ pub(super) struct ScoreKey {
 /// One component of an agent's score.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScoreComponent {
-    /// The path of the preference below `placement`; `instancesOnAgent` and `load` belong to the strategy.
+    /// The path of the preference below `placement` in the app definition, or `instancesOnAgent` or `load` for the
+    /// components that come from the strategy.
     pub preference: String,
     pub why: String,
-    /// In thousandths.
+    /// In thousandths of a point.
     pub points: i64,
 }
 
@@ -102,9 +103,9 @@ impl Scorer {
             let new = placed.iter().filter(|(of, _)| *of == app).map(|(_, agent)| *agent);
             for agent in recorded.chain(new) {
                 if *app == app_version.app {
-                    scorer.record_own(&agent.info, 1);
+                    scorer.record_own_instances(&agent.info, 1);
                 } else {
-                    scorer.record_other(app, &agent.info);
+                    scorer.record_other_app(app, &agent.info);
                 }
             }
         }
@@ -122,7 +123,7 @@ impl Scorer {
     }
 
     /// Counts instances of the app itself on an agent.
-    pub(super) fn record_own(&mut self, agent: &AgentInfo, instances: u32) {
+    pub(super) fn record_own_instances(&mut self, agent: &AgentInfo, instances: u32) {
         for spread in &mut self.spreads {
             let value = spread.value_id(agent);
             spread.add(value, i64::from(instances));
@@ -130,7 +131,7 @@ impl Scorer {
     }
 
     /// Counts an agent that has an instance of another app.
-    pub(super) fn record_other(&mut self, app: &AppId, agent: &AgentInfo) {
+    pub(super) fn record_other_app(&mut self, app: &AppId, agent: &AgentInfo) {
         for affinity in self.affinities.iter_mut().filter(|affinity| affinity.app == *app) {
             let value = affinity.value_id(agent);
             affinity.add(value, 1);

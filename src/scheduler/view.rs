@@ -42,7 +42,7 @@ pub(super) fn drain_reason(state: &ClusterState, agent: &AgentId) -> Option<Inel
     state.drains.contains(agent).then_some(reason)
 }
 
-/// Whether an agent is connected, independent of a drain.
+/// The connection status of an agent. A drain does not affect it.
 pub fn agent_status(agent: &AgentRow, ineligible_agents: &IneligibleAgents) -> &'static str {
     match (agent.availability, ineligible_agents.get(&agent.info.id)) {
         (AgentAvailability::Unreachable { .. }, _) => "unreachable",
@@ -99,7 +99,7 @@ pub struct SchedulingView<'a> {
 }
 
 impl<'a> SchedulingView<'a> {
-    /// With the default strategy.
+    /// Creates a view with the default strategy.
     pub fn of(state: &'a ClusterState, excluded: BTreeSet<AgentId>) -> Self {
         Self { state, excluded, strategy: Strategy::default() }
     }

@@ -22,13 +22,13 @@ use crate::store::{StateStore, View};
 /// Maximum number of requests that wait to be planned.
 const WAITING_MAX: usize = 4_096;
 
-/// A log entry of this size takes no further requests.
+/// Once a log entry reaches this size, no further requests are added to it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// After this time, no further requests are planned for the same log entry.
 const PLANNING_MAX: Duration = Duration::from_millis(20);
 
-/// Maximum number of attempts to plan a request whose plan is outdated before it is recorded.
+/// Maximum number of times that a request is planned again because its plan became outdated before it was recorded.
 const PLAN_ATTEMPTS_MAX: u32 = 8;
 
 pub(super) enum Change {
@@ -158,7 +158,7 @@ struct PlannedEntry {
 
 struct PlannedRequest {
     request: WaitingRequest,
-    /// Position of its `StartDeployment` in the entry, unless `outcome` is final.
+    /// Position of its `StartDeployment` in the entry. `None` if the request added no command and `outcome` is final.
     command: Option<usize>,
     outcome: Outcome,
 }
@@ -227,16 +227,16 @@ fn plan_request(
         failed: None,
         origin: options.origin.clone(),
     };
-    let mut commands = applied_to(state, now, vec![Command::StartDeployment(Box::new(start))])?;
+    let mut commands = try_apply(state, now, vec![Command::StartDeployment(Box::new(start))])?;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
         let steps = finish_without_instances(state, &row);
-        commands.extend(applied_to(state, now, steps)?);
+        commands.extend(try_apply(state, now, steps)?);
     }
     let (created, app) = (planned.created, planned.requested);
     Ok((commands, StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app }))
 }
 
-fn applied_to(
+fn try_apply(
     state: &mut ClusterState,
     now: Timestamp,
     commands: Vec<Command>,
@@ -273,7 +273,7 @@ mod tests {
     /// A store in which another change is recorded just before a proposal.
     struct TestStore {
         inner: InMemoryStore,
-        overtaking: Mutex<Vec<Command>>,
+        concurrent_commands: Mutex<Vec<Command>>,
     }
 
     impl StateStore for TestStore {
@@ -290,9 +290,9 @@ mod tests {
             commands: Vec<Command>,
             term: Option<u64>,
         ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
-            let overtaking = std::mem::take(&mut *self.overtaking.lock().unwrap());
-            if !overtaking.is_empty() {
-                assert_eq!(self.inner.record(overtaking).refusals, []);
+            let concurrent_commands = std::mem::take(&mut *self.concurrent_commands.lock().unwrap());
+            if !concurrent_commands.is_empty() {
+                assert_eq!(self.inner.record(concurrent_commands).refusals, []);
             }
             self.inner.propose(commands, term)
         }
@@ -309,7 +309,7 @@ mod tests {
     fn queue() -> (Arc<ChangeQueue>, Arc<TestStore>) {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::at(1_000));
         let inner = InMemoryStore::new(Arc::clone(&clock));
-        let store = Arc::new(TestStore { inner, overtaking: Mutex::default() });
+        let store = Arc::new(TestStore { inner, concurrent_commands: Mutex::default() });
         (Arc::new(ChangeQueue::new(Arc::clone(&store) as Arc<dyn StateStore>, clock)), store)
     }
 
@@ -323,7 +323,7 @@ mod tests {
         change(app, Edit::Create(Box::new(app.clone().spec())))
     }
 
-    /// Lets all requests wait before the first one is planned.
+    /// Queues all requests before the first one is planned.
     async fn record_together(queue: &Arc<ChangeQueue>, requests: Vec<ChangeRequest>) -> Vec<Outcome> {
         let lock = Arc::clone(&queue.planning_lock).lock_owned().await;
         let count = requests.len();
@@ -396,11 +396,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn replans_only_changes_that_were_overtaken() {
+    async fn replans_only_changes_that_conflict_with_concurrent_change() {
         let (queue, store) = queue();
         let (web, db) = (an_app("/web").exact_ports(&[0]), an_app("/db").exact_ports(&[0]));
         let other = an_app("/other").exact_ports(&[10_000]);
-        *store.overtaking.lock().unwrap() = vec![other.put(&store.snapshot(), DeploymentId::new("other"))];
+        *store.concurrent_commands.lock().unwrap() =
+            vec![other.put(&store.snapshot(), DeploymentId::new("other"))];
         let outcomes = record_together(&queue, vec![create(&web), create(&db)]).await;
         let indexes: Vec<u64> = outcomes.into_iter().map(|outcome| outcome.unwrap().index).collect();
         assert_eq!(indexes, [3, 2]);

@@ -40,8 +40,8 @@ impl ClusterService {
         Ok(Some(started))
     }
 
-    /// Promotes the upgrades of a deployment that wait for it. Depending on their phase, this switches all traffic to the
-    /// new instances or stops the old ones.
+    /// Promotes those upgrades of a deployment that are waiting for promotion. Depending on their phase, this switches
+    /// all traffic to the new instances or stops the old ones.
     ///
     /// # Errors
     /// `NotFound` if the deployment is not running, and `CannotPromote` if it is not waiting for promotion, is
@@ -103,5 +103,5 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
     let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
     let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());
     let groups = unchanged_since.map(|change| (change.group.clone(), change.before.clone())).collect();
-    Edits { apps, groups, errors_name_app: true }
+    Edits { apps, groups, include_app_in_errors: true }
 }

@@ -8,24 +8,24 @@ use crate::domain::{AgentId, AgentInfo, AppId, Goal, Strategy, TaskState, TaskSt
 use crate::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
 use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow};
 
-/// Maximum number of apps per response for which the obstacle is determined. Each one takes a pass over all
+/// Maximum number of apps per response that get a reason why they cannot move. Each reason requires a check of all
 /// agents.
 const EXPLAINED_APPS_MAX: usize = 20;
 
 /// Minimum length of an id prefix that selects an agent. `platformd agents list` shows prefixes of this length.
 const ID_PREFIX_CHARS_MIN: usize = 8;
 
-/// Ids that an error lists.
+/// Maximum number of ids that an error lists after the first one.
 const LISTED_IDS_MAX: usize = 10;
 
 /// When to stop tasks that are still on a draining agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DrainDeadline {
-    /// As before if the agent is already draining, otherwise never.
+    /// Keeps the current deadline if the agent is already draining; otherwise sets none.
     #[default]
     Unchanged,
     Never,
-    /// From now.
+    /// This long from now.
     After(Duration),
 }
 
@@ -55,7 +55,7 @@ impl BlockedRelocation {
 }
 
 impl ClusterService {
-    /// Drains an agent, given as in [`find_agent`].
+    /// Drains the agent that [`find_agent`] finds for `name`.
     ///
     /// # Errors
     /// `NotFound` for an unknown agent, `Violations` for an ambiguous host name, and any error from proposing
@@ -84,8 +84,8 @@ impl ClusterService {
         Ok(agent)
     }
 
-    /// Removes an agent that is gone for good. With `force`, its tasks count as lost, so that others replace them, and its
-    /// persistent volumes are given up. An agent that closed its connection counts as stopped at once.
+    /// Removes an agent that is permanently gone. With `force`, its tasks count as lost and are replaced on other
+    /// agents, and its persistent volumes are abandoned. An agent that closed its connection counts as stopped at once.
     ///
     /// # Errors
     /// As [`ClusterService::drain_agent`], and `Conflict` if the agent is connected, or has tasks or volumes without `force`.
@@ -172,7 +172,7 @@ pub fn drain_progress(
     now: Timestamp,
     strategy: Strategy,
 ) -> BTreeMap<AgentId, DrainProgress> {
-    // The obstacle is the same on every agent that the app's instances leave.
+    // The reason why an app cannot move is the same for every draining agent.
     let mut reasons: BTreeMap<AppId, Option<String>> = BTreeMap::new();
     let mut reason_for = |app: &AppId| {
         if reasons.len() >= EXPLAINED_APPS_MAX && !reasons.contains_key(app) {

@@ -14,7 +14,7 @@ use crate::domain::{
 use crate::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use crate::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestRow};
 
-/// Distinct regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
+/// Maximum number of distinct regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
 /// other changes.
 const PATTERNS_MAX: usize = 256;
 
@@ -117,7 +117,7 @@ pub(super) fn plan(
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.
         let base = current.filter(|_| source != SpecSource::Restarted);
         if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
-            return Err(invalid(app, violations, edits.errors_name_app));
+            return Err(invalid(app, violations, edits.include_app_in_errors));
         }
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
@@ -133,7 +133,7 @@ pub(super) fn plan(
         let mut violations = validate::run_spec(app, &spec);
         violations.extend(current.and_then(|current| validate::forbidden_change(&current.spec, &spec)));
         if !violations.is_empty() {
-            return Err(invalid(app, violations, edits.errors_name_app));
+            return Err(invalid(app, violations, edits.include_app_in_errors));
         }
         if let Edit::Create(_) = edit {
             let (app, spec) = (app.clone(), spec.clone());
@@ -165,10 +165,10 @@ pub(super) fn plan(
     Ok(planned)
 }
 
-/// With `errors_name_app`, prefixes the path of each violation with the app's id.
-fn invalid(app: &AppId, violations: Vec<Violation>, errors_name_app: bool) -> ServiceError {
+/// With `include_app_in_errors`, prefixes the path of each violation with the app's id.
+fn invalid(app: &AppId, violations: Vec<Violation>, include_app_in_errors: bool) -> ServiceError {
     let below_app = |violation: Violation| violation.below(&format!("/apps/{app}"));
-    ServiceError::Violations(if errors_name_app {
+    ServiceError::Violations(if include_app_in_errors {
         violations.into_iter().map(below_app).collect()
     } else {
         violations

@@ -10,16 +10,16 @@ use super::{ClusterService, ServiceError, current_user};
 use crate::domain::{Timestamp, Violation};
 use crate::state::{ClusterState, KvOperation, KvWrite};
 
-/// Start of the keys of flags.
+/// Prefix of the keys under which flags are stored.
 const PREFIX: &str = "platformd/flags/";
 
 const NAME_BYTES_MAX: usize = 128;
 const TEXT_BYTES_MAX: usize = 8 * 1024;
 
-/// Changes that are kept per flag.
+/// Maximum number of changes that are kept per flag.
 const HISTORY_MAX: usize = 50;
 
-/// Attempts to change a flag that others change at the same time.
+/// Maximum number of attempts to change a flag while other requests change it concurrently.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Resolution of shares: hundredths of a percent.
@@ -90,14 +90,14 @@ pub fn flags(state: &ClusterState) -> impl Iterator<Item = (&str, Flag)> {
     })
 }
 
-/// A flag by name, also if it was deleted.
+/// Finds a flag by name, even if it was deleted.
 pub fn find_flag(state: &ClusterState, name: &str) -> Option<Flag> {
     let entry = state.kv.entries.get(&format!("{PREFIX}{name}"))?;
     serde_json::from_slice(&entry.value).ok()
 }
 
-/// Whether a flag with a share is on for a user. The same user keeps the flag when the share grows. Clients use the same
-/// function, see `examples/`.
+/// Whether a flag that is on for `share` percent of the users is on for `user`. It stays on when the share grows.
+/// Clients use the same function, see `examples/`.
 pub fn is_on_for(name: &str, share: f64, user: &str) -> bool {
     let hash = digest(&SHA256, format!("{name}:{user}").as_bytes());
     let first = hash.as_ref().iter().take(4).fold(0, |number: u32, byte| (number << 8) | u32::from(*byte));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keeps_who_changed_a_flag() {
+    async fn records_user_of_each_flag_change() {
         let clock = Arc::new(ManualClock::at(0));
         let service =
             ClusterService::new(Arc::new(InMemoryStore::new(clock.clone())), clock, Strategy::default());

@@ -76,11 +76,11 @@ pub(super) struct Edits {
     pub(super) apps: Vec<(AppId, Edit)>,
     pub(super) groups: GroupChanges,
     /// Whether error messages must name the app.
-    pub(super) errors_name_app: bool,
+    pub(super) include_app_in_errors: bool,
 }
 
 impl Edits {
-    /// Groups stay when their last app is removed. An app replaces an empty group with its id.
+    /// Groups stay when their last app is removed. A new app replaces an empty group that has the same id.
     pub(super) fn of_apps(state: &ClusterState, apps: Vec<(AppId, Edit)>) -> Self {
         let mut groups = GroupChanges::new();
         for (app, edit) in &apps {
@@ -90,7 +90,7 @@ impl Edits {
                 replace_empty_group(state, app, &mut groups);
             }
         }
-        Self { apps, groups, errors_name_app: false }
+        Self { apps, groups, include_app_in_errors: false }
     }
 
     pub(super) fn of_group(state: &ClusterState, edit: &GroupEdit) -> Result<Self, ServiceError> {
@@ -141,7 +141,11 @@ impl Edits {
                 replace_empty_group(state, app, &mut editor.groups);
             }
         }
-        Ok(Self { apps: editor.apps.into_iter().collect(), groups: editor.groups, errors_name_app: true })
+        Ok(Self {
+            apps: editor.apps.into_iter().collect(),
+            groups: editor.groups,
+            include_app_in_errors: true,
+        })
     }
 }
 

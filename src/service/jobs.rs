@@ -9,7 +9,7 @@ use crate::env::random_uuid;
 use crate::planner::plan_start;
 use crate::state::{ClusterState, Command, JobContent, JobRow, PutJob, Refusal, RequestKey, StartRun};
 
-/// Attempts to change a job that other requests keep changing.
+/// Maximum number of attempts to change a job while other requests change it concurrently.
 const ATTEMPTS_MAX: u32 = 100;
 
 /// Why a request about a job was not carried out. The texts are Metronome's.

@@ -1,4 +1,4 @@
-//! Reports changes of keys that the instances of an app have not got.
+//! Reports changes in the key/value store that have not reached an app's instances yet.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Changes of the key/value store and its sessions.
 //!
-//! A change that would have no effect, or would fail, is answered without a log entry. So contenders for a lock and tools
-//! that write the same values every minute cost nothing.
+//! A change that would have no effect, or would fail, is answered without a log entry. Clients that wait for a lock, or
+//! that write the same values every minute, therefore do not grow the log.
 
 use std::sync::Arc;
 
@@ -42,14 +42,14 @@ impl ClusterService {
     /// `Invalid` if the store is full, and any error from proposing the command.
     pub async fn change_keys(&self, operations: Vec<KvOperation>) -> Result<KvOutcome, ServiceError> {
         let now = Timestamp::from_millis(self.clock.now_millis());
-        if without_effect(&self.store.snapshot(), &operations, now).is_some() {
-            // This copy may be outdated if another master leads now.
+        if outcome_if_noop(&self.store.snapshot(), &operations, now).is_some() {
+            // The local snapshot may be stale if another master is the leader now.
             let view = self.store.consistent_snapshot().await?;
-            if let Some(outcome) = without_effect(&view, &operations, now) {
+            if let Some(outcome) = outcome_if_noop(&view, &operations, now) {
                 return Ok(outcome);
             }
         }
-        check_room(&self.store.snapshot().kv, &operations)?;
+        check_store_limits(&self.store.snapshot().kv, &operations)?;
         let applied = self.propose(vec![Command::ChangeKeys { operations }]).await?;
         match applied.refusal() {
             Some(Refusal::KvFailed(failures)) => Ok(Err(failures.clone())),
@@ -84,7 +84,7 @@ impl ClusterService {
     /// Restarts the TTL of a session. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// If this master cannot confirm that it leads.
+    /// If this master cannot confirm that it is the leader.
     pub async fn renew_session(&self, id: &str) -> Result<Option<Arc<Session>>, ServiceError> {
         let is_renewed = self.renewals.renew(id);
         // Confirm leadership after the renewal. A later leader then cannot have started its TTL timer before the renewal.
@@ -94,7 +94,7 @@ impl ClusterService {
 }
 
 /// The outcome, if the operations would fail or change nothing.
-fn without_effect(state: &ClusterState, operations: &[KvOperation], now: Timestamp) -> Option<KvOutcome> {
+fn outcome_if_noop(state: &ClusterState, operations: &[KvOperation], now: Timestamp) -> Option<KvOutcome> {
     let mut changed = state.kv.clone();
     match changed.execute(operations, u64::MAX, now.max(state.now)) {
         Ok(results) => changed.entries.changes_since(&state.kv.entries).is_empty().then_some(Ok(results)),
@@ -103,7 +103,7 @@ fn without_effect(state: &ClusterState, operations: &[KvOperation], now: Timesta
 }
 
 /// Requests that run at the same time may exceed the limits together, but not by much.
-fn check_room(kv: &KvStore, operations: &[KvOperation]) -> Result<(), ServiceError> {
+fn check_store_limits(kv: &KvStore, operations: &[KvOperation]) -> Result<(), ServiceError> {
     let writes = operations.iter().filter_map(KvOperation::written);
     let (mut keys, mut bytes) = (0, 0);
     for write in writes {
@@ -170,8 +170,8 @@ mod tests {
         for at in 0..127 {
             kv.execute(&[set(&at.to_string(), &value)], at, Timestamp::default()).unwrap();
         }
-        assert_eq!(check_room(&kv, &[set("1", &value)]), Ok(()));
-        let error = check_room(&kv, &[set("new", &value)]).unwrap_err();
+        assert_eq!(check_store_limits(&kv, &[set("1", &value)]), Ok(()));
+        let error = check_store_limits(&kv, &[set("new", &value)]).unwrap_err();
         assert_eq!(
             error.to_string(),
             "The key/value store is full: it holds at most 64 MiB. Delete some keys."

@@ -42,7 +42,7 @@ pub use tasks::KillMode;
 pub use user::{as_user, current_user};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 
-/// Deployments that may run at once. Source: Marathon's `max_running_deployments`.
+/// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
 pub const DEPLOYMENTS_MAX: usize = 100;
 
 /// First and last service port that is assigned automatically.
@@ -52,9 +52,9 @@ pub const SERVICE_PORTS: (u16, u16) = (10_000, 20_000);
 pub struct WriteOptions {
     /// Cancels running deployments of the same apps.
     pub force: bool,
-    /// Makes a repeated request return the first result.
+    /// Idempotency key: a repeated request returns the first result.
     pub request: Option<RequestKey>,
-    /// The request, for the history.
+    /// Describes the request in the history.
     pub origin: Option<Arc<Origin>>,
 }
 

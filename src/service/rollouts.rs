@@ -23,7 +23,7 @@ pub struct RolloutProgress {
     pub note: Option<String>,
     /// Why the upgrade has failed, why new instances are not ready, or why the upgrade does not run as configured.
     pub problem: Option<String>,
-    /// How often new instances ended by their own fault.
+    /// Number of failures of new instances that the app itself caused.
     pub failures: u32,
 }
 

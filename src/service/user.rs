@@ -1,4 +1,4 @@
-//! The API user whose request runs.
+//! Tracks the API user of the current request.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ tokio::task_local! {
     static USER: Arc<str>;
 }
 
-/// Runs the request of a user. The history names the user for everything that it changes.
+/// Runs a request as `user`. The history attributes all changes of the request to that user.
 pub async fn as_user<T>(user: Arc<str>, request: impl Future<Output = T>) -> T {
     USER.scope(user, request).await
 }

@@ -20,13 +20,13 @@ use crate::state::{ClusterState, Command, StartDeployment};
 use crate::store::View;
 use crate::what_if::{Outcome, ResilienceReport, Simulation, resilience_report};
 
-/// Concurrent simulations; each may keep a core busy.
+/// Maximum number of concurrent simulations; each may keep a core busy.
 pub const SIMULATIONS_MAX: usize = 2;
 
 /// Maximum duration of a simulation, below the 10 s that the command line waits for a response.
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Agents that one simulation may add.
+/// Maximum number of agents that one simulation may add.
 pub const ADDED_AGENTS_MAX: u32 = 10_000;
 
 /// Changes to simulate, all at once.

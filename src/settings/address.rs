@@ -11,7 +11,7 @@ pub struct Address {
     port: u16,
 }
 
-/// Limit of DNS.
+/// Maximum length of a DNS name.
 const HOST_LENGTH_MAX: usize = 253;
 
 impl Address {

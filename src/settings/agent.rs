@@ -25,7 +25,7 @@ pub struct AgentSettings {
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
     pub docker_socket: PathBuf,
-    /// Bytes for the output of tasks that have ended.
+    /// Disk space in bytes for the output of tasks that have ended.
     pub log_budget: u64,
     /// Server that gets the output of all tasks.
     pub log_sink: Option<LogTarget>,

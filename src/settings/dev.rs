@@ -39,7 +39,7 @@ pub struct DevSettings {
     pub log: LogSettings,
 }
 
-/// All agents share this machine's processors and 1,000 task ports.
+/// Maximum number of agents. They all share this machine's CPUs and 1,000 task ports.
 pub const AGENTS_MAX: u16 = 64;
 /// Hides openraft's warnings about masters that start or stop, since here all of them do so together.
 const DEFAULT_FILTER: &str = "warn,openraft=error";

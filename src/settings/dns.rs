@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{BadSetting, values};
 
-/// Consul's port.
+/// The default port, the same as Consul's DNS port.
 const PORT: u16 = 8600;
 
 /// With a longer TTL, clients would send requests to instances that are gone.
@@ -14,9 +14,10 @@ const TTL_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsSettings {
     pub address: SocketAddr,
-    /// Whether the user did not choose the address. Then a master and an agent on one machine share it.
+    /// Whether `address` is the default. If so, it is not an error if the address is in use, for example by a master on
+    /// the same machine.
     pub is_default: bool,
-    /// How long clients may remember answers.
+    /// How long clients may cache answers.
     pub ttl: Duration,
 }
 

@@ -113,7 +113,7 @@ fn serves_service_ports_on_loopback_for_local_clusters() {
 }
 
 #[test]
-fn answers_dns_queries_on_loopback_unless_told_otherwise() {
+fn serves_dns_on_loopback_by_default() {
     let dns = |dns: Option<&str>, ttl: Option<&str>| {
         let settings =
             master(|flags| (flags.dns, flags.dns_ttl) = (dns.map(Into::into), ttl.map(Into::into)));
@@ -129,7 +129,7 @@ fn answers_dns_queries_on_loopback_unless_told_otherwise() {
 }
 
 #[test]
-fn clients_remember_names_for_up_to_five_seconds_if_a_flag_says_so() {
+fn limits_dns_ttl_to_five_seconds() {
     let ttl = |given: Option<&str>| {
         let settings = master(|flags| flags.dns_ttl = given.map(Into::into));
         settings.map(|settings| settings.dns.unwrap().ttl.as_secs())
@@ -225,7 +225,7 @@ fn parses_mesos_role_reservation_syntax() {
 }
 
 #[test]
-fn rejects_agent_settings_invalid_for_masters() {
+fn rejects_oversized_agent_settings() {
     let many: Vec<String> = (0..5_000).map(|at| format!("a{at}:x")).collect();
     check_error(agent(|flags| flags.attributes = Some(many.join(";"))), &["--attributes", "5000 attributes"]);
     let long = agent(|flags| flags.resources = Some("x".repeat(100_000)));

@@ -51,7 +51,7 @@ pub struct ClusterState {
     /// Groups that are empty, have settings, or were created as groups. Others exist only through their apps.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub groups: Table<String, GroupSettings>,
-    /// How the latest changes altered apps and groups, by the version that they gave to all groups.
+    /// The latest changes of apps and groups, by the group version that each change produced.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub group_versions: Table<SpecVersion, GroupVersionRow>,
     /// Includes expunged instances.
@@ -61,10 +61,10 @@ pub struct ClusterState {
     /// The latest deployments that have ended, by the log index of their end.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub ended_deployments: Table<(u64, DeploymentId), EndedDeployment>,
-    /// By deployment, including ended ones (`RecordStatuses`, `RecordEvidence`).
+    /// Failed tasks of running and ended deployments (`RecordStatuses`, `RecordEvidence`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub failures: Table<DeploymentId, DeploymentFailures>,
-    /// By idempotency key.
+    /// Results of requests, by idempotency key.
     pub requests: Table<String, RequestRow>,
     /// The latest events.
     pub history: History,
@@ -73,7 +73,7 @@ pub struct ClusterState {
     pub kv: KvStore,
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub jobs: Table<JobId, JobRow>,
-    /// Runs that have not ended, by the owner of their instances.
+    /// Active job runs, by [`RunRow::owner`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub runs: Table<AppId, RunRow>,
     #[serde(skip_serializing_if = "Table::is_empty")]
@@ -139,7 +139,7 @@ impl ClusterState {
         self.by_agent = Index::of(live);
         self.service_ports = ServicePorts::of(self.all_service_ports());
         self.agents_changed_at = DerivedIndex(self.index);
-        self.history.starts_at(self.index);
+        self.history.mark_restored_at(self.index);
         self.proxies = self.agents.values().filter(|row| row.has_reachable_proxy()).count();
         self
     }
@@ -264,8 +264,8 @@ impl ClusterState {
         rollout.is_some_and(|rollout| rollout.paused.is_some())
     }
 
-    /// Whether a lost instance gets a replacement of the same version, because the upgrade of its app relies on it or is
-    /// paused.
+    /// Whether an instance, if lost, gets a replacement of the same version. This is the case while the upgrade of its
+    /// app is paused or relies on the instance.
     pub fn is_kept_by_upgrade(&self, instance: &InstanceRow) -> bool {
         let rollout = self.apps.get(&instance.app).and_then(|row| row.rollout.as_ref());
         let Some((rollout, current)) = rollout.zip(self.current(&instance.app)) else { return false };
@@ -284,8 +284,8 @@ impl ClusterState {
         self.app_version_of(instance).is_some_and(|app_version| app_version.spec.is_resident())
     }
 
-    /// True for a draining instance that can stay and runs the current configuration of its app, and for a detached instance
-    /// whose volumes can be used again.
+    /// True for a draining instance that [can stay](Self::can_stay) and runs the current configuration of its app, and
+    /// for a detached instance whose volumes can be used again.
     pub fn can_return_to_service(&self, instance: &InstanceRow) -> bool {
         (self.can_stay(instance) && !self.is_outdated(instance)) || self.can_attach(instance)
     }
@@ -367,7 +367,7 @@ impl ClusterState {
         }
     }
 
-    /// Apps of which the definition, an instance or a deployment changed since `old`. Cheap if `old` is an earlier clone.
+    /// Apps whose definition, instances or deployments changed since `old`. Cheap if `old` is an earlier clone.
     pub fn apps_changed_since(&self, old: &Self) -> BTreeSet<AppId> {
         let mut changed: BTreeSet<AppId> = self.apps.keys_changed_since(&old.apps).into_iter().collect();
         changed.extend(self.versions.keys_changed_since(&old.versions).into_iter().map(|(app, _)| app));
@@ -383,7 +383,7 @@ impl ClusterState {
         changed
     }
 
-    /// Whether the latest version is that of a pod. The app may have been removed.
+    /// Whether the latest version of an app defines a pod. Also works for removed apps.
     pub fn is_pod(&self, app: &AppId) -> bool {
         let latest =
             self.current(app).or_else(|| self.app_versions(app).last().map(|(_, app_version)| app_version));

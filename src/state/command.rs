@@ -55,11 +55,11 @@ pub enum Command {
     SetHeldPorts { agent: AgentId, ports: PortRanges },
     /// Records the conditions of an agent, such as a full disk. Proposed by `dispatcher::sessions`.
     SetAgentConditions { agent: AgentId, conditions: AgentConditions },
-    /// Records that an agent was silent or disconnected for too long. Proposed by
+    /// Records that an agent sent no messages or was disconnected for too long. Proposed by
     /// `controllers::agent_liveness`. Refused when a later run of the agent has registered.
     MarkAgentUnreachable {
         agent: AgentId,
-        /// Run of the agent that was observed.
+        /// The `Incarnation::run` of the agent process that was found unreachable.
         run: u64,
         since: Timestamp,
     },
@@ -101,11 +101,11 @@ pub enum Command {
     /// Creates pending instances. Proposed by `controllers`. Refused when `version` is not the app's
     /// current one, or its upgrade is paused and the app would have more instances than desired.
     CreateInstances { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
-    /// Records the number of agents on which an app runs, if it runs on every agent. Proposed by `controllers`. Refused when
-    /// `version` is not the app's current one.
+    /// Sets the instance count of an app that runs on every agent. Proposed by `controllers`. Refused when `version` is
+    /// not the app's current one.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },
-    /// Sets the desired state of instances, and gives up their persistent volumes. Instances to which a proxy sends requests
-    /// drain before they stop. Proposed by `service`. Ignores unknown instances.
+    /// Sets the desired state of instances, and releases their persistent volumes. Instances to which a proxy sends
+    /// requests drain before they stop. Proposed by `service`. Ignores unknown instances.
     SetGoal {
         instances: Vec<InstanceId>,
         /// A decommissioned instance keeps this goal.
@@ -121,13 +121,15 @@ pub enum Command {
         #[serde(default)]
         version: Option<SpecVersion>,
         instances: Vec<InstanceId>,
-        /// Serving instances stay if fewer than this would be left. `None` stops all, and none can return to service.
+        /// Minimum number of serving instances to keep. `None` stops all of `instances` and prevents their return to
+        /// service.
         #[serde(default)]
         keep_serving: Option<u32>,
         reason: String,
     },
-    /// Stops tasks to which no proxy sends requests any more, each with the log index at which its drain began. Proposed by
-    /// `controllers::drains`. Ignores tasks that are not draining, or whose drain began at another index.
+    /// Stops tasks to which no proxy sends requests any more. Each task is paired with the log index at which its drain
+    /// began. Proposed by `controllers::drains`. Ignores tasks that are not draining, or whose drain began at another
+    /// index.
     StopDrained { tasks: Vec<(TaskId, u64)> },
     /// Cancels the drain of instances that are needed again. Proposed by `controllers`. Ignores instances that have
     /// stopped, or run an outdated version.
@@ -159,7 +161,7 @@ pub enum Command {
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
     MarkInactive { instances: Vec<InstanceId> },
-    /// Replaces unreachable instances that an upgrade still relies on by new ones of the same version. Proposed by
+    /// Creates replacements of the same version for unreachable instances that an upgrade still relies on. Proposed by
     /// `controllers::instances`. Ignores instances that are reachable, inactive, or no longer needed.
     ReplaceLost {
         /// Lost instances with their replacements.
@@ -191,8 +193,8 @@ pub enum Command {
     EndSessions { sessions: Vec<String> },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
-    /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time has been dealt
-    /// with, or its dependencies have not finished. `ConcurrencyPolicy::Forbid` may skip the run.
+    /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time was
+    /// already handled, or its dependencies have not finished. `ConcurrencyPolicy::Forbid` may skip the run.
     StartRun(Box<StartRun>),
     /// Ends a run as failed, and stops its task. Proposed by `controllers::jobs` and `service`. Refused when the run has
     /// ended.
@@ -203,11 +205,11 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         unless_started: bool,
     },
-    /// Counts the task of a run on an unreachable agent as failed. Proposed by `controllers::jobs`. Ignored when the agent
-    /// has returned.
+    /// Counts a run's task as failed because its agent is unreachable. Proposed by `controllers::jobs`. Ignored when
+    /// the agent has returned.
     ReplaceLostRunTask {
         instance: InstanceId,
-        /// Runs the next task, if the run retries.
+        /// Id of the new instance that is created if the run retries.
         replacement: InstanceId,
     },
 }
@@ -238,7 +240,7 @@ pub struct StartRun {
     pub cause: RunCause,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestKey>,
-    /// All runs of a job that runs on every agent. The first one has the ids `run` and `instance`.
+    /// One run per host, if the job runs on every agent. The first one has the ids `run` and `instance`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pinned: Vec<PinnedRun>,
 }
@@ -271,7 +273,8 @@ pub struct StartDeployment {
     /// Whether it restores an earlier version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
-    /// The deployment that it rolls back, and why that has failed. Refused if that deployment no longer runs.
+    /// The failed deployment that this one rolls back, and the reason for the failure. The command is refused if that
+    /// deployment has already ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<(DeploymentId, String)>,
     /// The API request, for the history.
@@ -288,7 +291,7 @@ pub struct AdvanceRollout {
     pub traffic: Traffic,
     /// Refused if the number of serving instances would decrease to below this value.
     pub keep_serving: u32,
-    /// Why the upgrade does not run as configured.
+    /// Why the upgrade deviates from its configured strategy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

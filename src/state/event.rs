@@ -1,7 +1,7 @@
 //! Events: what a log entry changed, with everything that readers of the history need later.
 //!
-//! Controllers do not depend on them. `apply` creates thousands per second, so they share ids and are not encoded
-//! before somebody reads them.
+//! Controllers do not depend on them. `apply` creates thousands per second, so they share the memory of ids and are
+//! encoded only when they are read.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ pub enum AgentChange {
         deadline: Option<Timestamp>,
     },
     Activated,
-    /// Deleted by a user, because it does not return.
+    /// A user removed the agent because it is permanently gone.
     Removed,
 }
 
@@ -96,7 +96,7 @@ pub struct AppEvent {
     pub user: Option<Arc<str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Arc<Origin>>,
-    /// Why the version before failed, if this one is an automatic rollback.
+    /// Why the previous version failed, if this one is an automatic rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Arc<str>>,
 }
@@ -140,19 +140,19 @@ pub struct DeploymentEvent {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeploymentChange {
-    /// Its first step began, unless the plan is empty.
+    /// The deployment started, and so did its first step if the plan has any.
     Started,
-    /// The next step began, if there is one. Contains the position of the finished step.
+    /// The step at this position finished. The next step, if any, began.
     StepFinished(u32),
     Finished,
     Cancelled,
-    /// It is rolled back.
+    /// The deployment failed and is being rolled back.
     Failed {
         reason: String,
     },
     /// An upgrade entered another phase.
     PhaseBegan(RolloutPhase),
-    /// A user stopped its upgrades for a while.
+    /// A user paused the upgrades of the deployment.
     Paused,
     Resumed,
 }
@@ -175,7 +175,7 @@ pub struct InstanceEvent {
     pub app: AppId,
     pub version: SpecVersion,
     pub change: InstanceChange,
-    /// The latest task, if it was ever placed.
+    /// The latest task; `None` if the instance was never placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskLocation>,
     /// API user who asked for the change.
@@ -230,7 +230,7 @@ pub enum InstanceChange {
     },
     /// No proxy sends it requests any more, so the agent stops its task now.
     Drained,
-    /// It is needed again, and its task does not stop.
+    /// Its drain was cancelled because it is needed again.
     ReturnedToService,
     Relocating {
         reason: String,
@@ -242,15 +242,15 @@ pub enum InstanceChange {
     Reachable,
     /// Unreachable for so long that it is replaced.
     Inactive,
-    /// It is counted again, since its agent returned.
+    /// It counts towards its app's instances again, because its agent returned.
     Restored,
     GoalChanged,
     Removed,
 }
 
 impl Event {
-    /// Whether the history keeps the event long and in snapshots: changes by users, deployments, problems. Routine instance
-    /// events are kept separately, so that they do not displace notable ones.
+    /// Whether the event reports a change by a user, a deployment or a problem. Snapshots include such events. Routine
+    /// instance events are kept separately, so that they do not displace notable ones.
     pub fn is_notable(&self) -> bool {
         match self {
             Self::Instance(event) => event.change.is_problem(),

@@ -13,12 +13,12 @@ use crate::domain::{
 /// Maximum number of deployments whose failures are kept.
 const DEPLOYMENTS_MAX: usize = 100;
 const DEPLOYMENTS_PER_APP_MAX: usize = 10;
-/// The first failures of a deployment that are kept. They often show the cause of all others.
+/// How many of a deployment's first failures are kept. They often show the cause of all others.
 const FIRST_KEPT: usize = 2;
-/// The latest failures of a deployment that are kept.
+/// How many of a deployment's latest failures are kept.
 const LAST_KEPT: usize = 3;
 
-/// Tasks of one deployment that ended by their own fault.
+/// Task failures of one deployment that the app itself caused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeploymentFailures {
@@ -87,7 +87,7 @@ impl ClusterState {
         ports.find(|port| texts.iter().any(|text| contains_number(text, port.service_port)))
     }
 
-    /// The deployment that has a failure of this task without evidence.
+    /// The deployment that recorded a failure of this task, if that failure has no [`Evidence`] yet.
     pub fn deployment_lacking_evidence(&self, agent: &AgentId, task: &TaskId) -> Option<&DeploymentId> {
         let lacks_evidence = |failure: &Arc<FailedTask>| {
             failure.task == *task && failure.agent == *agent && failure.evidence.is_none()

@@ -1,4 +1,4 @@
-//! Groups, now and at earlier versions.
+//! Current and earlier versions of groups.
 //!
 //! All groups have the same version, that of the latest change of any app or group. Earlier versions are not stored: they
 //! are reconstructed by undoing the later changes.
@@ -12,7 +12,7 @@ use super::{AppChangeRecord, ClusterState};
 use crate::domain::group::is_in_group;
 use crate::domain::{AppId, GroupSettings, ROOT_GROUP, SpecVersion};
 
-/// Versions of groups that can be shown and restored. Source: Marathon's `zk_max_versions`.
+/// Number of group versions that can be shown and restored. Source: Marathon's `zk_max_versions`.
 const GROUP_VERSIONS_KEPT: usize = 50;
 
 /// The changes of apps and groups that produced one version.
@@ -34,7 +34,7 @@ pub struct GroupChangeRecord {
     pub after: Option<GroupSettings>,
 }
 
-/// Apps and groups at an earlier version, as far as they differ from the current ones.
+/// Apps and groups at an earlier version. Stores only the differences from the current version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EarlierGroups {
     apps: BTreeMap<AppId, Option<SpecVersion>>,

@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::{Event, Table};
 use crate::domain::Timestamp;
 
-/// Changes by users, deployments and problems: a few MiB.
+/// Limit for changes by users, deployments and problems. This many events take a few MiB.
 pub const NOTABLE_EVENTS_MAX: usize = 10_000;
 
-/// Usual steps in the life of instances: about a second of starts at full speed, and 20 MiB.
+/// Limit for routine events, such as task launches. This many events take 20 MiB and cover about one second of launches
+/// at the maximum rate.
 pub const ROUTINE_EVENTS_MAX: usize = 50_000;
 
 /// Log index of an event, and its position in the log entry.
@@ -26,7 +27,7 @@ pub struct EventId {
 }
 
 impl EventId {
-    /// After all events of an entry.
+    /// A cursor that points after all events of the log entry at `index`.
     pub fn end_of(index: u64) -> Self {
         Self { index, position: u32::MAX }
     }
@@ -69,7 +70,7 @@ pub struct History {
     latest_index: u64,
 }
 
-/// Masters that started from different snapshots have different routine events.
+/// Ignores routine events, which differ between masters that started from different snapshots.
 impl PartialEq for History {
     fn eq(&self, other: &Self) -> bool {
         self.notable == other.notable
@@ -133,7 +134,7 @@ impl History {
     }
 
     /// Notes that only notable events are known up to `index`, where a snapshot was taken.
-    pub(super) fn starts_at(&mut self, index: u64) {
+    pub(super) fn mark_restored_at(&mut self, index: u64) {
         self.routine.missing_until = self.routine.missing_until.max(index);
         self.latest_index = index;
     }
@@ -146,7 +147,7 @@ impl History {
         }
     }
 
-    /// Like [`History::after`], without the usual steps in the life of instances.
+    /// Like [`History::after`], without routine events.
     pub fn notable_after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
         self.notable.after(cursor)
     }
@@ -162,7 +163,7 @@ impl History {
     }
 }
 
-/// Two lists of events in the order of their ids.
+/// Merges notable and routine events in id order.
 struct Merged<A: Iterator, B: Iterator> {
     notable: Peekable<A>,
     routine: Peekable<B>,

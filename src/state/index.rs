@@ -35,7 +35,7 @@ impl<K: Ord + Clone, V: Ord + Clone> Index<K, V> {
         Self { rows: rows.collect() }
     }
 
-    /// In order.
+    /// The values of `key`, sorted.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> &[V]
     where
         K: Borrow<Q>,
@@ -77,7 +77,7 @@ impl<K: Ord + Clone, V: Ord + Clone> Index<K, V> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ServicePorts {
     apps: Index<u16, AppId>,
-    /// All ports in `apps`. Finds a free port without a look at each port.
+    /// All ports in `apps`. Allows finding a free port without checking each port.
     used: Arc<PortRanges>,
 }
 

@@ -7,7 +7,7 @@ use crate::domain::{Goal, TaskState};
 pub enum InstanceState {
     /// Runs and passes its health checks, if it has any.
     Healthy,
-    /// Starts, or has no result of its health checks yet.
+    /// Is starting, or has no health check results yet.
     Starting,
     Unhealthy,
     /// Its agent is unreachable.

@@ -56,7 +56,7 @@ pub struct JobSummary {
 pub struct RunRow {
     pub id: RunId,
     pub job: JobId,
-    /// Owns the instance of the run.
+    /// Takes the place of the app id in the run's instance; see [`AppId::of_run`].
     pub owner: AppId,
     /// Key into the versions table.
     pub version: SpecVersion,
@@ -70,7 +70,7 @@ pub struct RunRow {
     pub start_by: Option<Timestamp>,
     #[serde(default)]
     pub restart: RestartPolicy,
-    /// Failed tasks.
+    /// Number of failed tasks.
     #[serde(default)]
     pub failures: u32,
     /// Backoff before the next task.
@@ -110,7 +110,7 @@ pub struct EndedRun {
     pub tasks: VecDeque<RunTask>,
 }
 
-/// The latest runs that have ended, oldest first. Successes and failures have limits of their own.
+/// The latest runs that have ended, oldest first. Successful and failed runs have separate limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobHistory {
@@ -179,14 +179,15 @@ impl ClusterState {
         tasks.iter().find(|task| task.id == *id)
     }
 
-    /// Whether a job starts now because its dependencies have succeeded.
+    /// Whether a job is due to start because its dependencies have succeeded.
     pub fn has_finished_dependencies(&self, job: &JobRow) -> bool {
         let has_dependencies = !job.definition.dependencies.is_empty();
         has_dependencies && job.summary.active == 0 && self.unfinished_dependencies(job).next().is_none()
     }
 
-    /// Dependencies that have not succeeded since they were added and since the latest run of the job started, or have
-    /// failed since. A dependency that runs on every agent must have succeeded on all of them.
+    /// Dependencies that the job still waits for. A dependency is finished if its latest success is later than its
+    /// latest failure, the time it was added, and the start of the job's latest run. A dependency that runs on every
+    /// agent must have succeeded on all of them.
     pub fn unfinished_dependencies<'a>(&'a self, job: &'a JobRow) -> impl Iterator<Item = &'a JobId> {
         let has_succeeded = |id: &JobId| {
             self.jobs.get(id).is_some_and(|row| {

@@ -1,7 +1,7 @@
-//! The key/value store with sessions and locks. Its semantics are Consul's, except that lock counters never fall.
+//! The key/value store with sessions and locks. Its semantics are Consul's, except that lock counters never decrease.
 //!
 //! [`KvStore::execute`] carries out a transaction. `apply` uses it for log entries, and requests use it on a copy to
-//! find out whether they need an entry at all.
+//! find out whether they need a log entry at all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use super::table::Table;
 use crate::domain::{AgentId, AppVersion, FileContent, FileKey, RunSpec, Timestamp};
 
-/// Deletions that are remembered so that the index of a prefix does not fall.
+/// Maximum number of tombstones. They keep the index of a prefix from decreasing when a key is deleted.
 const DELETIONS_MAX: usize = 512;
 
-/// Memory of an entry besides its key and value, roughly.
+/// Approximate memory use of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Consul's default.
@@ -30,7 +30,7 @@ pub struct KvStore {
     pub sessions_changed_at: u64,
     /// Keys by the session that holds them, derived from `entries`.
     locks: Table<(String, String), ()>,
-    /// Keys that nobody can lock before a time, because the session of their holder has ended.
+    /// Time until which a key cannot be locked, because the session that held it has ended.
     lock_delays: Table<String, Timestamp>,
     /// The latest deletions by log index and key or prefix.
     deletions: Table<(u64, String), Deletion>,
@@ -47,7 +47,7 @@ pub struct KvStore {
 pub struct KvEntry {
     #[serde(with = "serde_bytes")]
     pub value: Vec<u8>,
-    /// Only clients use it.
+    /// An opaque value that only clients interpret.
     pub flags: u64,
     /// Log indexes of the entry's creation and latest change.
     pub created: u64,
@@ -58,7 +58,7 @@ pub struct KvEntry {
     /// How often the key was locked.
     #[serde(default)]
     pub lock_index: u64,
-    /// Log index at which the key was last locked. Grows with each holder, also if the key was deleted in between.
+    /// Log index at which the key was last locked. Increases with each holder, even if the key was deleted in between.
     #[serde(default)]
     pub fencing_token: u64,
 }
@@ -132,7 +132,7 @@ pub enum KvOperation {
     CheckMissing(String),
 }
 
-/// Why an operation failed. The texts are Consul's where clients compare them.
+/// Why an operation failed. Messages that clients match on are identical to Consul's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KvRefusal {
     #[error("failed to set key \"{0}\", index is stale")]
@@ -182,7 +182,7 @@ impl Session {
 }
 
 impl KvOperation {
-    /// What the operation writes, if it does.
+    /// What the operation writes; `None` if it sets no value.
     pub fn written(&self) -> Option<&KvWrite> {
         match self {
             Self::Set(write)
@@ -208,7 +208,8 @@ impl KvStore {
         self.files.get(&(file.key.clone(), file.index?)).map(|content| &**content)
     }
 
-    /// The key of a file whose value is neither stored nor current any more.
+    /// The first key that `spec` provides as a file but whose value is unavailable: the key has changed or was deleted,
+    /// and no copy is stored.
     pub(super) fn missing_file<'a>(&self, spec: &'a RunSpec) -> Option<&'a str> {
         let is_current = |file: &FileKey| {
             self.entries.get(&file.key).is_some_and(|entry| Some(entry.modified) == file.index)
@@ -227,7 +228,7 @@ impl KvStore {
         }
     }
 
-    /// Deletes the files that no version has.
+    /// Deletes the files that no app version refers to.
     pub(super) fn drop_unused_files<'a>(&mut self, versions: impl Iterator<Item = &'a AppVersion>) {
         if self.files.is_empty() {
             return;
@@ -271,13 +272,14 @@ impl KvStore {
         changed_at.max(deleted_at)
     }
 
-    /// Deletions that are no longer known count as matching, which only causes needless reads.
+    /// Log index of the latest matching deletion. Deletions that were dropped from `deletions` count as matching, which
+    /// only causes needless reads.
     fn latest_deletion(&self, is_match: impl Fn(&str, Deletion) -> bool) -> u64 {
         let matching = self.deletions.iter().filter(|((_, key), kind)| is_match(key, ***kind));
         matching.map(|((index, _), _)| *index).max().unwrap_or(self.forgotten_at)
     }
 
-    /// Carries out all operations, or none if one fails. Nothing changes if all values are as before.
+    /// Carries out all operations, or none if one fails. Writing an unchanged value has no effect.
     ///
     /// # Errors
     /// All operations that failed.
@@ -397,7 +399,7 @@ impl KvStore {
         Ok(self.write(write, index, |entry| entry.session = None))
     }
 
-    /// Sets value and flags, and whatever `change` does. An entry that stays the same keeps its index.
+    /// Sets the value and flags of a key, then applies `change`. An entry that stays the same keeps its index.
     fn write(&mut self, write: &KvWrite, index: u64, change: impl FnOnce(&mut KvEntry)) -> KvResult {
         let before = self.entries.get(&write.key);
         let new = || KvEntry { created: index, ..KvEntry::default() };
@@ -489,7 +491,7 @@ impl KvStore {
         self.lock_delays.values().any(|until| **until <= now)
     }
 
-    /// Describes what differs between the entries and what is derived from them.
+    /// Describes inconsistencies between the entries and the fields that are derived from them.
     pub(super) fn broken_invariants(&self) -> Vec<String> {
         let mut broken = Vec::new();
         let bytes: usize = self.entries.iter().map(|(key, entry)| size_of_entry(key, entry)).sum();

@@ -1,4 +1,4 @@
-//! Encodes the state in chunks for snapshots, in a fifth of the bytes that named fields take.
+//! Encodes the state in chunks for snapshots, at a fifth of the size of an encoding with field names.
 //!
 //! [`pack`] yields the chunks, [`Unpacker`] reads them. The first chunk is the state without its instances.
 //! Each further one holds instances in key order: a typical row as a short array without field names, any
@@ -28,7 +28,7 @@ struct Chunk {
     definitions: Vec<(AppId, SpecVersion)>,
     /// CPUs, memory, disk and GPUs.
     amounts: Vec<[Scalar; 4]>,
-    /// `None` stands for the next row of `other_rows`.
+    /// `None` is a placeholder for the next row of `other_rows`.
     rows: Vec<Option<CompactInstance>>,
     #[serde(with = "named_fields")]
     other_rows: Vec<InstanceRow>,

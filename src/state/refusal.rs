@@ -17,7 +17,7 @@ pub enum Refusal {
     /// Another app took the service port since the command was planned.
     #[error("service port {port} was taken by app '{by}'")]
     ServicePortTaken { port: u16, by: AppId },
-    /// The value that the app should get was replaced since the command was planned.
+    /// A key whose value the app uses has changed since the command was planned.
     #[error("key '{0}' has changed")]
     KeyChanged(String),
     #[error("idempotency key was used for another request")]
@@ -71,7 +71,7 @@ pub enum Refusal {
     UnknownJob(JobId),
     #[error("run {0} not found")]
     UnknownRun(AppId),
-    /// The scheduled time has been dealt with, or dependencies have not finished.
+    /// The scheduled time was already handled, or dependencies have not finished.
     #[error("no run of job {0} is due")]
     NotDue(JobId),
     #[error("too many runs of job {0} have not ended")]

@@ -16,7 +16,7 @@ use crate::domain::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentRow {
-    /// From the latest `RegisterAgent`. Shared, because the row is copied with every task that changes.
+    /// From the latest `RegisterAgent`. Shared, because the row is copied whenever a task on the agent starts or ends.
     pub info: Arc<AgentInfo>,
     /// Time of the first registration.
     pub registered_at: Timestamp,
@@ -31,10 +31,11 @@ pub struct AgentRow {
     /// Problems such as a full disk (`SetAgentConditions`).
     #[serde(default, skip_serializing_if = "AgentConditions::is_empty")]
     pub conditions: AgentConditions,
-    /// Sum over live tasks, and what is kept for instances with volumes (`LaunchTasks`, `RecordStatuses`).
+    /// Resources of live tasks, plus those that stay allocated to instances with volumes (`LaunchTasks`,
+    /// `RecordStatuses`).
     #[serde(default)]
     pub used: Resources,
-    /// Host ports of the latest ended tasks, oldest first (`RecordStatuses`). Other tasks get them last, because proxies and
+    /// Host ports of the latest ended tasks, oldest first (`RecordStatuses`). They are reused last, because proxies and
     /// clients may still send requests there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub freed_ports: Vec<u16>,
@@ -70,7 +71,7 @@ impl AgentRow {
         role::subtract(&mut self.reserved_part, &task.reserved_part);
     }
 
-    /// Whether the agent is reachable and can start tasks. Does not include draining.
+    /// Whether the agent is reachable and can start tasks. Does not check whether it is draining.
     pub fn can_run_tasks(&self) -> bool {
         self.availability == AgentAvailability::Registered && self.conditions.disk_pressure.is_none()
     }
@@ -119,7 +120,7 @@ impl AgentRow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AgentAvailability {
     Registered,
-    /// Silent or disconnected for too long (`MarkAgentUnreachable`).
+    /// The agent sent no messages or was disconnected for too long (`MarkAgentUnreachable`).
     Unreachable {
         since: Timestamp,
     },
@@ -148,7 +149,7 @@ pub struct AppRow {
     /// Backoff before the next launch (`RecordStatuses`, `ResetDelay`).
     #[serde(default)]
     pub delay: Option<LaunchDelay>,
-    /// The same for instances of earlier configurations, which an upgrade has not replaced yet.
+    /// Like `delay`, but for instances of earlier configurations, which an upgrade has not replaced yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_delay: Option<LaunchDelay>,
     /// From `RecordStatuses`.
@@ -222,7 +223,7 @@ pub struct InstanceRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRow {
     pub id: TaskId,
-    /// From 1.
+    /// Starts at 1.
     pub attempt: u32,
     pub agent: AgentId,
     /// The agent's host name at launch.
@@ -288,7 +289,7 @@ impl InstanceRow {
         self.task.as_ref().filter(|task| task.is_live() || self.has_volumes)
     }
 
-    /// The latest task of a pending instance that has to return to the agent with its volumes.
+    /// The latest task of a pending instance that must be relaunched on the agent that has its volumes.
     pub fn returning_task(&self) -> Option<&TaskRow> {
         self.task.as_ref().filter(|_| self.has_volumes && self.is_pending())
     }
@@ -337,7 +338,7 @@ impl InstanceRow {
 }
 
 impl TaskRow {
-    /// Gives up the ports, but not the other resources.
+    /// Removes the ports from the task's resources and keeps the other resources.
     pub(super) fn drop_ports(&mut self) {
         let parts = self.reserved_part.values_mut().chain([&mut self.resources]);
         parts.for_each(|part| part.ports = PortRanges::default());
@@ -352,7 +353,7 @@ impl TaskRow {
         self.stop.is_some() || self.drain.is_some()
     }
 
-    /// The health check for which the task has to be replaced, if any.
+    /// The failed health check that requires the task to be replaced, if any.
     pub fn failed_check(&self) -> Option<&HealthResult> {
         let is_running = self.status.state == TaskState::Running || !self.is_live();
         self.status.health.iter().find(|result| is_running && result.must_replace)
@@ -396,7 +397,7 @@ pub struct EndedDeployment {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeploymentOutcome {
     Succeeded,
-    /// By a user, or by a later change of the same apps.
+    /// Cancelled by a user, or by a later change of the same apps.
     Cancelled,
     Failed {
         reason: String,

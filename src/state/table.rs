@@ -58,8 +58,8 @@ impl<K, T> Drop for Node<K, T> {
 }
 
 impl<K, T> Node<K, T> {
-    /// Loads all reference counts into the cache before they are changed one by one: reads overlap,
-    /// atomic changes do not.
+    /// Loads all reference counts into the cache before they are changed one by one: the CPU overlaps the cache misses
+    /// of plain reads, but not those of atomic updates.
     fn prefetch(&self) {
         std::hint::black_box(self.items.iter().map(Arc::strong_count).fold(0, usize::wrapping_add));
     }
@@ -104,7 +104,7 @@ impl<K: Clone, T> Node<K, T> {
         self.items.remove(at)
     }
 
-    /// Position of the child in which to insert `key`. Tries the last first, since most rows are appended.
+    /// Position of the child in which to insert `key`. Checks the last child first, since most rows are appended.
     fn child_for(&self, key: &K) -> usize
     where
         K: Ord,

@@ -10,7 +10,7 @@ use crate::domain::Timestamp;
 use crate::env::Clock;
 use crate::state::{Applied, ClusterState, Command, LogEntry, apply};
 
-/// Leader of term 1 until [`InMemoryStore::set_leader`] is called.
+/// Acts as the leader of term 1 until [`InMemoryStore::set_leader`] is called.
 pub struct InMemoryStore {
     clock: Arc<dyn Clock>,
     state: Mutex<View>,

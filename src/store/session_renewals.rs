@@ -1,4 +1,5 @@
-//! When clients renewed their sessions. Only the leader knows, since a log entry per renewal would be wasteful.
+//! Tracks when clients last renewed their sessions. The times are kept only in the leader's memory, since a log entry
+//! per renewal would be wasteful.
 //!
 //! A new leader gives each session its full TTL again.
 
@@ -11,14 +12,14 @@ use crate::state::Session;
 
 /// A session ends after this many TTLs without a renewal. Consul does the same: clients rely on the margin between their own
 /// deadline, which is one TTL, and the end of the session.
-const TTLS_UNTIL_END: u32 = 2;
+const TTL_MULTIPLIER: u32 = 2;
 
 #[derive(Default)]
 pub struct SessionRenewals(Mutex<Renewals>);
 
 #[derive(Default)]
 struct Renewals {
-    /// Start of the clock of each session that has a TTL.
+    /// When the TTL timer of each session was last started.
     renewed_at: BTreeMap<String, Instant>,
     /// Sessions whose end has been proposed. They can no longer be renewed.
     ending: BTreeSet<String>,
@@ -29,12 +30,12 @@ impl SessionRenewals {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Restarts the clocks of all sessions.
+    /// Restarts the TTL timers of all sessions.
     pub fn start_term(&self) {
         *self.lock() = Renewals::default();
     }
 
-    /// Restarts the clock of a session. Returns `false` if it is about to end.
+    /// Restarts the TTL timer of a session. Returns `false` if it is about to end.
     pub fn renew(&self, session: &str) -> bool {
         let mut renewals = self.lock();
         if renewals.ending.contains(session) {
@@ -44,8 +45,8 @@ impl SessionRenewals {
         true
     }
 
-    /// Returns the expired sessions and the time of the next expiry. A session that is seen for the first time starts its
-    /// clock.
+    /// Returns the expired sessions and the time of the next expiry. Starts the TTL timer of each session that it sees
+    /// for the first time.
     pub fn expired<'a>(
         &self,
         sessions: impl Iterator<Item = &'a Arc<Session>>,
@@ -57,7 +58,7 @@ impl SessionRenewals {
         let with_ttl = sessions.filter_map(|session| Some((session, session.ttl?)));
         for (session, ttl) in with_ttl {
             let renewed_at = before.remove(&session.id).unwrap_or(now);
-            let end = renewed_at + ttl.saturating_mul(TTLS_UNTIL_END);
+            let end = renewed_at + ttl.saturating_mul(TTL_MULTIPLIER);
             if end <= now {
                 expired.push(session.id.clone());
             } else {

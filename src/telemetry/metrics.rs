@@ -62,7 +62,7 @@ impl ProcessRole {
         }
     }
 
-    /// Whether a process with `role` exports metrics of `self`.
+    /// Whether a process with `role` exports a metric whose [`Metric::on`] is `self`.
     pub fn includes(self, role: Self) -> bool {
         self == Self::Both || self == role
     }

@@ -18,7 +18,7 @@ pub struct Samples {
 
 #[derive(Clone, Debug, Default)]
 pub struct SampledHistogram {
-    /// Upper bounds in ascending order, each with the number of values above the previous bound.
+    /// Upper bounds in ascending order, each with the number of values in its bucket. The counts are not cumulative.
     pub buckets: Vec<(f64, u64)>,
     /// Number of values above the last bound.
     pub beyond: u64,

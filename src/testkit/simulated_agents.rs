@@ -1,5 +1,5 @@
-//! Many agents in one process that use the real protocol but run no tasks, to load masters in tests
-//! and benchmarks.
+//! Many agents in one process that use the real protocol but run no tasks, to put load on masters in tests and
+//! benchmarks.
 //!
 //! Like a real agent, each one keeps a connection to the leader, handles launches and kills, and resends
 //! status updates until they are acknowledged. Its state is in memory only.

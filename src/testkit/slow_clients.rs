@@ -16,13 +16,13 @@ const HALF_BODY_BYTES: usize = 1024 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct SlowClientCounts {
     pub idle: usize,
-    /// Send the first half of a body.
+    /// Clients that send only the first half of a request body.
     pub half_sent: usize,
-    /// Read the list of all apps, a few bytes at a time.
+    /// Clients that read the list of all apps, a few bytes at a time.
     pub slow_readers: usize,
 }
 
-/// Connected until it is dropped. The master may close some of the connections.
+/// The clients stay connected until this is dropped. The master may close some of the connections.
 pub struct SlowClients {
     _waiting: Vec<TcpStream>,
     should_stop: Arc<AtomicBool>,

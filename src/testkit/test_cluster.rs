@@ -12,7 +12,7 @@ use crate::scheduler::{CycleReport, PlacementIndex, SchedulingView, draining_age
 use crate::state::invariants::broken_invariants;
 use crate::state::{Applied, ClusterState, Command, InstanceRow, LogEntry, Placement, apply};
 
-/// After more rounds, [`TestCluster::settle`] fails instead of running forever.
+/// After this many rounds, [`TestCluster::settle`] panics instead of running forever.
 const ROUNDS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default)]
@@ -202,7 +202,7 @@ impl TestCluster {
         self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
     }
 
-    /// Reports that an instance's first health check failed.
+    /// Reports one failure of an instance's first health check.
     pub fn fail_check(&mut self, id: &InstanceId, cause: &str) {
         let (agent, task, mut status) = self.task(id);
         status.ready = false;
@@ -213,7 +213,7 @@ impl TestCluster {
         self.record(vec![Command::RecordStatuses { agent, statuses: vec![(task, status)] }]);
     }
 
-    /// Reports that an instance fails its first health check too often.
+    /// Reports that an instance has failed its first health check so often that it must be replaced.
     pub fn fail_health_check(&mut self, id: &InstanceId, cause: &str) {
         let (agent, task, mut status) = self.task(id);
         status.ready = false;

@@ -63,8 +63,8 @@ impl Purpose {
         }
     }
 
-    /// Initial size of the buffer per direction. Small for agents, because a leader has thousands of them and they
-    /// mostly send heartbeats.
+    /// Initial size of the buffer per direction. Small for agents, because a leader has thousands of agent connections
+    /// that mostly carry heartbeats.
     fn buffer_bytes(self) -> usize {
         match self {
             Self::Masters => 16 << 10,
@@ -105,7 +105,8 @@ impl Connection {
         Self::new(Box::new(io), Purpose::Agent)
     }
 
-    /// An upgraded HTTP connection of a client, for a command in a task. HTTP has authenticated the client.
+    /// Wraps a client's upgraded HTTP connection for a command that runs in a task. The HTTP layer has already
+    /// authenticated the client.
     pub fn upgraded(io: impl Io + 'static) -> Self {
         Self::new(Box::new(io), Purpose::Exec)
     }

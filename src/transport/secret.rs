@@ -16,7 +16,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use crate::env::private_file::{PrivateFileError, read_private};
 
 const SECRET_BYTES_MIN: usize = 32;
-/// The secret in use and, during a rotation, the old or the new one.
+/// A file contains the secret in use and, during a rotation, one more: the old or the new secret.
 const SECRETS_MAX: usize = 2;
 const AGENT_PREFIX: &str = "platformd-agent-1:";
 const CLUSTER_PREFIX: &str = "platformd-cluster-1:";

@@ -167,7 +167,7 @@ impl Acceptor {
 
 const UNUSABLE_KEYS: SecretError = SecretError::Invalid("TLS rejects the keys derived from the secret");
 
-/// For HTTP clients, which must not choose an implementation of their own.
+/// The rustls crypto provider. HTTP clients must use it instead of choosing their own.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     provider()
 }

@@ -8,7 +8,8 @@ use crate::domain::{AgentId, AppId, DeploymentId, Goal, PortRanges, Resources, T
 use crate::scheduler::{IneligibleAgents, count_pending};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow};
 
-/// Maximum number of apps with a reason why instances are pending. Each reason requires a check of every agent.
+/// Maximum number of apps for which the outcome explains why instances are pending. Each reason requires a check of
+/// every agent.
 const REASONS_MAX: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,8 @@ pub struct Outcome {
     pub apps: Vec<AppOutcome>,
     /// Instances that start, stop or move, sorted by app.
     pub changes: Vec<InstanceChange>,
-    /// Earlier deployments of apps in `changes`. The simulation assumes that their tasks become healthy.
+    /// Deployments that were already running for the apps in `changes`. The simulation assumes that their tasks become
+    /// healthy.
     pub deployments: Vec<DeploymentId>,
     pub free_before: FreeResources,
     pub free_after: FreeResources,
@@ -41,7 +43,7 @@ pub struct AppOutcome {
     pub not_relocated: usize,
     /// Outdated instances without capacity for their replacement.
     pub not_updated: usize,
-    /// Instances that are pending, not relocated or not updated only after the change.
+    /// How many more instances are pending, not relocated or not updated after the change than before it.
     pub newly_unplaced: usize,
     /// Why instances are pending, for the first [`REASONS_MAX`] apps with pending instances.
     pub reason: Option<String>,

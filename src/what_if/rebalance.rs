@@ -158,7 +158,8 @@ fn constraint_violation(state: &ClusterState, may_try: &Filter<'_>) -> Option<Re
     })
 }
 
-/// The largest instance that may move because of load, see [`LOAD_GAP`], from the most loaded agent that has one.
+/// Picks an instance to move in order to balance load (see [`LOAD_GAP`]): the largest candidate on the most loaded
+/// agent that has any.
 fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Relocation> {
     let state = simulation.state();
     let mut agents: Vec<&AgentRow> =
@@ -186,8 +187,8 @@ fn move_for_load(simulation: &Simulation, may_try: &Filter<'_>) -> Option<Reloca
     None
 }
 
-/// Whether instances of an app may move because of load. False if the app runs on every agent, uses bin-packing or has
-/// preferences, or if another app prefers to run near it.
+/// Whether instances of an app may be moved to balance load. False if the app runs on every agent, uses bin-packing or
+/// has preferences, or if another app prefers to run near it.
 fn can_move_for_load(simulation: &Simulation, app: &AppId) -> bool {
     let state = simulation.state();
     let Some(spec) = state.current(app).map(|app_version| &app_version.spec) else { return false };

@@ -75,10 +75,10 @@ struct LossChecker<'a> {
     state: &'a ClusterState,
     excluded: &'a BTreeSet<AgentId>,
     placement_index: PlacementIndex,
-    /// State index of the latest copy. Increases with each copy, because the placement index is rebuilt for
-    /// earlier states.
+    /// State index of the latest copy. Increases with each copy, because a lower state index would make the placement
+    /// index rebuild itself.
     last_index: u64,
-    /// Continues from check to check: the state may contain ids of another simulation, which have to be skipped.
+    /// Not reset between checks, so that ids which another simulation left in the state are skipped only once.
     ids_created: u64,
 }
 

@@ -9,8 +9,8 @@ use crate::planner;
 use crate::scheduler::{CycleReport, IneligibleAgents, IneligibleReason, PlacementIndex, explain};
 use crate::state::{Applied, ClusterState, Command, LogEntry, apply};
 
-/// Rounds of one simulation: enough to place a million instances, or for hundreds of upgrade
-/// steps. A simulation that needs more never converges.
+/// Maximum number of rounds per simulation: enough to place a million instances, or for hundreds of upgrade steps. A
+/// simulation that needs more never converges.
 pub const ROUNDS_MAX: usize = 1_000;
 
 /// Simulated time between two log entries, so that timestamps grow.
@@ -103,7 +103,8 @@ impl Simulation {
         explain(&self.state, app, &self.ineligible_agents, self.now, self.strategy)?.why_no_agent_fits()
     }
 
-    /// Advances deployments and reconciles all other apps.
+    /// Advances deployments and reconciles all other apps. Returns the number of commands and the time of the next
+    /// timeout.
     fn plan(&mut self) -> (usize, Option<Timestamp>) {
         let (state, ids_created) = (&self.state, &mut self.ids_created);
         let mut new_id = |app: &AppId| simulated_instance_id(state, app, ids_created);

@@ -22,7 +22,7 @@ fn a_listening_launch() -> TaskLaunch {
 }
 
 #[test]
-fn unchecked_task_is_ready_once_it_listens() {
+fn task_without_checks_is_ready_once_it_listens() {
     let mut agent = TestAgent::with_running_task(a_listening_launch());
     agent.check(timer(), &["check ports [31000] of a"]);
     agent.check(ports_checked(false), &["after 250ms CheckReadiness(a)"]);
@@ -48,7 +48,7 @@ fn task_without_tcp_ports_is_ready_after_min_ready() {
 }
 
 #[test]
-fn checked_task_is_ready_while_all_checks_pass() {
+fn task_with_health_checks_is_ready_while_all_pass() {
     let mut launch = a_launch_with_health_check("a", HealthProtocol::Http, 0);
     let mut second = launch.health_checks[0].clone();
     second.index = 1;

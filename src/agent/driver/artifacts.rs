@@ -20,19 +20,19 @@ use crate::domain::artifact::is_archive;
 use crate::domain::{Artifact, TaskLaunch};
 use crate::env::{self, Clock as _, SystemClock};
 
-/// Longest download of one artifact.
-const DOWNLOAD_MAX: Duration = Duration::from_secs(30 * 60);
+/// Maximum time to download one artifact.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest artifact.
 const ARTIFACT_BYTES_MAX: u64 = 8 << 30;
-/// Size of all cached artifacts. The least recently used ones are deleted first.
+/// Maximum total size of the cached artifacts. The least recently used ones are deleted first.
 const CACHE_BYTES_MAX: u64 = 2 << 30;
 const BUFFER_BYTES: usize = 64 * 1024;
-/// File in a task's directory that says that all artifacts are there.
-const COMPLETE: &str = "fetched";
+/// Marker file in a task's directory. It exists once all artifacts have been fetched.
+const FETCHED_MARKER: &str = "fetched";
 /// Subdirectory of a task's directory, for the archive that is being extracted.
 const EXTRACTED: &str = "extracted";
-/// Bits of a file's mode that make a program run as its owner or group.
+/// The setuid and setgid bits of a file's mode.
 const SET_ID: u32 = 0o6000;
 
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Fetcher {
         cancellation: &CancellationToken,
     ) -> Result<(), DriverError> {
         let dir = task_dir(&self.tasks, &launch.task)?;
-        if launch.fetch.is_empty() || dir.join(COMPLETE).exists() {
+        if launch.fetch.is_empty() || dir.join(FETCHED_MARKER).exists() {
             return Ok(());
         }
         let (fetcher, launch, cancelled) = (Arc::clone(self), launch.clone(), cancellation.clone());
@@ -100,7 +100,7 @@ impl Fetcher {
             let owner = format!("{}:{}", user.uid.as_raw(), user.gid.as_raw());
             run(Command::new("chown").args(["-R", "-h", &owner]).arg(&sandbox))?;
         }
-        File::create(dir.join(COMPLETE)).map(drop).map_err(|error| error.to_string())
+        File::create(dir.join(FETCHED_MARKER)).map(drop).map_err(|error| error.to_string())
     }
 
     fn fetch_one(
@@ -133,7 +133,7 @@ impl Fetcher {
         move_into_sandbox(&extracted, sandbox, parent).map_err(|error| error.to_string())
     }
 
-    /// Copies the artifact from the cache, after a download if it is not there.
+    /// Copies the artifact from the cache. On a cache miss, downloads it first.
     fn copy_cached(
         &self,
         artifact: &Artifact,
@@ -223,7 +223,7 @@ impl Fetcher {
 }
 
 fn request(uri: &str) -> Result<impl Read + use<>, String> {
-    // The certificates that the machine trusts, since many artifacts are on internal servers.
+    // Use the host's root certificates, since many artifacts are on internal servers.
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::PlatformVerifier)
         .unversioned_rustls_crypto_provider(crate::transport::crypto_provider())
@@ -231,13 +231,13 @@ fn request(uri: &str) -> Result<impl Read + use<>, String> {
     let config = ureq::Agent::config_builder()
         .tls_config(tls)
         .timeout_connect(Some(CONNECT_TIMEOUT))
-        .timeout_global(Some(DOWNLOAD_MAX))
+        .timeout_global(Some(DOWNLOAD_TIMEOUT))
         .build();
     let response = ureq::Agent::new_with_config(config).get(uri).call().map_err(|error| error.to_string())?;
     Ok(response.into_body().into_reader())
 }
 
-/// Extracts an archive with the tools of the machine, like Mesos.
+/// Extracts an archive with the host's `tar`, `unzip` or `gzip`, as Mesos does.
 fn extract(file: &Path, dir: &Path) -> Result<(), String> {
     let name = file.to_string_lossy();
     if name.ends_with(".zip") {
@@ -300,7 +300,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     Err(format!("{program} failed: {}", message.lines().next().unwrap_or_default()))
 }
 
-/// Deletes the least recently used files until the others have at most `bytes_max`.
+/// Deletes the least recently used files until the cache holds at most `bytes_max` bytes.
 fn evict(cache: &Path, bytes_max: u64) {
     let Ok(entries) = fs::read_dir(cache) else { return };
     let mut files: Vec<(SystemTime, u64, PathBuf)> = entries
@@ -326,7 +326,7 @@ fn evict(cache: &Path, bytes_max: u64) {
     }
 }
 
-/// The URI as error messages show it: they are visible to everybody who can read the API.
+/// Strips the user, password, query and fragment, since anyone who can read the API sees error messages.
 fn without_credentials(uri: &str) -> String {
     let uri = uri.split(['?', '#']).next().unwrap_or_default();
     match uri.split_once("://") {

@@ -122,7 +122,7 @@ impl Cgroups {
             }
             Kind::V2 { base } => {
                 let files = [
-                    ("cpu.weight", Some(weight_of(limits.cpu_shares))),
+                    ("cpu.weight", Some(shares_to_weight(limits.cpu_shares))),
                     ("cpu.max", quota),
                     ("memory.max", limits.memory_bytes),
                     ("pids.max", Some(limits.pids)),
@@ -147,7 +147,7 @@ impl TaskCgroups {
         Ok(())
     }
 
-    /// Opens the files to which a process writes `0` to join the groups.
+    /// Opens the `cgroup.procs` files. A process joins the groups by writing `0` to them.
     pub(crate) fn open_procs_files(&self) -> io::Result<Vec<fs::File>> {
         let open = |dir: &PathBuf| fs::OpenOptions::new().write(true).open(dir.join("cgroup.procs"));
         self.dirs.iter().map(open).collect()
@@ -205,7 +205,7 @@ fn oom_kills_in(text: &str) -> Option<u64> {
 }
 
 /// Converts shares (2 to 262144) to a weight (1 to 10000) as OCI runtimes do.
-fn weight_of(shares: u64) -> u64 {
+fn shares_to_weight(shares: u64) -> u64 {
     (1 + (shares.saturating_sub(2).saturating_mul(9999)) / 262_142).clamp(1, 10_000)
 }
 
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn converts_cpu_shares_to_weights() {
-        assert_eq!([2, 1024, 262_144].map(weight_of), [1, 39, 10_000]);
+        assert_eq!([2, 1024, 262_144].map(shares_to_weight), [1, 39, 10_000]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use crate::domain::TaskLaunch;
 use crate::domain::{InstanceId, TaskId};
 use crate::protocol::ExecRequest;
 
-/// Maximum time to find out that a task has ended.
+/// A task is considered still running if `wait` does not return within this time.
 #[cfg(not(feature = "sim"))]
 const ENDED_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -97,7 +97,8 @@ impl CombinedDriver {
         }
     }
 
-    /// Persistent volumes belong to one task or pod at a time. An earlier one may still run if the agent lost its record.
+    /// Fails while another task or pod uses the same persistent volumes. An earlier task of the instance may still run
+    /// if the agent lost its record.
     #[cfg(not(feature = "sim"))]
     async fn check_no_other_task(&self, task: &TaskId) -> Result<(), DriverError> {
         let task = task.without_container();

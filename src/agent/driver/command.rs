@@ -1,4 +1,4 @@
-//! A command that runs beside a task, in the same container or sandbox.
+//! An `exec` command that runs in the container or sandbox of a task.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use tokio::io::AsyncWrite;
 use super::DriverError;
 use crate::protocol::{ExecOutput, TerminalSize};
 
-/// Parts of the output: [`ExecOutput::Stdout`] and [`ExecOutput::Stderr`].
+/// Chunks of output: [`ExecOutput::Stdout`] and [`ExecOutput::Stderr`].
 pub type CommandOutput = BoxStream<'static, io::Result<ExecOutput>>;
 
 pub struct RunningCommand {
-    /// Dropping it ends the input. `None` if the command has no input.
+    /// The command's stdin, if attached. Dropping it closes stdin.
     pub input: Option<Box<dyn AsyncWrite + Send + Unpin>>,
     /// Ends with the command.
     pub output: CommandOutput,
@@ -24,7 +24,7 @@ pub trait CommandControl: Send + Sync {
     /// Changes the size of the command's terminal, if it has one.
     fn resize(&self, size: TerminalSize) -> BoxFuture<'_, ()>;
 
-    /// Waits for the exit code. To be called when the output has ended.
+    /// Waits for the exit code. Call this after the output has ended.
     fn wait(&self) -> BoxFuture<'_, Result<i32, DriverError>>;
 
     /// Kills the command with its child processes, unless it has ended.

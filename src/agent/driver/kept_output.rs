@@ -16,7 +16,7 @@ use super::{OutputLine, OutputRange, OutputStream};
 use crate::domain::{TaskId, Timestamp};
 use crate::env;
 
-/// The output of this many latest tasks of each app never expires, and is deleted last when a limit is exceeded.
+/// Number of most recent tasks per app whose output never expires, and is deleted last when a limit is exceeded.
 const TASKS_PER_APP: usize = 5;
 /// Age at which the output of other tasks is deleted.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -50,7 +50,7 @@ impl KeptOutput {
             }
             io::Result::Ok(())
         };
-        // What was read until an error is worth keeping, too.
+        // After an error, the output read so far is still saved.
         let result = timeout(READ_TIMEOUT, read).await.unwrap_or_else(|late| Err(late.into()));
         let kept = self.clone();
         let path = self.path(task)?;
@@ -80,7 +80,7 @@ impl KeptOutput {
         Ok(Some(futures_util::stream::iter([Ok(lines)]).boxed()))
     }
 
-    /// The output of all containers of a pod, by time.
+    /// The output of all containers of a pod, sorted by time.
     fn read_pod(&self, pod: &TaskId) -> io::Result<Option<Vec<OutputLine>>> {
         let mut lines = None;
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
@@ -118,7 +118,7 @@ impl KeptOutput {
         task_dir(&self.dir, task).map_err(io::Error::other)
     }
 
-    /// Deletes expired files, and then as many as the limits require. The latest ones of each app are deleted last, so
+    /// Deletes expired files and files that exceed the limits. The most recent files of each app are deleted last, so
     /// that an app in a crash loop does not displace the output of others.
     fn delete_old(&self) -> io::Result<()> {
         let mut files = Vec::new();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replaces_output_of_container_that_was_removed_meanwhile() {
+    async fn falls_back_to_kept_output_if_container_was_removed() {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().to_owned(), KEPT_OUTPUT_BYTES);
         let (task, unknown, lines) = (a_task("web", 1), a_task("web", 2), vec![line(10, "kept\n")]);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn deletes_output_beyond_budget_but_latest_of_each_app_last() {
+    async fn keeps_latest_output_of_each_app_when_over_budget() {
         let dir = tempfile::tempdir().unwrap();
         let kept = KeptOutput::new(dir.path().to_owned(), 20 * 4096);
         kept.save(&a_task("calm", 1), stream(vec![line(1, "x\n")])).await.unwrap();

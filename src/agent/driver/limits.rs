@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_replace_request() {
+    fn explicit_limits_override_request() {
         let resources = Resources { mem: Scalar::from_thousandths(64_000), ..Resources::default() };
         let amount = |thousandths| Some(Limit::Amount(Scalar::from_thousandths(thousandths)));
         let limits = Limits::of(&resources, ResourceLimits { cpus: amount(1500), mem: amount(128_000) });

@@ -51,7 +51,7 @@ use self::command::RunningCommand;
 use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp};
 use crate::protocol::ExecRequest;
 
-/// Disk space for the output of all ended tasks, unless `--log-budget` sets another one.
+/// Disk space for the output of all ended tasks, unless `--log-budget` overrides it.
 pub const KEPT_OUTPUT_BYTES: u64 = 256 << 20;
 
 /// Subdirectory of a task's directory that belongs to the task's user. The task can write only there.
@@ -152,7 +152,7 @@ pub struct Usage {
 pub struct OutputRange {
     /// Continue with new output until the task ends.
     pub follow: bool,
-    /// Start with this number of last lines.
+    /// Start this many lines before the end.
     pub tail: Option<u32>,
     pub since: Option<Timestamp>,
 }

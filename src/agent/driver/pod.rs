@@ -1,6 +1,6 @@
 //! Runs pods: several containers as one task, with one network and one lifecycle.
 //!
-//! To the driver below, each container is a task, whose id consists of the pod's task id and the container's name.
+//! To the wrapped driver, each container is a task, whose id consists of the pod's task id and the container's name.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,11 +25,11 @@ use crate::domain::{InstanceId, PodContainer, TaskLaunch};
 use crate::env;
 use crate::protocol::ExecRequest;
 
-/// Maximum time to find out, after a failed start, that an earlier container has ended.
+/// How long to wait, after a container fails to start, to see whether an earlier container has exited.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct PodDriver {
-    /// Runs the single containers, and all tasks that are not pods.
+    /// Runs the individual containers, and all tasks that are not pods.
     driver: Arc<dyn TaskDriver>,
     /// Parent directory of the tasks' directories.
     tasks: PathBuf,
@@ -54,21 +54,21 @@ impl PodDriver {
                     ip_addresses.extend(started.ip_addresses);
                     continue;
                 }
-                Err(error) => in_container(error, &container.name, !containers.is_empty()),
+                Err(error) => with_container_name(error, &container.name, !containers.is_empty()),
             };
             if matches!(error, DriverError::Unavailable { .. }) {
                 return Err(error); // The next attempt finds the containers that run.
             }
             if matches!(error, DriverError::Failed(_)) && self.has_ended_container(&containers).await {
-                // Nothing can join the network of an ended container. Its exit says more than this error.
+                // A container cannot join the network of one that has exited. Report that exit instead of this error.
                 tracing::info!(task = %pod.task, %error, "pod ended while it was started");
                 let removed = self.driver.remove(&TaskHandle::of_container(container)).await;
-                removed.map_err(|error| in_container(error, &container.name, true))?;
+                removed.map_err(|error| with_container_name(error, &container.name, true))?;
                 break;
             }
             return Err(match self.clean_up(pod).await {
                 Err(unavailable @ DriverError::Unavailable { .. }) => {
-                    in_container(unavailable, &container.name, true)
+                    with_container_name(unavailable, &container.name, true)
                 }
                 _ => error, // The agent removes what is left.
             });
@@ -129,7 +129,8 @@ impl PodDriver {
     }
 }
 
-/// The launch of one container. The first one that does not use the host's network has the network of the pod.
+/// The launch of one container. Unless the pod uses the host's network, the first Docker container owns the network and
+/// publishes the ports, and later ones join it.
 fn container_launch(pod: &TaskLaunch, container: &PodContainer, started: &[TaskHandle]) -> TaskLaunch {
     let mut launch = TaskLaunch { task: container.task(), ..container.launch.clone() };
     if let Some(docker) = launch.container.as_mut().filter(|docker| !docker.host_network) {
@@ -142,8 +143,8 @@ fn container_launch(pod: &TaskLaunch, container: &PodContainer, started: &[TaskH
     launch
 }
 
-/// Adds the container's name to the error. `may_exist` says whether containers of the pod may run.
-fn in_container(error: DriverError, name: &str, may_exist: bool) -> DriverError {
+/// Adds the container's name to the error. `may_exist` is true if some containers of the pod may already exist.
+fn with_container_name(error: DriverError, name: &str, may_exist: bool) -> DriverError {
     let describe = |text: String| format!("container '{name}': {text}");
     match error {
         DriverError::Refused(text) => DriverError::Refused(describe(text)),

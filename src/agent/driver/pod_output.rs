@@ -10,10 +10,11 @@ use tokio::time::timeout;
 
 use super::{OutputLine, OutputRange, OutputStream};
 
-/// Longest wait for a container's older lines. After that, lines of other containers no longer wait for this container.
+/// Maximum wait for a container's existing output. After that, the merge no longer holds back other containers' lines
+/// for it.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Each of `outputs` has the lines in `range`.
+/// Each stream in `outputs` must already be limited to `range`.
 pub(super) fn merge(outputs: Vec<OutputStream>, range: OutputRange) -> OutputStream {
     let source = |output| Source { output, lines: VecDeque::new(), has_ended: false, is_live: false };
     let sources: Vec<Source> = outputs.into_iter().map(source).collect();
@@ -35,7 +36,7 @@ struct Source {
     /// Read but not returned yet.
     lines: VecDeque<OutputLine>,
     has_ended: bool,
-    /// Whether all older lines were read.
+    /// Whether the existing output has been read, so that only new lines can follow.
     is_live: bool,
 }
 
@@ -49,7 +50,7 @@ impl Source {
     }
 }
 
-/// Returns nothing at the end.
+/// Returns an empty vector once all sources have ended.
 async fn next_lines(sources: &mut [Source]) -> io::Result<Vec<OutputLine>> {
     loop {
         let has_lines = sources.iter().any(|source| !source.lines.is_empty());

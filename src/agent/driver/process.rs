@@ -459,7 +459,7 @@ fn run_as_task_user(command: &mut Command, launch: &LaunchRecord, dir: &Path) ->
 
 pub(super) fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
-    // The exit code of a shell whose command was killed by a signal.
+    // Like a shell, report death by a signal as 128 plus the signal's number.
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 

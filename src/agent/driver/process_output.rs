@@ -19,7 +19,7 @@ use crate::env;
 
 /// Approximate size of the parts that are sent.
 const PART_BYTES: usize = 64 << 10;
-/// Longer lines are divided.
+/// Longer lines are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Pause before the files are checked for new output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ pub(super) async fn read(dir: PathBuf, range: OutputRange) -> io::Result<OutputS
     let parts = stream::unfold(Some(reader), move |reader| async move {
         let mut reader = reader?;
         loop {
-            // Before reading, so that output which precedes the end is not missed.
+            // Checked before reading, so that the task's last output is not missed.
             let has_ended = reader.has_ended();
             let part;
             (part, reader) = env::blocking(move || {
@@ -92,7 +92,7 @@ impl OutputReader {
         self.dir.join(records::EXIT).exists() || !self.dir.exists()
     }
 
-    /// Position of the stream with the earliest line, stdout first.
+    /// Index of the stream with the earliest line. Prefers stdout on a tie.
     fn earliest(&mut self) -> io::Result<Option<usize>> {
         for (head, stream) in self.heads.iter_mut().zip(&mut self.streams) {
             if head.is_none() {
@@ -164,7 +164,7 @@ impl StreamReader {
             let successor = MarkedFile::open(&self.path)?.filter(|current| current.inode != file.inode);
             let Some(successor) = successor else { return Ok(None) };
             self.next_files.push_back(successor);
-            // The file may have grown until it was rotated, so it is read once more.
+            // Read the old file once more, since it may have grown just before the rotation.
         }
     }
 }

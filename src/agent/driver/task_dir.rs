@@ -64,7 +64,8 @@ pub(crate) fn resolve_in_sandbox(sandbox: &Path, path: &Path) -> io::Result<Path
     Ok(real)
 }
 
-/// Creates the directories above a relative path and returns its real location. That may itself be a link.
+/// Creates the parent directories of a relative path and returns the resolved path. Its last component is not resolved,
+/// and may be a symlink.
 pub(crate) fn create_parents(sandbox: &Path, path: &Path) -> io::Result<PathBuf> {
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
     let parent = resolve_in_sandbox(sandbox, parent)?;

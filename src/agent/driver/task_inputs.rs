@@ -58,7 +58,7 @@ impl TaskInputs {
         }
     }
 
-    /// Replaces the files of keys that have changed.
+    /// Rewrites the files from the key-value store whose values have changed.
     pub(super) async fn replace_files(&self, launch: &TaskLaunch) -> Result<(), DriverError> {
         let (dir, volumes) = (task_dir(&self.fetcher.tasks, &launch.task)?, launch.agent_volumes.clone());
         env::blocking(move || {

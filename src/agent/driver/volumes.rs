@@ -14,19 +14,20 @@ use crate::domain::{HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, Vol
 /// Other users can access files by path but not list the directory.
 const TRAVERSABLE: u32 = 0o711;
 
-/// Subdirectory of a task's directory, for the files of secrets. The sandbox would show them in the API.
+/// Subdirectory of a task's directory, for secret files. They are outside the sandbox because the API exposes the
+/// sandbox.
 const SECRETS: &str = "secrets";
 
 /// Subdirectory of a pod's directory, for the volumes that its containers share.
 const SHARED: &str = "volumes";
-/// Subdirectory of a task's directory, for the values of keys. Tasks only have links to these files, so they can neither
-/// change them nor divert the agent when it replaces them.
+/// Subdirectory of a task's directory, for files with values from the key-value store ("key files"). Tasks only get
+/// symlinks to them, so a task can neither change them nor redirect the agent's writes.
 const KEY_FILES: &str = "files";
 
-/// Where containers find this directory.
+/// Mount point of [`KEY_FILES`] in containers.
 pub(super) const KEY_FILES_INSIDE: &str = "/mnt/mesos/files";
 
-/// Where the agent's own volumes come from.
+/// Source directories of the volumes that the agent manages.
 #[derive(Clone, Debug)]
 pub struct VolumeDirs {
     /// Parent of the persistent volumes.
@@ -36,7 +37,8 @@ pub struct VolumeDirs {
 }
 
 impl VolumeDirs {
-    /// Creates what is missing. Errors never contain the value of a secret.
+    /// Creates missing volumes, and links them into the sandbox or adds them to `launch.mounts`. Errors never contain
+    /// the value of a secret.
     pub(super) fn provide(&self, launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String> {
         let owner = owner(launch)?;
         link_key_files(launch, task_dir)?;
@@ -145,7 +147,7 @@ fn copy_secret(secret: &Path, dir: &Path, at: usize) -> io::Result<PathBuf> {
     Ok(file)
 }
 
-/// Writes the files of keys, and links them into the sandbox. The Docker driver links those at absolute paths.
+/// Writes the key files, and links them into the sandbox. The Docker driver creates links with absolute paths.
 fn link_key_files(launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String> {
     let dir = task_dir.join(KEY_FILES);
     write_key_files(task_dir, &launch.agent_volumes)
@@ -161,7 +163,7 @@ fn link_key_files(launch: &mut TaskLaunch, task_dir: &Path) -> Result<(), String
     Ok(())
 }
 
-/// Paths of the files of keys, with their names in [`KEY_FILES`].
+/// Returns each key file's index, which is its name in [`KEY_FILES`], and its path in the task.
 pub(super) fn key_files(volumes: &[LaunchVolume]) -> impl Iterator<Item = (usize, &str)> {
     let volumes = volumes.iter().enumerate();
     let files = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::File(_)));
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn replaces_file_of_key_atomically_even_if_the_task_changed_its_sandbox() {
+    fn replaces_key_file_atomically_even_if_task_changed_its_sandbox() {
         let dir = tempfile::tempdir().unwrap();
         let dirs = VolumeDirs { persistent: dir.path().join("volumes"), secrets: None };
         let volumes = |text: &str| [("conf/app.conf", VolumeSource::File(FileContent::new(text.as_bytes())))];
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn creates_nothing_behind_links_of_artifacts() {
+    fn does_not_follow_artifact_symlinks_out_of_sandbox() {
         let dir = tempfile::tempdir().unwrap();
         symlink(dir.path(), create_task_dir(dir.path()).unwrap().join("out")).unwrap();
         for path in ["out/new/file", "../new/file"] {
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn never_lets_artifact_hide_volume() {
+    fn replaces_artifact_with_volume_link_unless_directory_has_files() {
         let dir = tempfile::tempdir().unwrap();
         let (sandbox, volume) = (create_task_dir(dir.path()).unwrap(), Path::new("/volume"));
         fs::create_dir_all(sandbox.join("full/empty")).unwrap();

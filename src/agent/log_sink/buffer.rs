@@ -1,4 +1,4 @@
-//! Lines that wait for delivery, up to a number of bytes.
+//! A size-limited queue of log lines that await delivery.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use crate::domain::Timestamp;
 
 const BUFFER_BYTES_MAX: usize = 32 << 20;
-/// Approximate memory of a line besides its text.
+/// Approximate memory usage of a line in bytes, excluding its text.
 const LINE_OVERHEAD: usize = 96;
 
 /// The task that has written a line.
@@ -95,7 +95,7 @@ impl Buffer {
         }
     }
 
-    pub(super) fn count_sent(&self, sent: usize, lost: usize) {
+    pub(super) fn record_delivery(&self, sent: usize, lost: usize) {
         self.sent.fetch_add(u64::try_from(sent).unwrap_or(u64::MAX), Ordering::Relaxed);
         self.lost.fetch_add(u64::try_from(lost).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

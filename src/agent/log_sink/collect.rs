@@ -56,7 +56,7 @@ async fn follow(
     let instance = handle.task.parts().map_or_else(String::new, |(instance, _)| instance.to_string());
     let source = Arc::new(Source { app, instance });
     loop {
-        // Checked first: what the task writes before its end must not be missed.
+        // Checked before reading, so that the task's last output is not missed.
         let has_ended = view.task(&handle.task).is_none_or(|record| record.is_ended());
         let range = OutputRange { follow: true, tail: None, since };
         match driver.output(&handle, range).await {

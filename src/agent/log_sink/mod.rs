@@ -1,7 +1,8 @@
 //! Sends the output of tasks to Elasticsearch, Loki or a syslog server (`--log-sink`).
 //!
-//! Each task has a background task that follows its output ([`collect`]). The lines wait in a [`Buffer`] until [`send`]
-//! delivers them. Tasks never wait: while the server is slow or unavailable, the oldest lines are discarded and counted.
+//! [`collect`] follows the output of every task. The lines wait in a [`Buffer`] until [`send`]
+//! delivers them. Tasks are never blocked: while the server is slow or unavailable, the oldest lines are discarded and
+//! counted.
 
 mod buffer;
 mod collect;

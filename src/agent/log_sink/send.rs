@@ -47,11 +47,11 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
             let sent = timeout(SEND_TIMEOUT, send(target, agent, &lines)).await;
             let timed_out = |_| Err(SendError::Unavailable(format!("no response within {SEND_TIMEOUT:?}")));
             match sent.unwrap_or_else(timed_out) {
-                Ok(()) => buffer.count_sent(lines.len(), 0),
+                Ok(()) => buffer.record_delivery(lines.len(), 0),
                 Err(SendError::Rejected { lines: rejected, reason }) => {
                     let lost = rejected.min(lines.len());
                     tracing::warn!(?target, lines = lost, reason, "log sink rejected lines");
-                    buffer.count_sent(lines.len() - lost, lost);
+                    buffer.record_delivery(lines.len() - lost, lost);
                 }
                 Err(SendError::Unavailable(reason)) => {
                     if std::mem::take(&mut is_available) {

@@ -1,4 +1,4 @@
-//! Starts and feeds the traffic proxy of this host: the process `platformd proxy`, which survives the agent.
+//! Starts the traffic proxy of this host and sends it routes. The proxy process, `platformd proxy`, survives the agent.
 //!
 //! The agent finds the proxy of an earlier run by its socket. If the proxy ends, the agent starts another one, which
 //! gets the current routing table.
@@ -36,7 +36,7 @@ use crate::transport::Connection;
 
 const SOCKET_FILE: &str = "proxy.sock";
 const LOG_FILE: &str = "proxy.log";
-/// Source: `sun_path` in unix(7), without the final zero.
+/// Source: `sun_path` in unix(7), without the terminating NUL byte.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// Longest wait until a started proxy accepts connections on its socket.
@@ -45,10 +45,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay before a proxy that ran only briefly is started again. Doubles up to [`RESTART_DELAY_MAX`].
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
-/// A proxy that ran for longer is started again at once.
-const STABLE_RUN: Duration = Duration::from_secs(10);
-/// Longest wait for the response to a table. Then the proxy is killed, since it may block the stops of tasks in the
-/// whole cluster.
+/// A proxy that ran for longer than this is restarted without delay.
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
+/// Longest wait for the proxy to acknowledge a routing table. After that it is killed, since an unresponsive proxy
+/// can keep tasks in the whole cluster from stopping.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait until the proxy closes a port that a task needs.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 pub struct ProxySettings {
     /// Directory for the socket and the log.
     pub dir: PathBuf,
-    /// Address of the service ports.
+    /// Address on which the proxy listens for service ports.
     pub listen: IpAddr,
     /// The platformd binary, which is run as `platformd proxy`.
     pub program: PathBuf,
@@ -79,7 +79,7 @@ pub struct ProxyClient {
     id: String,
 }
 
-/// Keeps the proxy running until this value is dropped. The proxy itself continues without it.
+/// Restarts the proxy whenever it exits, until this value is dropped. Dropping it does not stop the proxy.
 pub struct RunningProxy {
     pub client: Arc<ProxyClient>,
     running: JoinHandle<()>,
@@ -97,7 +97,7 @@ impl RunningProxy {
         Self { client, running }
     }
 
-    /// Ends the proxy, too.
+    /// Stops supervising the proxy, and terminates it.
     pub async fn stop(mut self) {
         self.running.abort();
         let _ = (&mut self.running).await;
@@ -105,7 +105,7 @@ impl RunningProxy {
     }
 }
 
-/// A proxy that does not accept connections yet. Nobody would find it later, so it is killed when this value is dropped.
+/// A proxy that does not accept connections yet. No agent could find it later, so it is killed on drop.
 struct StartingProxy(Option<Child>);
 
 impl Drop for StartingProxy {
@@ -119,7 +119,7 @@ impl Drop for StartingProxy {
 /// Ends the proxy of an agent that is not running. Does nothing if there is none.
 pub async fn stop_proxy(dir: &Path) {
     let Ok(stream) = UnixStream::connect(dir.join(SOCKET_FILE)).await else { return };
-    let Some(process) = process_of(&stream) else { return };
+    let Some(process) = peer_process(&stream) else { return };
     if let Some(pid) = process.as_pid() {
         let _may_have_ended = kill_process(pid, Signal::TERM);
     }
@@ -129,7 +129,7 @@ pub async fn stop_proxy(dir: &Path) {
 }
 
 /// The process that listens on the socket.
-fn process_of(stream: &UnixStream) -> Option<ProcessIdentity> {
+fn peer_process(stream: &UnixStream) -> Option<ProcessIdentity> {
     ProcessIdentity::find(stream.peer_cred().ok()?.pid()?)
 }
 
@@ -176,7 +176,7 @@ impl ProxyClient {
 
     /// Changes the table, and reports the result to the agent.
     fn update(&self, change: impl FnOnce(&mut RouteTable)) {
-        // Locked until the report is published, so that an older one cannot replace it.
+        // Locked until the report is published, so that an older report cannot replace it.
         let mut table = self.table();
         change(&mut table);
         let report = table.report();
@@ -193,7 +193,7 @@ impl ProxyClient {
             let started_at = Instant::now();
             let error = match self.connect().await {
                 Ok(stream) => {
-                    let process = process_of(&stream);
+                    let process = peer_process(&stream);
                     let error = self.serve(stream).await;
                     if let Some(process) = process.filter(|_| error.kind() == io::ErrorKind::TimedOut) {
                         process_identity::kill(process.pid);
@@ -206,7 +206,7 @@ impl ProxyClient {
                     error
                 }
             };
-            failures = if started_at.elapsed() < STABLE_RUN { failures + 1 } else { 0 };
+            failures = if started_at.elapsed() < STABLE_UPTIME { failures + 1 } else { 0 };
             let delay = match failures {
                 0 => Duration::ZERO,
                 _ => RESTART_DELAY.saturating_mul(1 << (failures - 1).min(8)).min(RESTART_DELAY_MAX),
@@ -243,7 +243,7 @@ impl ProxyClient {
 
     /// Whether the proxy was started from another binary, usually that of an earlier version, or for another address.
     fn is_outdated(&self, proxy: &UnixStream) -> bool {
-        let Some(process) = process_of(proxy) else { return false };
+        let Some(process) = peer_process(proxy) else { return false };
         let arguments = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
         let listen = self.settings.listen.to_string();
         if !arguments.split(|byte| *byte == 0).any(|argument| argument == listen.as_bytes()) {
@@ -262,7 +262,7 @@ impl ProxyClient {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let error = match UnixStream::connect(socket).await {
-                Ok(stream) if process_of(&stream).map(|process| process.pid) == started => {
+                Ok(stream) if peer_process(&stream).map(|process| process.pid) == started => {
                     starting.0 = None;
                     return Ok(stream);
                 }

@@ -1,4 +1,4 @@
-//! Keeps recent samples of the proxy's counters, to compute the traffic of the last seconds.
+//! Keeps recent samples of the proxy's counters, to compute the traffic of the last few seconds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl TrafficHistory {
         self.0.back().map(|(_, traffic)| traffic)
     }
 
-    /// `app_of` tells which app has a service port.
+    /// `app_of` maps a service port to its app.
     pub(super) fn recent(
         &self,
         proxy: &str,
@@ -59,9 +59,9 @@ impl TrafficHistory {
 impl AppTraffic {
     fn add(&mut self, now: &ServiceTraffic, before: &ServiceTraffic) {
         for (result, count) in &now.results {
-            let known =
-                before.results.iter().find(|(known, _)| known == result).map_or(0, |(_, count)| *count);
-            let count = increase(*count, known);
+            let previous =
+                before.results.iter().find(|(previous, _)| previous == result).map_or(0, |(_, count)| *count);
+            let count = increase(*count, previous);
             match result.as_str() {
                 "connected" => self.connections += count,
                 "5xx" | "failed" => {
@@ -72,8 +72,8 @@ impl AppTraffic {
             }
         }
         let bounds = now.durations.buckets.iter().enumerate().map(|(at, (bound, count))| {
-            let known = before.durations.buckets.get(at).map_or(0, |(_, count)| *count);
-            (*bound, increase(*count, known))
+            let previous = before.durations.buckets.get(at).map_or(0, |(_, count)| *count);
+            (*bound, increase(*count, previous))
         });
         self.durations.add(&DurationHistogram {
             buckets: bounds.collect(),
@@ -83,7 +83,7 @@ impl AppTraffic {
     }
 }
 
-/// A new proxy counts from 0.
+/// Treats a decrease as a counter reset: a restarted proxy counts from 0.
 fn increase(now: u64, before: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }

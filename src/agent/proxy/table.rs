@@ -17,7 +17,7 @@ pub(super) struct RouteTable {
     unsent: Unsent,
     /// Latest report of the proxy.
     applied: RoutesApplied,
-    /// Why there is no proxy, if it cannot be started.
+    /// The reason, if the proxy could not be started.
     why_not_running: Option<String>,
 }
 
@@ -116,7 +116,7 @@ impl RouteTable {
         PortRanges::of(self.services.keys().copied().filter(is_open))
     }
 
-    /// Call this after connecting to the proxy, which may have another table.
+    /// Call this after connecting to the proxy, whose table may differ from this one.
     pub(super) fn on_connected(&mut self) {
         self.why_not_running = None;
         self.unsent = Unsent::Everything;

@@ -11,11 +11,11 @@ use super::user::User;
 use super::{limit_open_files, reset_signals, start_error, switch_user};
 use crate::agent::driver::task_dir::SANDBOX;
 
-/// Exit codes of shells for commands that cannot be run.
+/// Exit codes that shells use for commands that cannot be run.
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
-/// Terminal type of commands that have a terminal. Every system knows it.
+/// Value of `TERM` for commands that have a terminal. Every system supports this type.
 const TERM: &str = "xterm";
 
 /// Replaces this process by a command with the sandbox, environment, user and cgroups of the task in `dir`. The command

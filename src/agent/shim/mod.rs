@@ -125,8 +125,8 @@ fn spawn(dir: &Path, launch: &LaunchRecord) -> Result<Child, String> {
     command.spawn().map_err(|error| start_error(program, launch.user.as_deref(), &error))
 }
 
-/// Gives the program that this process executes next the default reaction to signals that the agent may ignore, such as
-/// SIGHUP after `nohup`. `exec` keeps ignored signals, but resets those with a handler, which Tokio installs.
+/// Restores the default action of signals that the agent may ignore, such as SIGHUP after `nohup`, for the next `exec`.
+/// `exec` leaves ignored signals ignored but resets handled ones, so this installs Tokio's handlers.
 fn reset_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _context = runtime.enter();
@@ -178,7 +178,7 @@ fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), 
     // Found even if the task has already ended: it is not reaped yet.
     let task = ProcessIdentity::find(pid).ok_or("cannot find the task's process in /proc")?;
     let shim = ProcessIdentity::find(std::process::id().cast_signed()).ok_or("/proc is not mounted")?;
-    // Before the slow write, so that the first lines get the right times.
+    // Starts before the slow write of the run record, so that the first lines get accurate timestamps.
     let output_ended = copy_output(dir, &mut child, launch.output_bytes_max);
     if let Err(error) = records::write(dir, records::RUN, &RunRecord { shim, task: task.clone() }) {
         leftovers::kill_leftovers(&task, &launch.cgroups);

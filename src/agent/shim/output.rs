@@ -24,7 +24,8 @@ pub(crate) fn copy(dir: &Path, stdout: impl Read + AsFd, stderr: impl Read + AsF
     let mut stdout = Some((stdout, RotatingFile::new(dir.join("stdout"), bytes_max)));
     let mut stderr = Some((stderr, RotatingFile::new(dir.join("stderr"), bytes_max)));
     while stdout.is_some() || stderr.is_some() {
-        let (out, err) = ready(stdout.as_ref().map(|(pipe, _)| pipe), stderr.as_ref().map(|(pipe, _)| pipe));
+        let (out, err) =
+            wait_until_readable(stdout.as_ref().map(|(pipe, _)| pipe), stderr.as_ref().map(|(pipe, _)| pipe));
         if out && !stdout.as_mut().is_some_and(|(pipe, file)| copy_chunk(pipe, file, &mut chunk)) {
             stdout = None;
         }
@@ -35,7 +36,7 @@ pub(crate) fn copy(dir: &Path, stdout: impl Read + AsFd, stderr: impl Read + AsF
 }
 
 /// Waits until a pipe has data or is closed. Returns whether stdout and stderr are ready.
-fn ready(stdout: Option<&impl AsFd>, stderr: Option<&impl AsFd>) -> (bool, bool) {
+fn wait_until_readable(stdout: Option<&impl AsFd>, stderr: Option<&impl AsFd>) -> (bool, bool) {
     let mut pipes = Vec::with_capacity(2);
     pipes.extend(stdout.map(|pipe| PollFd::new(pipe, PollFlags::IN)));
     pipes.extend(stderr.map(|pipe| PollFd::new(pipe, PollFlags::IN)));
@@ -105,7 +106,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 pub(crate) struct RotatingFile {
     path: PathBuf,
     file: Option<File>,
-    /// `None` after an error: the times of further output are unknown.
+    /// `None` after an error, in which case further output has no timestamps.
     marks: Option<File>,
     written: u64,
     marks_written: u64,

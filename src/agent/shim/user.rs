@@ -15,7 +15,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// Reads `/etc/passwd`, and then the output of `getent`, which includes directories such as LDAP.
+    /// Reads `/etc/passwd`, and then the output of `getent`, which covers directory services such as LDAP.
     ///
     /// The error message is the same as in Mesos.
     pub(crate) fn find(name: &str) -> Result<Self, String> {

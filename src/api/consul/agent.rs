@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use serde_json::{Map, Value, json};
 
-use super::allowing;
+use super::allow_methods;
 use super::body::{Object, parse_body};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{check_datacenter, json_response};
@@ -21,21 +21,21 @@ use crate::protocol::{DATACENTER, EndpointStatus};
 use crate::state::ClusterState;
 use crate::store::View;
 
-/// Clients choose features by this version of Consul. The API here is a subset of it.
+/// The reported Consul version, which clients use to detect features. This API is a subset of that version's API.
 const CONSUL_VERSION: &str = "1.7.0";
 
 /// Consul's port for gossip and for servers, which clients only display.
 const MEMBER_PORT: u16 = 8301;
 
-/// Consul's answer where the operator does not allow registrations.
+/// The error that Consul returns if its operator has disabled registrations.
 const REGISTRATION_BLOCKED: &str = "Endpoint is blocked by agent configuration: platformd registers services itself; \
                                     set the labels of the app";
 
 pub(super) fn routes() -> Router<Context> {
-    let read = |routes| allowing("GET", routes);
-    let write = |routes| allowing("PUT", routes);
+    let read = |routes| allow_methods("GET", routes);
+    let write = |routes| allow_methods("PUT", routes);
     Router::new()
-        .route("/v1/agent/self", read(get(own)))
+        .route("/v1/agent/self", read(get(agent_self)))
         .route("/v1/agent/members", read(get(members)))
         .route("/v1/agent/services", read(get(services)))
         .route("/v1/agent/checks", read(get(checks)))
@@ -59,7 +59,7 @@ async fn read(context: &Context, query: &Query) -> Result<(std::sync::Arc<Catalo
 }
 
 /// `GET /v1/agent/self`
-pub(super) async fn own(State(context): State<Context>, query: Query) -> ConsulResult {
+pub(super) async fn agent_self(State(context): State<Context>, query: Query) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
     let masters = records::service(records::CONSUL, &catalog, &view);
     let id = context.local_master.node;
@@ -131,7 +131,7 @@ pub(super) async fn checks(State(context): State<Context>, query: Query) -> Cons
     Ok(json_response(&query, &checks))
 }
 
-/// `GET /v1/agent/health/service/name/NAME`: the worst state of the instances, also as status code for load balancers.
+/// `GET /v1/agent/health/service/name/NAME`: the worst health of the instances. The status code reflects it, too.
 pub(super) async fn service_health(
     State(context): State<Context>,
     Path(name): Path<String>,
@@ -188,7 +188,7 @@ pub(super) async fn leader(State(context): State<Context>, query: Query) -> Cons
     Ok(json_response(&query, &leader))
 }
 
-/// `GET /v1/status/peers`: the masters, spelled as in [`leader`].
+/// `GET /v1/status/peers`: the addresses of the masters, in the same format as in [`leader`].
 pub(super) async fn peers(State(context): State<Context>, query: Query) -> ConsulResult {
     let (catalog, _) = read(&context, &query).await?;
     let address = |master: &crate::protocol::MasterAddress| match master.host.contains(':') {
@@ -228,7 +228,8 @@ pub(super) async fn deregister(
     if find_instance(&id, &catalog, &view).is_some() { Err(blocked()) } else { Ok(accepted()) }
 }
 
-/// `PUT /v1/agent/check/...`: health comes from the app definition. Clients that report it keep working.
+/// `PUT /v1/agent/check/...`: accepted without effect, so that clients that report their health keep working.
+/// The checks in the app definition determine health.
 pub(super) async fn update_check() -> Response {
     accepted()
 }

@@ -14,7 +14,7 @@ use crate::env;
 use crate::state::ClusterState;
 use crate::store::{StateStore, View};
 
-/// What a request waits for. Waking a request without a change of its result is harmless, but costs time.
+/// What a request waits for. A spurious wakeup is harmless, but costs time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
     /// One key of the key/value store.
@@ -55,7 +55,7 @@ pub struct BlockingQueries {
     topics: Mutex<Topics>,
     catalog: Arc<SharedCatalog>,
     /// Notified when the last request has ended.
-    is_idle: Notify,
+    idle: Notify,
     leader_index: tokio::sync::Mutex<Option<LeaderIndex>>,
 }
 
@@ -96,7 +96,7 @@ impl Drop for Wakeup {
             topics.senders.remove(&self.topic);
         }
         if topics.senders.is_empty() {
-            self.owner.is_idle.notify_one();
+            self.owner.idle.notify_one();
         }
     }
 }
@@ -111,7 +111,7 @@ impl BlockingQueries {
         self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notifies of changes after this call. Read the state afterwards, so that no change is missed.
+    /// Subscribes to changes that happen after this call. Read the state afterwards, so that no change is missed.
     pub(super) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>, topic: Topic) -> Wakeup {
         let mut topics = self.topics();
         let receiver = match topics.senders.get(&topic) {
@@ -142,7 +142,7 @@ impl BlockingQueries {
         loop {
             let is_stopped = tokio::select! {
                 changed = applied.changed() => changed.is_err(),
-                () = self.is_idle.notified() => false,
+                () = self.idle.notified() => false,
             };
             let current = store.snapshot();
             let mut changed = changed_topics(&seen, &current);
@@ -168,13 +168,13 @@ impl BlockingQueries {
         ask: impl Future<Output = Result<u64, E>>,
     ) -> Result<u64, E> {
         let arrived_at = Instant::now();
-        let mut known = self.leader_index.lock().await;
-        if let Some(known) = known.filter(|known| known.asked_at > arrived_at) {
-            return Ok(known.index);
+        let mut cached = self.leader_index.lock().await;
+        if let Some(cached) = cached.filter(|cached| cached.asked_at > arrived_at) {
+            return Ok(cached.index);
         }
         let asked_at = Instant::now();
         let index = ask.await?;
-        *known = Some(LeaderIndex { asked_at, index });
+        *cached = Some(LeaderIndex { asked_at, index });
         Ok(index)
     }
 }
@@ -191,7 +191,8 @@ mod tests {
     #[tokio::test]
     async fn change_wakes_only_requests_for_its_topic() {
         let memory = Arc::new(InMemoryStore::new(Arc::new(ManualClock::at(1_000))));
-        let (store, held): (Arc<dyn StateStore>, _) = (memory.clone(), Arc::new(BlockingQueries::default()));
+        let (store, queries): (Arc<dyn StateStore>, _) =
+            (memory.clone(), Arc::new(BlockingQueries::default()));
         let topics = [
             Topic::Key("a/b".into()),
             Topic::Prefix("a/".into()),
@@ -201,7 +202,7 @@ mod tests {
             Topic::Catalog,
             Topic::Service("web".into()),
         ];
-        let mut waiting = topics.map(|topic| held.subscribe(&store, topic));
+        let mut waiting = topics.map(|topic| queries.subscribe(&store, topic));
         let write = KvWrite { key: "a/b".into(), ..KvWrite::default() };
         memory.record(vec![Command::ChangeKeys { operations: vec![KvOperation::Set(write)] }]);
         waiting[0].changed().await;

@@ -41,7 +41,7 @@ impl Object {
         found.filter(|value| !value.is_null())
     }
 
-    /// A text, or an empty one if the field is missing.
+    /// A string, which is empty if the field is missing.
     pub(super) fn text(&self, name: &str) -> Result<&str, ConsulError> {
         match self.get(name) {
             None => Ok(""),
@@ -63,7 +63,7 @@ impl Object {
         texts.map(Some).ok_or_else(|| invalid(name, "a list of strings"))
     }
 
-    /// A text such as `15s`, a number of seconds below 1000, or a number of nanoseconds.
+    /// Accepts a string such as `15s`, or a number: seconds if it is below 1000, otherwise nanoseconds.
     pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, ConsulError> {
         let parsed = match self.get(name) {
             None => return Ok(None),

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Map, Value, json};
 
-use super::allowing;
+use super::allow_methods;
 use super::blocking_queries::Topic;
 use super::error::{ConsulError, ConsulResult};
 use super::query::ReadQuery;
@@ -21,7 +21,7 @@ use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
 
 pub(super) fn routes() -> Router<Context> {
-    let read = |routes| allowing("GET", routes);
+    let read = |routes| allow_methods("GET", routes);
     Router::new()
         .route("/v1/catalog/datacenters", read(get(datacenters)))
         .route("/v1/catalog/services", read(get(services)))

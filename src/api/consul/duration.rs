@@ -33,7 +33,7 @@ pub(super) fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// A decimal number of units of `nanos`.
+/// Converts a decimal number to nanoseconds. `nanos` is the length of its unit.
 fn parse_amount(number: &str, nanos: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() {

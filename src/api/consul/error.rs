@@ -40,7 +40,7 @@ impl ConsulError {
     }
 }
 
-/// Codes that Consul does not use become 400 or 500, since some clients know only Consul's.
+/// Codes that Consul does not use become 400 or 500, since some clients handle only Consul's codes.
 impl From<ApiError> for ConsulError {
     fn from(error: ApiError) -> Self {
         let status = match error.status() {

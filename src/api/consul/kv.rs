@@ -18,7 +18,7 @@ use crate::api::extract::{JSON, Query, declared_length, read_body};
 use crate::service::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 use crate::state::{ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite};
 
-/// Grows with each holder of a lock. A resource that the lock protects can reject requests with smaller tokens.
+/// Increases with each new holder of a lock. A resource that the lock protects can reject requests with smaller tokens.
 const FENCING_TOKEN: HeaderName = HeaderName::from_static("x-platformd-fencing-token");
 
 #[derive(Serialize)]
@@ -49,7 +49,7 @@ fn entry_json<'a>(key: &'a str, entry: &'a KvEntry) -> EntryJson<'a> {
 
 /// # Errors
 /// 400 if the key is too long or not UTF-8.
-fn key_of(uri: &Uri) -> Result<String, ConsulError> {
+fn parse_key(uri: &Uri) -> Result<String, ConsulError> {
     let encoded = uri.path().strip_prefix("/v1/kv/").unwrap_or_default();
     let Ok(key) = percent_decode_str(encoded).decode_utf8() else {
         return Err(ConsulError::bad_request("Key is not valid UTF-8"));
@@ -70,7 +70,7 @@ fn check_key(key: &str) -> Result<(), ConsulError> {
 
 /// `GET /v1/kv/KEY`, with `recurse` or `keys` for all keys with a prefix.
 pub(super) async fn get(State(context): State<Context>, query: ReadQuery, uri: Uri) -> ConsulResult {
-    let key = key_of(&uri)?;
+    let key = parse_key(&uri)?;
     if query.has("keys") || query.has("recurse") {
         let index = |state: &ClusterState| state.kv.index_of_prefix(&key);
         let content = |state: &ClusterState| {
@@ -95,7 +95,7 @@ fn entries(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
     if entries.is_empty() { Content::Missing } else { query.json(&entries) }
 }
 
-/// Keys, each cut after the first `separator` behind the prefix.
+/// Lists keys, each truncated after the first `separator` that follows the prefix.
 fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
     let parameters = &query.parameters;
     // Consul accepts both spellings.
@@ -114,7 +114,7 @@ fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
 pub(super) async fn put(State(context): State<Context>, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
-    let key = key_of(request.uri())?;
+    let key = parse_key(request.uri())?;
     if key.is_empty() {
         return Err(ConsulError::bad_request("Missing key name"));
     }
@@ -151,7 +151,7 @@ pub(super) async fn put(State(context): State<Context>, request: Request) -> Con
 pub(super) async fn delete(State(context): State<Context>, uri: Uri) -> ConsulResult {
     let query = Query::of(&uri);
     check_datacenter(&query)?;
-    let key = key_of(&uri)?;
+    let key = parse_key(&uri)?;
     let operation = match (query.has("recurse"), parse_number(&query, "cas")?) {
         (true, Some(_)) => {
             return Err(ConsulError::bad_request("Conflicting flags: recurse and cas"));
@@ -263,7 +263,7 @@ struct FailureJson {
     what: String,
 }
 
-/// Only reads return values.
+/// Includes values only in the results of read operations.
 fn results_json<'a>(is_read: &[bool], results: &'a [KvResult]) -> TransactionJson<'a> {
     let to_json = |(is_read, result): (&bool, &'a KvResult)| {
         let is_read = *is_read;

@@ -1,4 +1,4 @@
-//! What all of Consul's GET endpoints share: parameters, headers, and requests that are held until their result changes.
+//! Code that all of Consul's GET endpoints share: parameters, headers, and blocking queries.
 //!
 //! ```text
 //! async fn nodes(State(context): State<Context>, query: ReadQuery) -> ConsulResult {
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::blocking_queries::{Topic, Wakeup};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
-use crate::api::connections::{Connection, HeldConnection};
+use crate::api::connections::{BlockingQueryGuard, Connection};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query};
 use crate::api::leader_proxy;
@@ -31,10 +31,10 @@ use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
 use crate::store::{Leadership, View};
 
-/// How long a request is held without `wait`.
+/// How long a query blocks if it has no `wait` parameter.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
-/// Longer values of `wait` are cut to this.
+/// Longer values of `wait` are capped at this.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Random jitter of at most `wait` divided by this is added to `wait`, so that many clients do not return at once.
@@ -55,7 +55,7 @@ const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-cons
 enum Consistency {
     /// Includes every acknowledged write.
     Leader,
-    /// As `Leader`: platformd always confirms leadership.
+    /// Same as `Leader`: platformd always confirms leadership.
     Consistent,
     /// This master's copy, if it is not older than the limit.
     Stale { age_max: Option<Duration> },
@@ -65,7 +65,7 @@ enum Consistency {
 pub(super) struct ReadQuery {
     /// All query parameters, so that endpoints can read their own.
     pub(super) parameters: Query,
-    /// The client has seen this index and waits for a later one. 0 answers at once.
+    /// The client has seen this index and waits for a later one. With 0, the query does not block.
     index: u64,
     wait: Duration,
     consistency: Consistency,
@@ -135,7 +135,7 @@ impl ReadQuery {
     /// `index` returns the log index at which the result last changed.
     ///
     /// # Errors
-    /// 500 without a leader, 429 if too many requests are held.
+    /// 500 without a leader, 429 if there are too many blocking queries.
     pub(super) async fn answer(
         &self,
         context: &Context,
@@ -149,7 +149,7 @@ impl ReadQuery {
         if let Some(wakeup) = wakeup
             && index(&view) <= self.index
         {
-            let _held = self.hold()?;
+            let _guard = self.begin_blocking_query()?;
             view = self.wait_for_change(context, wakeup, &index).await?;
         }
         let mut response = content(&view).into_response();
@@ -180,10 +180,10 @@ impl ReadQuery {
         }
     }
 
-    /// Counts the request as held.
-    fn hold(&self) -> Result<Option<HeldConnection>, ConsulError> {
+    /// Counts the request toward the limit of blocking queries.
+    fn begin_blocking_query(&self) -> Result<Option<BlockingQueryGuard>, ConsulError> {
         let Some(connection) = &self.connection else { return Ok(None) };
-        connection.hold().map(Some).ok_or_else(|| {
+        connection.begin_blocking_query().map(Some).ok_or_else(|| {
             let message = "This master holds too many blocking queries; use another master";
             ConsulError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })
@@ -200,7 +200,7 @@ impl ReadQuery {
             u64::try_from((self.wait / WAIT_JITTER_DIVISOR).as_millis()).unwrap_or_default().max(1);
         let until = Instant::now() + self.wait + Duration::from_millis(env::random_u64() % jitter_max);
         let mut leadership = context.leadership_watch();
-        let leader = leader_of(&leadership.borrow());
+        let leader = leader_and_term(&leadership.borrow());
         loop {
             tokio::select! {
                 biased;
@@ -212,7 +212,7 @@ impl ReadQuery {
                     }
                 }
                 // Another master may have newer data, and this one may be cut off.
-                () = async { drop(leadership.wait_for(|now| leader_of(now) != leader).await) } => {
+                () = async { drop(leadership.wait_for(|now| leader_and_term(now) != leader).await) } => {
                     return self.view(context, NEXT_LEADER_WAIT).await;
                 }
                 () = tokio::time::sleep_until(until) => break,
@@ -229,7 +229,7 @@ impl ReadQuery {
         };
         let has_leader = context.leadership().leader.is_some();
         let last_contact = u64::try_from(last_contact(context).as_millis()).unwrap_or(u64::MAX);
-        // With 0, clients would never wait again.
+        // Never 0: a client that sends index 0 back would not block.
         headers.insert(INDEX, HeaderValue::from(index.max(1)));
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(if has_leader { "true" } else { "false" }));
         headers.insert(LAST_CONTACT, HeaderValue::from(last_contact));
@@ -267,7 +267,7 @@ pub(super) fn check_datacenter(parameters: &Query) -> Result<(), ConsulError> {
 }
 
 /// The leader and its term.
-fn leader_of(leadership: &Leadership) -> Option<(u64, u64)> {
+fn leader_and_term(leadership: &Leadership) -> Option<(u64, u64)> {
     leadership.leader.as_ref().map(|leader| (leader.node, leadership.term))
 }
 
@@ -285,7 +285,7 @@ pub(super) fn json_response(query: &Query, value: &impl Serialize) -> Response {
 
 fn encode(value: &impl Serialize, is_pretty: bool) -> Vec<u8> {
     let mut text = Vec::new();
-    // Encoding cannot fail: all keys are strings, and memory accepts all writes.
+    // Encoding cannot fail: all keys are strings, and writing to a `Vec` always succeeds.
     let _ = if is_pretty {
         let formatter = PrettyFormatter::with_indent(b"    ");
         let encoded = value.serialize(&mut Serializer::with_formatter(&mut text, formatter));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_invalid_parameters_with_the_texts_of_consul() {
+    fn rejects_invalid_parameters_with_consul_error_messages() {
         for (target, text) in [
             ("/?index=x", "Invalid index"),
             ("/?wait=5", "Invalid wait time"),

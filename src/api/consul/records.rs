@@ -10,7 +10,7 @@ use crate::endpoints::{Catalog, ServiceEndpoint};
 use crate::protocol::{AppEndpoints, DATACENTER, EndpointStatus, MasterAddress, Node};
 use crate::state::ClusterState;
 
-/// The masters, as a service.
+/// Name of the service whose instances are the masters.
 pub(super) const CONSUL: &str = "consul";
 
 /// The check that tells whether a node is reachable. Some clients look for this id.
@@ -148,7 +148,7 @@ impl ServiceRecord {
         })
     }
 
-    /// The API of a master.
+    /// A master's HTTP API, as an instance of the service [`CONSUL`].
     fn of_master(master: &MasterAddress, catalog: &Catalog, state: &ClusterState) -> Self {
         Self {
             node: NodeRecord::of_master(master, catalog, state),

@@ -20,7 +20,7 @@ use crate::env;
 use crate::service::find_agent;
 use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
 
-/// Longer lock-delays are cut to this.
+/// Longer lock-delays are capped at this.
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
 const TTL_MIN: Duration = Duration::from_secs(10);
@@ -121,8 +121,8 @@ fn parse_ttl(text: &str) -> Result<Option<Duration>, ConsulError> {
     Err(ConsulError::bad_request(message))
 }
 
-/// The agent whose loss ends the session. Without a node in the request, only its TTL and its client end a session: the
-/// master that happens to answer is not the client's host.
+/// The agent whose loss ends the session. If the request names no node, the session ends only when its TTL expires or
+/// its client destroys it, since the master that happens to answer is not the client's host.
 fn watched_agent(
     state: &ClusterState,
     fields: &Object,

@@ -1,4 +1,4 @@
-//! Markdown to HTML, with anchors and links as in the repository's web pages.
+//! Renders Markdown as HTML. Anchors and links work as they do in the repository's web view.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ pub(super) struct Document {
     pub html: String,
     /// One for each heading.
     pub sections: Vec<Section>,
-    /// Files to which the page links, and which are not part of the binary. Their links are only text.
-    pub unknown: Vec<String>,
+    /// Link targets that are not embedded in the binary. Links to them are rendered as plain text.
+    pub unresolved_links: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl Document {
         }
         let path = path.join("/");
         let Some(address) = address_of(&path) else {
-            self.unknown.push(path);
+            self.unresolved_links.push(path);
             return None;
         };
         Some(anchor.map_or_else(|| address.to_owned(), |id| format!("{address}#{id}")))
@@ -149,14 +149,14 @@ fn slug(title: &str) -> String {
     title.to_lowercase().chars().filter(is_kept).map(|it| if it == ' ' { '-' } else { it }).collect()
 }
 
-/// Headings with the same text get numbers.
+/// Appends a number to `id` if an earlier heading already uses it.
 fn unique(ids: &mut BTreeMap<String, usize>, id: String) -> String {
     let used = ids.entry(id.clone()).or_default();
     *used += 1;
     if *used == 1 { id } else { format!("{id}-{}", *used - 1) }
 }
 
-/// For text and for attributes in quotes.
+/// Escapes `text` for HTML content and for quoted attribute values.
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::new();
     html::push_html(&mut escaped, std::iter::once(Event::Text(CowStr::Borrowed(text))));
@@ -179,7 +179,7 @@ mod tests {
         let expected = "<p><a href=\"jobs#run-a-job\">a</a> <a href=\"./\">b</a> c <a href=\"examples/hello.json\">d</a> <a href=\"https://x/\">e</a></p>\n\
             <p><img src=\"images/web-ui.png\" alt=\"f\" /></p>\n";
         assert_eq!(document.html, expected);
-        assert_eq!(document.unknown, ["docs/decisions/0001-one-crate.md"]);
+        assert_eq!(document.unresolved_links, ["docs/decisions/0001-one-crate.md"]);
     }
 
     #[test]

@@ -1,12 +1,13 @@
-//! Finds the sections of all pages that contain all words.
+//! Searches the documentation for sections that contain all words of a query.
 
 use super::markdown::{Document, Section, escape};
 use super::{Page, pages};
 
 const RESULTS_MAX: usize = 30;
 const WORDS_MAX: usize = 10;
-/// Characters of a section that are shown, and how many of them before the first word.
+/// Length of the excerpt that is shown for a section.
 const EXCERPT_CHARS: usize = 220;
+/// Characters of the excerpt that precede the first match.
 const BEFORE_CHARS: usize = 60;
 
 pub(super) fn results(query: &str) -> String {
@@ -36,7 +37,7 @@ pub(super) fn results(query: &str) -> String {
     format!("<h1>{heading}</h1><ul class=\"results\">{}</ul>", results.collect::<String>())
 }
 
-/// Lower is better: words in headings first, then sections that name them often. `None` if a word is missing.
+/// Lower is better: words in headings first, then sections that contain them often. `None` if a word is missing.
 fn rank(page: &Page, section: &Section, words: &[String]) -> Option<(usize, usize)> {
     let (title, text) = (section.title.to_lowercase(), section.text.to_lowercase());
     let page_title = page.title().to_lowercase();
@@ -52,7 +53,7 @@ fn rank(page: &Page, section: &Section, words: &[String]) -> Option<(usize, usiz
         }
         outside_of_title += 1;
     }
-    // The page title alone would find every section of the page.
+    // A match in the page title alone does not count, since it would select every section of the page.
     let is_found = outside_of_title < words.len() || count > 0;
     is_found.then_some((outside_of_title, usize::MAX - count))
 }

@@ -1,4 +1,4 @@
-//! Requests of this master to the HTTP servers of agents.
+//! Sends requests from this master to the HTTP servers of agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of agents that are asked for the output of a task that the state no longer contains.
 const AGENTS_ASKED_MAX: usize = 200;
-/// Longest error message of an agent.
+/// Maximum size of an error message from an agent.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Path of a resource of a task on its agent.
@@ -36,8 +36,8 @@ pub(super) fn task_path(task: &TaskId, resource: &str) -> String {
     format!("/v1/tasks/{}/{resource}", utf8_percent_encode(task.as_str(), NON_ALPHANUMERIC))
 }
 
-/// Sends a request to an agent and returns its successful response. The body may continue for [`EXCHANGE_TIMEOUT`]. With
-/// `upgrade`, requests another protocol for the connection.
+/// Sends a request to an agent and returns its successful response. The body may continue for [`EXCHANGE_TIMEOUT`]. If
+/// `upgrade` is set, asks the agent to upgrade the connection to that protocol.
 pub(super) async fn request(
     agent: &AgentInfo,
     method: Method,
@@ -63,7 +63,7 @@ pub(super) async fn request(
         ApiError::new(StatusCode::BAD_GATEWAY, message)
     })?;
     let expected = if upgrade.is_some() { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::OK };
-    if response.status() == expected { Ok(response) } else { Err(error_of(agent, response).await) }
+    if response.status() == expected { Ok(response) } else { Err(response_error(agent, response).await) }
 }
 
 async fn send(
@@ -72,11 +72,11 @@ async fn send(
 ) -> Result<hyper::Response<Incoming>, String> {
     let exchange = async {
         let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        // Keystrokes are sent one by one.
+        // Interactive commands send single keystrokes, which must not be delayed.
         let _ = stream.set_nodelay(true);
         let connected = handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
-        // Ends with the exchange. Errors also end the response body, where they are handled.
+        // The task ends with the exchange. Errors also end the response body, where they are handled.
         env::spawn(async move {
             let _ = timeout(EXCHANGE_TIMEOUT, connection.with_upgrades()).await;
         });
@@ -88,7 +88,7 @@ async fn send(
         .unwrap_or_else(|_| Err(format!("no response within {} s", AGENT_TIMEOUT.as_secs())))
 }
 
-async fn error_of(agent: &AgentInfo, response: hyper::Response<Incoming>) -> ApiError {
+async fn response_error(agent: &AgentInfo, response: hyper::Response<Incoming>) -> ApiError {
     let status = response.status();
     let text = match Limited::new(response.into_body(), MESSAGE_BYTES_MAX).collect().await {
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
@@ -108,16 +108,16 @@ async fn error_of(agent: &AgentInfo, response: hyper::Response<Incoming>) -> Api
 
 /// The agent of a task, live or ended.
 pub(super) async fn find_agent(context: &Context, task: &TaskId) -> Result<Arc<AgentInfo>, ApiError> {
-    let found = wait_for(context, |state| agent_of(state, task)).await?;
+    let found = wait_for(context, |state| task_agent(state, task)).await?;
     found.ok_or_else(|| ApiError::missing(format!("Task '{task}' does not exist")))
 }
 
 /// `task` may also be the id of a container of a pod.
-fn agent_of(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
+fn task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
     let task = &task.without_container();
     let agent = match state.task(task) {
         Some((_, row)) => &row.agent,
-        // The latest failed task of each app, which may have been replaced since, or a task of a job.
+        // Falls back to the latest failed task of each app, which may have been replaced since, and to ended job tasks.
         None => {
             let mut failures = state.apps.values().filter_map(|row| row.last_failure.as_ref());
             let failure = failures.find(|failure| failure.task == *task).map(|failure| &failure.agent);
@@ -142,7 +142,7 @@ pub(super) async fn request_about(
     path: &str,
     client_headers: &HeaderMap,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
-    let find = |state: &ClusterState| match agent_of(state, task) {
+    let find = |state: &ClusterState| match task_agent(state, task) {
         None if !is_replaced(state, task) => None,
         agent => Some(agent),
     };

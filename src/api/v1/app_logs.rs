@@ -23,11 +23,11 @@ use crate::api::write_request;
 use crate::domain::{AppId, TaskId, TaskState, Timestamp};
 use crate::state::ClusterState;
 
-/// Instances whose output is sent at the same time.
+/// Maximum number of instances whose output is streamed at the same time.
 const INSTANCES_MAX: usize = 50;
-/// Interval at which new instances of a followed app are looked for.
+/// How often to check for new instances while following the output of an app.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer lines are divided.
+/// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// A line with the time at which it was written, if known, and its line break.
@@ -75,7 +75,7 @@ pub(in crate::api) async fn stream(
     Ok(response)
 }
 
-/// The tasks whose output was requested, and a note if there are others.
+/// Selects the tasks whose output is shown. The note explains if this is not the output that was requested.
 fn select_tasks(
     state: &ClusterState,
     app: &AppId,
@@ -123,7 +123,7 @@ struct Follower {
     context: Context,
     headers: HeaderMap,
     app: AppId,
-    /// Query for agents.
+    /// Query string of the requests to agents.
     query: String,
     with_times: bool,
     shown: BTreeSet<TaskId>,
@@ -181,7 +181,7 @@ impl Follower {
             if all.len() >= INSTANCES_MAX {
                 return;
             }
-            // Shown from its beginning.
+            // The output of a new task is shown from its beginning.
             "follow=true".clone_into(&mut self.query);
             let has_prefix = !self.shown.is_empty();
             self.shown.insert(task.clone());

@@ -100,7 +100,7 @@ fn service_json(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&Cl
     })
 }
 
-/// Sentences about service ports that another app has or on which proxies do not listen, and about instances that cannot
+/// Notes on service ports that another app uses or on which proxies do not listen, and on instances that cannot
 /// stop because a proxy may still send them requests. A standby reports only the port conflicts.
 pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
     let ports = state.current(app).map(|app_version| app_version.spec.routed_ports()).unwrap_or_default();
@@ -113,14 +113,14 @@ pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: 
     let drains = state.app_instances(app).filter_map(|row| row.task.as_ref()?.drain.as_ref());
     let waiting = drains.map(|drain| drain.index).max().and_then(|index| {
         let behind = context.availability.proxies_behind(state, index);
-        let names = names(state, behind.iter())?;
+        let names = summarize_hostnames(state, behind.iter())?;
         Some(format!("instances cannot stop until {names} has confirmed that it sends them no more requests"))
     });
     let closed_ports = ports.iter().filter_map(|port| closed_port_note(state, &closed, port.service_port));
     conflicts.chain(closed_ports).chain(waiting).collect()
 }
 
-/// A sentence about the service ports that labels of the app exclude from the proxies.
+/// A note on the service ports that labels of the app exclude from the proxies.
 pub(in crate::api) fn marathon_lb_note(state: &ClusterState, app: &AppId) -> Option<String> {
     let labels: Vec<&str> = state.current(app)?.spec.marathon_lb_labels().collect();
     let labels = labels.join(", ");
@@ -131,12 +131,12 @@ pub(in crate::api) fn marathon_lb_note(state: &ClusterState, app: &AppId) -> Opt
 
 fn closed_port_note(state: &ClusterState, closed: &ClosedPorts, port: u16) -> Option<String> {
     let agents = closed.get(&port)?;
-    let names = names(state, agents.iter().map(|(agent, _)| agent))?;
+    let names = summarize_hostnames(state, agents.iter().map(|(agent, _)| agent))?;
     let (_, reason) = agents.first()?;
     Some(format!("service port {port} is closed on {names}: {reason}"))
 }
 
-/// Service ports on which proxies do not listen, as sentences, each with the first app that has the port.
+/// One note per service port on which proxies do not listen, each with the first app that uses the port.
 pub(super) fn closed_port_notes(
     state: &ClusterState,
     closed: Vec<(AgentId, ClosedPort)>,
@@ -150,7 +150,10 @@ pub(super) fn closed_port_notes(
 }
 
 /// The host name of the first agent, and the number of others.
-fn names<'a>(state: &ClusterState, mut agents: impl Iterator<Item = &'a AgentId>) -> Option<String> {
+fn summarize_hostnames<'a>(
+    state: &ClusterState,
+    mut agents: impl Iterator<Item = &'a AgentId>,
+) -> Option<String> {
     let first = hostname(state, agents.next()?).to_owned();
     Some(match agents.count() {
         0 => first,

@@ -18,10 +18,10 @@ use crate::api::wire::event::{EventKind, event_json, is_about};
 use crate::domain::{AppId, Timestamp};
 use crate::state::{ClusterState, EventId, PastEvent};
 
-/// Events in a list without `limit`.
+/// Number of events in a list if the request has no `limit`.
 const LIMIT_DEFAULT: usize = 200;
 
-/// Longest list.
+/// Maximum value of `limit`.
 const LIMIT_MAX: usize = 10_000;
 
 #[derive(Debug)]

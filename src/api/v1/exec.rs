@@ -1,6 +1,6 @@
-//! `POST /v1/tasks/{id}/exec`: runs a command in a task. The connection changes to the protocol of `protocol::exec`.
+//! `POST /v1/tasks/{id}/exec`: runs a command in a task. The connection is upgraded to the protocol in `protocol::exec`.
 //!
-//! Every master responds itself. The agent refuses the command unless this master proves its role.
+//! Every master handles these requests itself. The agent refuses the command unless its peer authenticates as a master.
 
 use std::future::Future;
 use std::io;
@@ -24,7 +24,7 @@ use crate::env;
 use crate::protocol::{EXEC_PROTOCOL, ExecRequest};
 use crate::transport::Connection;
 
-/// Concurrent commands. Each one uses two connections.
+/// Maximum number of concurrent commands. Each one uses two connections.
 const COMMANDS_MAX: usize = 256;
 /// Longest wait for the request of a client after its connection was upgraded.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

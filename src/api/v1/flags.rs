@@ -41,7 +41,7 @@ pub(in crate::api) async fn list(
     Ok(Json(json!({ "index": view.index, "flags": flags })).into_response())
 }
 
-/// `GET /v1/flags/NAME`: a flag with its history, also after it was deleted.
+/// `GET /v1/flags/NAME`: a flag with its history, even if the flag was deleted.
 pub(in crate::api) async fn show(
     State(context): State<Context>,
     Path(name): Path<String>,

@@ -1,6 +1,6 @@
 //! `GET /v1/instances`: where every instance runs, and in which state.
 //!
-//! The rows refer to lists of apps, agents and states by position, so that a response with 10,000 instances has less than
+//! The rows refer to lists of apps, agents and states by position, so that a response with 10,000 instances stays under
 //! 200 kB.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ struct Instances<'a> {
     apps: Vec<&'a str>,
     agents: Vec<&'a str>,
     states: [&'static str; 6],
-    /// Positions of the app, the agent (null if pending) and the state.
+    /// For each instance, its indexes into `apps`, `agents` (null if pending) and `states`.
     instances: Vec<(usize, Option<usize>, u8)>,
 }
 
@@ -35,7 +35,7 @@ pub(in crate::api) async fn list(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
-    // A new or restored cluster repeats indexes.
+    // The log index alone is not unique: a new or restored cluster reuses indexes.
     let tag = ETag::of(format!("{:?} {} {}", view.cluster, view.epoch, view.index).as_bytes());
     if tag.is_known(&headers) {
         return Ok(tag.respond(&headers, || ().into_response()));

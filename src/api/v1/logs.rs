@@ -20,13 +20,13 @@ use crate::domain::TaskId;
 
 pub(super) const LOG_PARAMETERS: [&str; 5] = ["follow", "tail", "since", "previous", "timestamps"];
 
-/// Concurrent responses. Each one uses two connections.
+/// Maximum number of concurrent responses. Each one uses two connections.
 const STREAMS_MAX: usize = 256;
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// Marks responses that continue while the task runs. Compression would delay them.
 #[derive(Clone, Copy)]
-struct Continuing;
+struct Streaming;
 
 pub(in crate::api) fn is_compressible(
     _: StatusCode,
@@ -34,7 +34,7 @@ pub(in crate::api) fn is_compressible(
     _: &HeaderMap,
     extensions: &Extensions,
 ) -> bool {
-    extensions.get::<Continuing>().is_none()
+    extensions.get::<Streaming>().is_none()
 }
 
 /// The caller must hold the permit until its response ends.
@@ -46,7 +46,7 @@ pub(super) fn permit() -> Result<SemaphorePermit<'static>, ApiError> {
     })
 }
 
-/// The parameters that agents know.
+/// The query string for the agent: `follow`, `tail` and `since` from `query`.
 pub(super) fn agent_query(query: &Query) -> String {
     let mut encoded = form_urlencoded::Serializer::new(String::new());
     for name in ["follow", "tail", "since"] {
@@ -78,18 +78,18 @@ pub(in crate::api) async fn stream(
     Ok(continuing(Body::new(response.into_body()).into_data_stream(), permit))
 }
 
-/// Text that is sent as it arrives.
+/// A plain text response that streams `parts` as they arrive, and holds `permit` until it ends.
 pub(super) fn continuing(
     parts: impl Stream<Item = Result<Bytes, axum::Error>> + Send + 'static,
     permit: SemaphorePermit<'static>,
 ) -> Response {
     let permit = Arc::new(permit);
     let parts = parts.map(move |part| {
-        let _until_the_end = &permit;
+        let _held_until_stream_ends = &permit;
         part
     });
     let headers = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
     let mut response = (headers, Body::from_stream(parts)).into_response();
-    response.extensions_mut().insert(Continuing);
+    response.extensions_mut().insert(Streaming);
     response
 }

@@ -26,7 +26,7 @@ const AGENT_PROBLEMS_MAX: usize = 20;
 /// Maximum number of closed service ports that are listed.
 const CLOSED_PORTS_MAX: usize = 20;
 /// How long after the end of its backoff the latest failure of an app is still listed as a problem.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
 
 /// `GET /v1/status`
 pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
@@ -76,7 +76,7 @@ fn status(
         let instances = u64::from(state.current(id).map_or(0, |app_version| app_version.spec.instances));
         let rows = state.app_instances(id).filter(|row| row.is_counted());
         let ready = rows.filter(|row| row.is_serving(state.health_check_count(row))).count();
-        // During an upgrade there may be more than desired.
+        // During an upgrade, more instances may be ready than are desired.
         let ready = instances.min(u64::try_from(ready).unwrap_or(u64::MAX));
         desired += instances;
         serving += ready;
@@ -113,11 +113,11 @@ fn recent_failure<'a>(state: &'a ClusterState, app: &AppId, now: Timestamp) -> O
     let (row, current) = (state.apps.get(app)?, state.current(app)?);
     let pause = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
     let failure = row.last_failure.as_ref()?;
-    (failure.version >= current.last_config_change && now.since(failure.at) < pause + RECOVERY)
+    (failure.version >= current.last_config_change && now.since(failure.at) < pause + RECOVERY_PERIOD)
         .then_some(failure)
 }
 
-/// Why an app has fewer instances than it should, why they fail, or that its upgrade is paused, in one line. `None` while a
+/// Describes an app's problem in one line: missing instances, failing tasks or a paused upgrade. `None` while a
 /// deployment makes progress.
 fn problem(state: &ClusterState, explanation: &Explanation, now: Timestamp) -> Option<String> {
     let (app, counts) = (&explanation.app, &explanation.instances);

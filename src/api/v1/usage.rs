@@ -23,7 +23,7 @@ use crate::api::extract::Query;
 use crate::domain::{AgentInfo, AppId, Resources, TaskId};
 use crate::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
 
-/// Agents that are asked at the same time. Each takes half a second.
+/// Maximum number of agents that are queried concurrently. Each takes half a second to respond.
 const CONCURRENT_MAX: usize = 256;
 /// Longest wait for an agent.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 #[derive(Deserialize)]
 struct AgentUsage {
     tasks: Vec<TaskUsage>,
-    /// `None` without a proxy.
+    /// `None` if the agent has no proxy.
     #[serde(default)]
     traffic: Option<RecentTraffic>,
 }
@@ -81,16 +81,16 @@ fn round(amount: f64) -> f64 {
     (amount * 1000.0).round() / 1000.0
 }
 
-/// Sum over some tasks.
+/// Used and requested resources, summed over tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Sum {
+struct UsageSum {
     tasks: usize,
     cpus: f64,
     mem: f64,
     requested: Resources,
 }
 
-impl Sum {
+impl UsageSum {
     fn add(&mut self, task: &TaskUsage, requested: &Resources) {
         self.tasks += 1;
         self.cpus += task.cpus;
@@ -118,15 +118,15 @@ pub(in crate::api) async fn show(
     allow_only(&query, &["app", "stale"])?;
     let view = context.read(query.is_stale()).await?;
     let agents = view.agents.values().filter(|row| row.can_run_tasks()).map(|row| Arc::clone(&row.info));
-    let only = query.get("app");
-    let path = only.map_or_else(
+    let app_filter = query.get("app");
+    let path = app_filter.map_or_else(
         || "/v1/usage".to_owned(),
         |app| format!("/v1/usage?app={}", utf8_percent_encode(app, NON_ALPHANUMERIC)),
     );
     let requests: Vec<_> = agents.map(|agent| query_agent(agent, path.clone(), headers.clone())).collect();
     let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
     let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
-    let mut apps: BTreeMap<AppId, Sum> = BTreeMap::new();
+    let mut apps: BTreeMap<AppId, UsageSum> = BTreeMap::new();
     let mut instances = Vec::new();
     let (mut proxies, mut traffic) = (BTreeSet::new(), BTreeMap::<AppId, TrafficSum>::new());
     while let Some((agent, response)) = responses.next().await {
@@ -137,26 +137,26 @@ pub(in crate::api) async fn show(
                 continue;
             }
         };
-        // The agents of `platformd dev` have the same proxy.
+        // Counts each proxy once, because the agents of `platformd dev` share one.
         if let Some(RecentTraffic { proxy, millis, apps: received }) = response.traffic
             && proxies.insert(proxy)
         {
-            for app in received.iter().filter(|it| only.is_none_or(|only| only == it.app)) {
+            for app in received.iter().filter(|it| app_filter.is_none_or(|id| id == it.app)) {
                 if let Ok(id) = AppId::parse(&app.app) {
                     traffic.entry(id).or_default().add(app, millis);
                 }
             }
         }
-        let mut sum = Sum::default();
+        let mut sum = UsageSum::default();
         for task in &response.tasks {
             let Some((instance, row)) = view.task(&TaskId::new(task.id.as_str())) else { continue };
-            if only.is_some_and(|only| only != instance.app.as_str()) {
+            if app_filter.is_some_and(|id| id != instance.app.as_str()) {
                 continue;
             }
             sum.add(task, &row.resources);
             apps.entry(instance.app.clone()).or_default().add(task, &row.resources);
-            if only.is_some() {
-                let mut usage = Sum::default();
+            if app_filter.is_some() {
+                let mut usage = UsageSum::default();
                 usage.add(task, &row.resources);
                 let mut usage = usage.json(&task.id, &row.resources);
                 if let Some(fields) = usage.as_object_mut() {
@@ -165,7 +165,7 @@ pub(in crate::api) async fn show(
                 instances.push(usage);
             }
         }
-        if only.is_none() || sum.tasks > 0 {
+        if app_filter.is_none() || sum.tasks > 0 {
             let row = sum.json(&agent.hostname, &agent.totals);
             agents.insert((agent.hostname.clone(), agent.id.clone()), row);
         }
@@ -186,7 +186,7 @@ pub(in crate::api) async fn show(
         "apps": apps.collect::<Vec<_>>(),
         "unavailable": unavailable.collect::<Vec<_>>(),
     });
-    if let Some(fields) = body.as_object_mut().filter(|_| only.is_some()) {
+    if let Some(fields) = body.as_object_mut().filter(|_| app_filter.is_some()) {
         fields.insert("instances".to_owned(), Value::Array(instances));
     }
     Ok((StatusCode::OK, Json(body)).into_response())

@@ -1,4 +1,4 @@
-//! The JSON of all apps, in blocks that are kept until one of their apps changes.
+//! The JSON of all apps, in blocks that are cached until one of their apps changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -32,9 +32,9 @@ const EMPTY: &[u8] = b"[";
 
 /// Consecutive apps.
 struct Block {
-    /// In id order, each with the end of its JSON in `text`. Never empty.
+    /// In id order, each with the offset in `text` at which its JSON ends. Never empty.
     apps: Vec<(AppId, usize)>,
-    /// Each app follows a comma; the first app of the list follows a bracket.
+    /// The JSON of the apps, each preceded by a comma. The first app of the whole list is preceded by `[` instead.
     text: Bytes,
     digest: Digest,
 }
@@ -108,12 +108,12 @@ impl AppList {
         // A block is split when it has doubled in size.
         let size = if apps.len() > 2 * BLOCK_APPS { BLOCK_APPS } else { 2 * BLOCK_APPS };
         let (mut ends, mut text) = (Vec::new(), Vec::new());
-        for (id, known) in apps {
+        for (id, cached) in apps {
             let app = self.view.current(&id).filter(|app| self.embeds.pods || app.spec.pod.is_none());
             let Some(app) = app else { continue };
             text.push(if self.blocks.is_empty() && ends.is_empty() { b'[' } else { b',' });
-            match known {
-                Some(known) => text.extend_from_slice(known),
+            match cached {
+                Some(cached) => text.extend_from_slice(cached),
                 // Writing to memory does not fail.
                 None => drop(serde_json::to_writer(
                     &mut text,

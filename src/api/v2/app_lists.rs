@@ -14,10 +14,10 @@ use crate::domain::Timestamp;
 use crate::env::{self, blocking};
 use crate::store::View;
 
-/// Lists that are kept, one for each combination of `embed` parameters. The least recently used one is dropped.
+/// Maximum number of cached lists, one per combination of `embed` parameters. The least recently used one is evicted.
 const LISTS_MAX: usize = 3;
 
-/// Largest list that is kept, in bytes.
+/// Largest list that is cached, in bytes.
 const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A list that was not used for this long is dropped, because it keeps the rows of an old state in memory.
@@ -29,10 +29,10 @@ pub struct AppLists {
     slots: Mutex<Vec<(EmbedOptions, Slot)>>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Kept>>;
+type Slot = Arc<tokio::sync::Mutex<CacheEntry>>;
 
 #[derive(Default)]
-struct Kept {
+struct CacheEntry {
     list: Option<Arc<AppList>>,
     was_used: bool,
 }
@@ -40,8 +40,9 @@ struct Kept {
 impl AppLists {
     fn slot(&self, embeds: EmbedOptions) -> Slot {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = slots.iter().position(|(own, _)| *own == embeds).map(|at| slots.remove(at));
-        let (_, slot) = known.unwrap_or_else(|| (embeds, Slot::default()));
+        let existing =
+            slots.iter().position(|(slot_embeds, _)| *slot_embeds == embeds).map(|at| slots.remove(at));
+        let (_, slot) = existing.unwrap_or_else(|| (embeds, Slot::default()));
         if slots.len() >= LISTS_MAX {
             slots.remove(0);
         }
@@ -57,22 +58,22 @@ impl AppLists {
         }
         let slot = self.slot(embeds);
         // Other requests wait here, and then use the new list.
-        let mut kept = slot.lock().await;
-        kept.was_used = true;
-        if let Some(list) = kept.list.as_ref().filter(|list| list.view.index >= view.index) {
+        let mut entry = slot.lock().await;
+        entry.was_used = true;
+        if let Some(list) = entry.list.as_ref().filter(|list| list.view.index >= view.index) {
             return Arc::clone(list);
         }
-        let previous = kept.list.clone();
+        let previous = entry.list.clone();
         if previous.is_none() {
             env::spawn(drop_unused(Arc::downgrade(&slot)));
         }
         let list = blocking(move || Arc::new(AppList::new(view, embeds, now, previous.as_deref()))).await;
-        kept.list = (list.size() <= LIST_BYTES_MAX).then(|| Arc::clone(&list));
+        entry.list = (list.size() <= LIST_BYTES_MAX).then(|| Arc::clone(&list));
         list
     }
 }
 
-/// Responds from the list with `embeds`, on another thread. Adds warnings about the request.
+/// Calls `respond` on another thread with the app list for `embeds`, and adds `warnings` to the response.
 pub(super) async fn respond_from_list(
     context: &Context,
     is_stale: bool,
@@ -86,14 +87,14 @@ pub(super) async fn respond_from_list(
     Ok(response)
 }
 
-/// Drops the list in `slot` once it was not used for [`UNUSED_MAX`].
-async fn drop_unused(slot: Weak<tokio::sync::Mutex<Kept>>) {
+/// Drops the list in `slot` once it has not been used for [`UNUSED_MAX`].
+async fn drop_unused(slot: Weak<tokio::sync::Mutex<CacheEntry>>) {
     loop {
         tokio::time::sleep(UNUSED_MAX).await;
         let Some(slot) = slot.upgrade() else { return };
-        let mut kept = slot.lock().await;
-        if !std::mem::take(&mut kept.was_used) {
-            kept.list = None;
+        let mut entry = slot.lock().await;
+        if !std::mem::take(&mut entry.was_used) {
+            entry.list = None;
             return;
         }
     }

@@ -59,7 +59,7 @@ impl ParsedChange {
         Ok(Self { app, change, warnings })
     }
 
-    /// As [`Self::parse`], with a warning if the body names another app than the path.
+    /// As [`Self::parse`], with a warning if the body names a different app than the path.
     fn parse_at_path(app: AppId, body: Value, is_partial: bool) -> Result<Self, AppError> {
         let has_other_id = body.get("id").is_some_and(|id| !id.is_null() && !is_id_of(id, &app));
         let mut parsed = Self::parse(app, body, is_partial)?;
@@ -182,7 +182,7 @@ async fn create_app(context: &Context, request: &WriteRequest) -> Result<Respons
     let app = decoded.id.ok_or_else(missing)?;
     let edit = Edit::Create(Box::new(decoded.spec.clone()));
     let started = context.service.edit_apps(vec![(app.clone(), edit)], request.options(false)).await?;
-    // A repeat with the same idempotency key has the same body, and so the same definition.
+    // A retry with the same idempotency key has the same body, and so the same definition.
     let spec = started.app.as_ref().map_or(&decoded.spec, |app| &app.spec);
     let body = created_json(&app, spec, started.version, &started.deployment);
     let mut response = deployment_response(StatusCode::CREATED, &body, &started);
@@ -279,7 +279,7 @@ pub(in crate::api) fn parse_listed_app(state: &ClusterState, body: Value) -> Res
     Ok((change.app, edit))
 }
 
-/// The id in an element of a list.
+/// The app id in `body`, which is one element of a list of definitions.
 fn id_in(body: &Value) -> Result<AppId, AppError> {
     let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
     decode_update(body)?.id.ok_or_else(missing)

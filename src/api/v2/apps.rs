@@ -75,7 +75,7 @@ impl EmbedOptions {
     }
 }
 
-/// Visible instances that have a task.
+/// The app's instances that are not expunged and have a task, each with that task.
 pub(super) fn visible_tasks<'a>(
     state: &'a ClusterState,
     app: &'a AppId,
@@ -192,7 +192,7 @@ async fn encode_app(context: &Context, view: &View, app: &AppVersion, embeds: Em
     let encoded = EncodedApp::new(one_app(view, app, embeds, now));
     // The statistics change with time.
     if !embeds.task_stats {
-        context.encoded_apps.keep(view.index, &app.app, embeds, encoded.clone());
+        context.encoded_apps.insert(view.index, &app.app, embeds, encoded.clone());
     }
     encoded
 }
@@ -227,7 +227,7 @@ pub(super) async fn versions(context: &Context, id: &PathId, query: &Query) -> R
     Ok(Json(json!({ "versions": versions })).into_response())
 }
 
-/// A version in a path.
+/// Parses a version from a URL path.
 pub(super) fn parse_version(text: &str) -> Result<Timestamp, ApiError> {
     Timestamp::parse(text).ok_or_else(|| {
         let message = format!("Invalid timestamp provided '{text}'. Expecting ISO-8601 datetime string.");

@@ -1,4 +1,4 @@
-//! Keeps encoded apps as long as the state does not change.
+//! Caches encoded apps as long as the state does not change.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -26,10 +26,10 @@ impl EncodedApp {
 }
 
 #[derive(Default)]
-pub struct EncodedApps(Mutex<Kept>);
+pub struct EncodedApps(Mutex<Cache>);
 
 #[derive(Default)]
-struct Kept {
+struct Cache {
     /// Log index at which all cached apps were encoded.
     index: u64,
     apps: HashMap<AppId, (EmbedOptions, EncodedApp)>,
@@ -37,23 +37,23 @@ struct Kept {
 
 impl EncodedApps {
     pub(super) fn get(&self, index: u64, app: &AppId, embeds: EmbedOptions) -> Option<EncodedApp> {
-        let kept = self.lock();
-        let (own, encoded) = kept.apps.get(app).filter(|_| kept.index == index)?;
-        (*own == embeds).then(|| encoded.clone())
+        let cache = self.lock();
+        let (cached_embeds, encoded) = cache.apps.get(app).filter(|_| cache.index == index)?;
+        (*cached_embeds == embeds).then(|| encoded.clone())
     }
 
-    pub(super) fn keep(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
-        let mut kept = self.lock();
-        if index > kept.index {
-            *kept = Kept { index, apps: HashMap::new() };
+    pub(super) fn insert(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
+        let mut cache = self.lock();
+        if index > cache.index {
+            *cache = Cache { index, apps: HashMap::new() };
         }
-        if index == kept.index && kept.apps.len() < APPS_MAX {
-            kept.apps.insert(app.clone(), (embeds, encoded));
+        if index == cache.index && cache.apps.len() < APPS_MAX {
+            cache.apps.insert(app.clone(), (embeds, encoded));
         }
     }
 
-    /// The data is valid after any panic.
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    /// Ignores lock poisoning, because a panic cannot leave the cache inconsistent.
+    fn lock(&self) -> MutexGuard<'_, Cache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -63,16 +63,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forgets_apps_when_state_changes() {
+    fn invalidates_cache_when_state_changes() {
         let (apps, app) = (EncodedApps::default(), AppId::parse("/a").unwrap());
         let embeds = EmbedOptions::default();
         let text = |index| apps.get(index, &app, embeds).map(|encoded| encoded.text);
-        apps.keep(5, &app, embeds, EncodedApp::new("five".to_owned()));
+        apps.insert(5, &app, embeds, EncodedApp::new("five".to_owned()));
         assert_eq!((text(5), text(6)), (Some("five".into()), None));
         let mut other = embeds;
         assert!(other.add("tasks") && apps.get(5, &app, other).is_none());
-        apps.keep(6, &app, embeds, EncodedApp::new("six".to_owned()));
-        apps.keep(5, &app, embeds, EncodedApp::new("late".to_owned()));
+        apps.insert(6, &app, embeds, EncodedApp::new("six".to_owned()));
+        apps.insert(5, &app, embeds, EncodedApp::new("late".to_owned()));
         assert_eq!((text(5), text(6)), (None, Some("six".into())));
     }
 }

@@ -1,6 +1,6 @@
 //! `GET /v2/events`: Marathon's event stream.
 //!
-//! Marathon's events have no ids. Only a client that sends `Last-Event-ID` gets them, and can resume the stream.
+//! Marathon's events have no ids. Only a client that sends `Last-Event-ID` gets ids, and can resume the stream.
 
 use std::fmt::Write as _;
 
@@ -20,8 +20,8 @@ const NOT_ALLOWED: &str = "<html><head><title>Error 405</title></head><body><h2>
                            <p>Send the header 'Accept: text/event-stream'.</p></body></html>\n";
 
 const PLAN: &str = "\"plan\":{";
-/// Marathon before 1.7 sent the groups before and after the deployment, unless the client asked for light plans. Its Python
-/// client fails without them.
+/// Marathon before 1.7 sent the groups before and after the deployment, unless the client asked for light plans.
+/// Marathon's Python client fails without these fields.
 const EMPTY_GROUPS: &str = "\"original\":{},\"target\":{},";
 
 #[derive(Debug)]

@@ -16,15 +16,15 @@ pub(super) struct GroupEmbeds {
     apps: bool,
     pub(super) pods: bool,
     groups: bool,
-    pub(super) of_apps: EmbedOptions,
+    pub(super) app_embeds: EmbedOptions,
 }
 
 impl GroupEmbeds {
-    /// Reads the `embed` parameters. Without any, a group has everything in it. Returns warnings for unknown values.
+    /// Reads the `embed` parameters. Without any, embeds apps, pods and subgroups. Returns warnings for unknown values.
     pub(super) fn of(query: &Query) -> (Self, Vec<String>) {
         let is_default = query.get("embed").is_none();
-        let of_apps = EmbedOptions::default();
-        let mut embeds = Self { apps: is_default, pods: is_default, groups: is_default, of_apps };
+        let app_embeds = EmbedOptions::default();
+        let mut embeds = Self { apps: is_default, pods: is_default, groups: is_default, app_embeds };
         let mut warnings = Vec::new();
         for embed in query.all("embed") {
             match embed {
@@ -32,7 +32,7 @@ impl GroupEmbeds {
                 "group.groups" => embeds.groups = true,
                 "group.pods" => embeds.pods = true,
                 "group.apps.pods" => warnings.push(unknown_value("embed", embed)),
-                _ if embed.strip_prefix("group.apps.").is_some_and(|name| embeds.of_apps.add(name)) => {}
+                _ if embed.strip_prefix("group.apps.").is_some_and(|name| embeds.app_embeds.add(name)) => {}
                 _ => warnings.push(unknown_value("embed", embed)),
             }
         }
@@ -45,13 +45,13 @@ impl GroupEmbeds {
     }
 }
 
-/// A group with everything in it.
+/// A group with its apps, pods and subgroups.
 #[derive(Default)]
 pub(super) struct GroupTree<'a> {
     settings: Option<&'a GroupSettings>,
     /// JSON of the apps directly in the group.
     apps: Vec<&'a [u8]>,
-    /// The same for pods.
+    /// JSON of the pods directly in the group.
     pods: Vec<&'a [u8]>,
     groups: BTreeMap<&'a str, GroupTree<'a>>,
 }
@@ -85,7 +85,7 @@ impl<'a> GroupTree<'a> {
         self
     }
 
-    /// The group that contains `path`, below the group `root`, which is `self`.
+    /// The group that directly contains `path`; creates missing groups on the way. `root` is the id of `self`.
     fn parent_of(&mut self, path: &'a str, root: &str) -> &mut Self {
         let groups = enclosing_groups(path).filter(|group| is_in_group(group, root));
         groups.fold(self, |group, id| group.groups.entry(id).or_default())

@@ -48,7 +48,7 @@ async fn show(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (embeds, warnings) = GroupEmbeds::of(query);
-    respond_from_list(context, query.is_stale(), (embeds.of_apps, warnings), move |list| {
+    respond_from_list(context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
         let (state, id) = (&*list.view, group.as_str());
         if !state.has_group(id) {
             return Err(ApiError::missing_group(id));
@@ -70,7 +70,7 @@ async fn show(
     .await
 }
 
-/// All apps below a group; none if it does not exist.
+/// All apps in a group and its subgroups. The list is empty if the group does not exist.
 async fn apps(
     context: &Context,
     group: PathId,
@@ -78,7 +78,7 @@ async fn apps(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (embeds, warnings) = GroupEmbeds::of(query);
-    respond_from_list(context, query.is_stale(), (embeds.of_apps, warnings), move |list| {
+    respond_from_list(context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
         let texts: Vec<&[u8]> = list.apps_in_group(group.as_str()).map(|(_, text)| text).collect();
         Ok(list.etag(group.as_str().as_bytes()).respond(&headers, || {
             let text = [&b"["[..], &texts.join(&b','), b"]"].concat();
@@ -168,7 +168,7 @@ pub(in crate::api) async fn post(
     let GroupUpdate { group, change, warnings } = parse(path, &request)?;
     let edit = match change {
         GroupUpdateKind::Define(definition) => GroupEdit::Create(definition),
-        other => edit_of(group.clone(), other),
+        other => to_group_edit(group.clone(), other),
     };
     let started = context.service.edit_group(edit, request.options(false)).await?;
     let mut response = started_response(StatusCode::CREATED, &started);
@@ -184,7 +184,7 @@ pub(in crate::api) async fn put(
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
     let GroupUpdate { group, change, warnings } = parse(path, &request)?;
-    let edit = edit_of(group, change);
+    let edit = to_group_edit(group, change);
     let mut response = if request.query.flag("dryRun", false) {
         let plan = context.service.plan_group(edit).await?;
         let state = context.store().snapshot();
@@ -198,7 +198,7 @@ pub(in crate::api) async fn put(
     Ok(response)
 }
 
-fn edit_of(group: String, change: GroupUpdateKind) -> GroupEdit {
+fn to_group_edit(group: String, change: GroupUpdateKind) -> GroupEdit {
     match change {
         GroupUpdateKind::Define(definition) => GroupEdit::Put(definition),
         GroupUpdateKind::Scale(factor) => GroupEdit::Scale { group, factor },

@@ -111,7 +111,7 @@ fn decode(request: &WriteRequest) -> Result<(AppId, Decoded), ApiError> {
     Ok((decoded.id.take().ok_or_else(missing)?, decoded))
 }
 
-/// The pod as requested, with its version.
+/// Responds with the pod as it was requested, and its new version.
 fn started_response(
     status: StatusCode,
     id: AppId,
@@ -162,7 +162,7 @@ pub(in crate::api) async fn put(
     Ok(started_response(StatusCode::OK, id, decoded.spec, &started, &decoded.warnings))
 }
 
-/// `DELETE /v2/pods/{id}`, and with `::instances` or `::instances/{instance}`
+/// `DELETE /v2/pods/{id}`: removes the pod. With `::instances` or `::instances/{instance}`, kills instances instead.
 pub(in crate::api) async fn delete(
     State(context): State<Context>,
     uri: Uri,
@@ -206,7 +206,7 @@ fn parse_instances(body: &Value) -> Result<Vec<InstanceId>, AppError> {
     items.iter().enumerate().map(id).collect()
 }
 
-/// Kills instances of a pod. Returns their status before that.
+/// Kills instances of a pod. Returns the status that they had before they were killed.
 async fn kill(
     context: &Context,
     state: &ClusterState,

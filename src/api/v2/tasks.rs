@@ -23,7 +23,7 @@ use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 const TEXT: &str = "text/plain";
 
-/// Tasks per kill request. More would make the log entry too large.
+/// Maximum number of tasks per kill request. More would make the log entry too large.
 const KILLED_TASKS_MAX: usize = 10_000;
 
 /// Whether the client prefers plain text to JSON.
@@ -150,7 +150,7 @@ impl TasksToKill {
     }
 }
 
-/// Kills tasks according to `scale`, `wipe` and `force`, and returns their state before that.
+/// Kills tasks according to `scale`, `wipe` and `force`, and returns the state that they had before.
 pub(super) async fn kill(
     context: &Context,
     view: &ClusterState,

@@ -10,7 +10,7 @@ use crate::state::{InstanceRow, TaskRow};
 pub struct Counts {
     pub staged: u32,
     pub running: u32,
-    /// Tasks with health check results, all of which are good.
+    /// Tasks with health check results, all of which are passing.
     pub healthy: u32,
     /// Tasks with a failing health check.
     pub unhealthy: u32,

@@ -49,7 +49,7 @@ impl AppError {
         json!({"message": message, "details": details(violations)})
     }
 
-    /// The same error, for a document that contains this one at `parent`.
+    /// Prefixes the path of each violation with `parent`, the path of the definition in a larger document.
     #[must_use]
     pub fn below(self, parent: &str) -> Self {
         let moved = |violations: Vec<Violation>| violations.into_iter().map(|it| it.below(parent)).collect();

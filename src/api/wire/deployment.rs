@@ -6,7 +6,7 @@ use super::app::readiness_results_json;
 use crate::domain::{Action, AppId, DeploymentId, SpecVersion, Step};
 use crate::state::{ClusterState, DeploymentRow};
 
-/// `<DEPLOYMENT_ID>` is literal text.
+/// `<DEPLOYMENT_ID>` is sent as it is, and not replaced by an id.
 const LOCKED: &str = "App is locked by one or more deployments. Override with the option '?force=true'. \
                       View details at '/v2/deployments/<DEPLOYMENT_ID>'.";
 

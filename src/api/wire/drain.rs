@@ -8,13 +8,13 @@ use serde_json::{Map, Value, json};
 
 use crate::service::{BlockedRelocation, DrainDeadline, DrainProgress};
 
-/// Latest deadline, in seconds: one year.
+/// Longest deadline, in seconds from now: one year.
 pub const DEADLINE_SECONDS_MAX: u64 = 365 * 24 * 3600;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DrainRequest {
-    /// From now; null for no deadline. If it is missing, the deadline of a running drain does not change.
+    /// Seconds from now, or null for no deadline. If the field is missing, a running drain keeps its deadline.
     #[serde(deserialize_with = "deadline")]
     pub deadline_seconds: DrainDeadline,
 }

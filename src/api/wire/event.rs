@@ -25,7 +25,7 @@ pub enum EventKind {
     Instance,
     /// A run of a job started, ended or was skipped.
     Job,
-    /// An instance does not work, or a run of a job failed.
+    /// An instance has a problem, or a run of a job failed.
     Failure,
     Agent,
     Cluster,
@@ -133,18 +133,19 @@ fn user(event: &Event) -> Option<&Arc<str>> {
     }
 }
 
-type Parts = (&'static str, String, Map<String, Value>);
+/// The `eventType`, the message and the other fields of an event.
+type EventParts = (&'static str, String, Map<String, Value>);
 
 fn by(user: Option<&Arc<str>>) -> String {
     user.map(|user| format!(" by {user}")).unwrap_or_default()
 }
 
 /// Appends a cause, if there is one.
-fn because(what: &str, cause: &str) -> String {
+fn with_cause(what: &str, cause: &str) -> String {
     if cause.is_empty() { what.to_owned() } else { format!("{what}: {cause}") }
 }
 
-fn agent(event: &AgentEvent) -> Parts {
+fn agent(event: &AgentEvent) -> EventParts {
     let by = by(event.user.as_ref());
     let (name, message) = match &event.change {
         AgentChange::Joined => ("agent_joined", "joined the cluster".to_owned()),
@@ -196,7 +197,7 @@ fn changed_fields(app: &AppId, before: &AppVersion, after: &AppVersion) -> Strin
     changed.collect::<Vec<_>>().join(", ")
 }
 
-/// Keys whose new values an app gets.
+/// Keys of the key/value store that the app uses and whose values differ between the two versions.
 fn changed_keys<'a>(before: &AppVersion, after: &'a AppVersion) -> BTreeSet<&'a str> {
     let is_changed = |(name, source): &(&String, &EnvKey)| {
         let old = before.spec.env_keys.get(*name);
@@ -209,7 +210,7 @@ fn changed_keys<'a>(before: &AppVersion, after: &'a AppVersion) -> BTreeSet<&'a 
     variables.chain(files.map(|(_, file)| file.key.as_str())).collect()
 }
 
-fn updated(event: &AppEvent, state: &ClusterState) -> String {
+fn update_message(event: &AppEvent, state: &ClusterState) -> String {
     if let Some(failure) = &event.failure {
         return format!("was rolled back automatically, because {failure}");
     }
@@ -217,7 +218,7 @@ fn updated(event: &AppEvent, state: &ClusterState) -> String {
     let Some((before, after)) = versions(event, state) else { return format!("was changed{by}") };
     let (fields, keys) = (changed_fields(&event.app, before, after), changed_keys(before, after));
     if !fields.is_empty() || keys.is_empty() {
-        return because(&format!("was changed{by}"), &fields);
+        return with_cause(&format!("was changed{by}"), &fields);
     }
     let is_signalled = after.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal);
     let what = if is_signalled { "got SIGHUP" } else { "restarted" };
@@ -225,12 +226,12 @@ fn updated(event: &AppEvent, state: &ClusterState) -> String {
     format!("{what}{by}, because {noun} {keys} changed")
 }
 
-fn app(event: &AppEvent, state: &ClusterState) -> Parts {
+fn app(event: &AppEvent, state: &ClusterState) -> EventParts {
     let by = by(event.user.as_ref());
     let mut map = Map::new();
     let (name, message) = match event.change {
         AppEventKind::Created => ("app_created", format!("was created{by}")),
-        AppEventKind::Updated => ("app_updated", updated(event, state)),
+        AppEventKind::Updated => ("app_updated", update_message(event, state)),
         AppEventKind::Scaled { from, to } => {
             map.insert("from".to_owned(), json!(from));
             map.insert("to".to_owned(), json!(to));
@@ -245,7 +246,7 @@ fn app(event: &AppEvent, state: &ClusterState) -> Parts {
     (name, message, map)
 }
 
-fn job(event: &JobEvent) -> Parts {
+fn job(event: &JobEvent) -> EventParts {
     let by = by(event.user.as_ref());
     let mut map = Map::new();
     map.insert("jobId".to_owned(), json!(event.job.as_str()));
@@ -258,17 +259,17 @@ fn job(event: &JobEvent) -> Parts {
         JobChange::Deleted => ("job_deleted", format!("was deleted{by}")),
         JobChange::RunStarted { run } => ("run_started", format!("run {run} started{by}")),
         JobChange::RunSkipped { due, reason } => {
-            ("run_skipped", because(&format!("no run for {due}"), reason))
+            ("run_skipped", with_cause(&format!("no run for {due}"), reason))
         }
         JobChange::RunEnded { run, failure: None } => ("run_succeeded", format!("run {run} succeeded")),
         JobChange::RunEnded { run, failure: Some(reason) } => {
-            ("run_failed", because(&format!("run {run} failed"), &format!("{reason}{by}")))
+            ("run_failed", with_cause(&format!("run {run} failed"), &format!("{reason}{by}")))
         }
     };
     (name, message, map)
 }
 
-fn deployment(event: &DeploymentEvent) -> Parts {
+fn deployment(event: &DeploymentEvent) -> EventParts {
     let mut map = Map::new();
     let (name, message) = match &event.change {
         DeploymentChange::Started => ("deployment_started", "deployment started".to_owned()),
@@ -305,7 +306,7 @@ fn deployment(event: &DeploymentEvent) -> Parts {
     (name, message, map)
 }
 
-fn instance(event: &InstanceEvent) -> Parts {
+fn instance(event: &InstanceEvent) -> EventParts {
     let host = event.task.as_ref().map_or("an agent", |task| task.host.as_str());
     let by = by(event.user.as_ref());
     let (name, message) = match &event.change {
@@ -313,25 +314,26 @@ fn instance(event: &InstanceEvent) -> Parts {
         InstanceChange::Launched => ("instance_placed", format!("instance placed on {host}")),
         InstanceChange::State { state, message, .. } => state_message(*state, host, message),
         InstanceChange::CheckFailed { cause, .. } => {
-            ("instance_check_failed", because("health check failed", cause))
+            ("instance_check_failed", with_cause("health check failed", cause))
         }
         InstanceChange::Healthy => ("instance_healthy", format!("instance on {host} is healthy")),
         InstanceChange::Unhealthy { cause } => {
-            ("instance_unhealthy", because(&format!("instance on {host} is unhealthy"), cause))
+            ("instance_unhealthy", with_cause(&format!("instance on {host} is unhealthy"), cause))
         }
         InstanceChange::Stopping { reason } => (
             "instance_stopping",
-            because(&format!("instance on {host} is stopping"), &format!("{reason}{by}")),
+            with_cause(&format!("instance on {host} is stopping"), &format!("{reason}{by}")),
         ),
-        InstanceChange::StoppingUnhealthy { reason } => {
-            ("instance_replaced", because(&format!("unhealthy instance on {host} is being replaced"), reason))
-        }
+        InstanceChange::StoppingUnhealthy { reason } => (
+            "instance_replaced",
+            with_cause(&format!("unhealthy instance on {host} is being replaced"), reason),
+        ),
         InstanceChange::Drained => ("instance_drained", format!("instance on {host} has no open requests")),
         InstanceChange::ReturnedToService => {
             ("instance_returned", format!("instance on {host} is needed again"))
         }
         InstanceChange::Relocating { reason } => {
-            ("instance_relocating", because(&format!("instance on {host} is relocating"), reason))
+            ("instance_relocating", with_cause(&format!("instance on {host} is relocating"), reason))
         }
         InstanceChange::RelocationCancelled => {
             ("instance_relocation_cancelled", format!("instance stays on {host}"))
@@ -371,5 +373,5 @@ fn state_message(state: TaskState, host: &str, message: &str) -> (&'static str, 
         TaskState::Error => ("instance_failed", "could not be started"),
         TaskState::Lost | TaskState::Gone | TaskState::Dropped => ("instance_failed", "was lost"),
     };
-    (name, because(&format!("instance on {host} {what}"), message))
+    (name, with_cause(&format!("instance on {host} {what}"), message))
 }

@@ -21,7 +21,7 @@ pub fn explanation_json(explanation: &Explanation) -> Map<String, Value> {
     fields
 }
 
-/// The same without the list of ineligible agents.
+/// Like [`explanation_json`], but without the list of ineligible agents.
 pub(super) fn summary_json(explanation: &Explanation) -> Map<String, Value> {
     let instances = &explanation.instances;
     let mut requested: Map<String, Value> = ResourceKind::ALL

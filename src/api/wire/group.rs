@@ -9,9 +9,9 @@ use super::decode::AppError;
 use super::reader::{Fields, Problems};
 use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Timestamp};
 
-/// Levels of nested groups. The JSON parser accepts at most 128 levels in total.
+/// Maximum depth of nested groups. The JSON parser accepts at most 128 levels in total.
 const DEPTH_MAX: u32 = 32;
-/// Apps per group definition.
+/// Maximum number of apps in a group definition.
 const APPS_MAX: usize = 10_000;
 /// Largest factor of `scaleBy`.
 const FACTOR_MAX: f64 = 1e6;
@@ -56,16 +56,16 @@ fn read_update(body: &Value, base: &str, problems: &Problems) -> Option<(String,
     let has = |name| body.get(name).is_some_and(|value: &Value| !value.is_null());
     // A document that GET returned has all of these fields. Its `version` does not request a rollback.
     let is_complete = ["apps", "groups", "dependencies"].into_iter().all(has);
-    let not_alone = "not allowed in conjunction with other properties.";
+    let exclusive_message = "not allowed in conjunction with other properties.";
     if let Some(factor) = fields.number("scaleBy", 0.0, FACTOR_MAX) {
         if !is_only_field {
-            fields.violation("scaleBy", not_alone);
+            fields.violation("scaleBy", exclusive_message);
         }
         return Some((base.to_owned(), GroupUpdateKind::Scale(factor)));
     }
     if let Some(version) = fields.text("version").filter(|_| !is_complete) {
         if !is_only_field {
-            fields.violation("version", not_alone);
+            fields.violation("version", exclusive_message);
         }
         let parsed = parse_version(&version).map_err(|message| fields.violation("version", message));
         return Some((base.to_owned(), GroupUpdateKind::Rollback(parsed.ok()?)));
@@ -83,7 +83,7 @@ struct Reader<'p> {
 }
 
 impl Reader<'_> {
-    /// `parent` is the enclosing group, and for the whole document the group that the request names.
+    /// `parent` is the enclosing group. At the top level of the document, it is the group in the request path.
     fn read(&mut self, value: &Value, path: &str, parent: &str, depth_left: u32) -> Option<GroupDefinition> {
         let mut fields = Fields::open(value, path, self.problems)?;
         fields.skip(&["version", "scaleBy"]);
@@ -139,7 +139,7 @@ impl Reader<'_> {
         }
         let (id, spec) = read_app(value, path, group, self.problems)?;
         let Some(id) = id else {
-            // An invalid id has been reported.
+            // An invalid id has already been reported, so only a missing id is reported here.
             if value.get("id").is_none_or(Value::is_null) {
                 self.problems.json_error(&format!("{path}/id"), "error.path.missing");
             }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_scaling_and_rollback_only_alone() {
+    fn rejects_scaling_and_rollback_combined_with_other_fields() {
         let decode = |body: Value| decode_group(&body, "/a").map(|update| (update.group, update.change));
         assert_eq!(decode(json!({"scaleBy": 1.5})), Ok(("/a".into(), GroupUpdateKind::Scale(1.5))));
         let version = "2020-01-01T00:00:00.000Z";

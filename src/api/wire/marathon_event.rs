@@ -13,7 +13,7 @@ use crate::state::event::{
 };
 use crate::state::{ClusterState, Event, PastEvent};
 
-/// One event of Marathon's.
+/// One event in Marathon's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarathonEvent {
     pub name: &'static str,

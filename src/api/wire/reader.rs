@@ -11,11 +11,11 @@ use serde_json::{Map, Value};
 use super::decode::AppError;
 use crate::domain::Violation;
 
-/// Problems reported per document and kind. A body may have millions.
+/// Maximum number of problems of each kind that are reported for a document. A body may have millions.
 const PROBLEMS_MAX: usize = 100;
-/// Warnings per document. They are sent as headers.
+/// Maximum number of warnings per document. They are sent as headers.
 const WARNINGS_MAX: usize = 20;
-/// Least similarity of a field that is suggested for an unknown one, from 0 to 1.
+/// Minimum similarity, from 0 to 1, at which a known field is suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.7;
 /// Longest path in a warning.
 const WARNING_PATH_CHARS_MAX: usize = 120;
@@ -34,12 +34,12 @@ struct Lists {
 impl Problems {
     /// Reports a wrong type or a value out of range.
     pub(super) fn json_error(&self, path: &str, code: &str) {
-        note(&mut self.0.borrow_mut().json, path, code);
+        push_violation(&mut self.0.borrow_mut().json, path, code);
     }
 
     /// Reports a violated rule.
     pub(super) fn violation(&self, path: &str, message: impl Into<String>) {
-        note(&mut self.0.borrow_mut().semantic, path, message);
+        push_violation(&mut self.0.borrow_mut().semantic, path, message);
     }
 
     /// Warns about a field that is ignored because it is not among the `known` ones.
@@ -82,7 +82,7 @@ impl Problems {
         Ok((value.ok_or_else(absent)?, lists.warnings))
     }
 
-    /// Returns the warnings, whatever the errors are.
+    /// Returns the warnings and ignores all errors.
     pub(super) fn into_only_warnings(self) -> Vec<String> {
         self.0.into_inner().warnings
     }
@@ -97,7 +97,7 @@ impl Problems {
     }
 }
 
-fn note(list: &mut Vec<Violation>, path: &str, message: impl Into<String>) {
+fn push_violation(list: &mut Vec<Violation>, path: &str, message: impl Into<String>) {
     if list.len() < PROBLEMS_MAX {
         list.push(Violation::new(if path.is_empty() { "/" } else { path }, message));
     }
@@ -164,7 +164,7 @@ impl<'v, 'p> Fields<'v, 'p> {
 
     /// Reports a missing field.
     pub(super) fn required<T>(&self, name: &str, value: Option<T>) -> Option<T> {
-        // A wrong type has been reported by the getter.
+        // If the field has a wrong type, the getter has already reported it.
         if value.is_none() && self.map.get(name).is_none_or(Value::is_null) {
             self.json_error(name, "error.path.missing");
         }

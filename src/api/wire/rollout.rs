@@ -9,14 +9,14 @@ use crate::state::{
     AppChangeRecord, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment, InstanceRow,
 };
 
-/// Instances that are listed per version.
+/// Maximum number of instances that are listed per version.
 const LISTED_MAX: usize = 200;
 
-/// A deployment that runs.
+/// A deployment that is in progress.
 pub fn running_json(state: &ClusterState, row: &DeploymentRow, now: Timestamp) -> Value {
     let step = usize::try_from(row.steps_done).ok().and_then(|at| row.plan.steps.get(at));
     let actions = step.into_iter().flat_map(|step| &step.actions);
-    let mut body = common(row, "running");
+    let mut body = common_fields(row, "running");
     let target = rollback_target(state, row).map(|version| version.to_string());
     body.insert("rollsBackTo".into(), json!(target));
     body.insert("apps".into(), actions.map(|action| app_json(state, row, action, now)).collect());
@@ -30,14 +30,14 @@ pub fn ended_json(ended: &EndedDeployment) -> Value {
         DeploymentOutcome::Cancelled => ("cancelled", None),
         DeploymentOutcome::Failed { reason } => ("failed", Some(reason)),
     };
-    let mut body = common(&ended.deployment, status);
+    let mut body = common_fields(&ended.deployment, status);
     body.insert("endedAt".into(), json!(ended.at.to_string()));
     body.insert("reason".into(), json!(reason));
     body.insert("replacedBy".into(), json!(ended.replaced_by.as_ref().map(ToString::to_string)));
     Value::Object(body)
 }
 
-fn common(row: &DeploymentRow, status: &str) -> Map<String, Value> {
+fn common_fields(row: &DeploymentRow, status: &str) -> Map<String, Value> {
     let steps = row.plan.steps.len();
     let step = usize::try_from(row.steps_done).unwrap_or(usize::MAX).saturating_add(1).min(steps);
     let change = |change: &AppChangeRecord| {

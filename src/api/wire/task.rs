@@ -66,7 +66,7 @@ fn put_live(map: &mut Map<String, Value>, instance: &InstanceRow, task: &TaskRow
     }
 }
 
-/// The volumes of an instance have its UUID, and differ in their paths.
+/// All volumes of an instance share the instance's UUID, and differ in their paths.
 fn local_volumes(instance: &InstanceRow, spec: &RunSpec) -> Vec<Value> {
     let app = &instance.app;
     let uuid = instance.id.uuid(app).unwrap_or_default().to_string();

@@ -9,7 +9,7 @@ use crate::domain::{AttributeValue, DeploymentId, PortRanges, Resources, Scalar}
 use crate::service::AddedAgents;
 use crate::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
 
-/// Changes in one response; the others are counted.
+/// Maximum number of changes that a response lists. The rest are only counted.
 const CHANGES_MAX: usize = 1_000;
 
 /// Host ports of added agents: the default of `platformd agent`.

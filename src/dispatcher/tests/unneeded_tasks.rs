@@ -15,8 +15,8 @@ async fn stops_tasks_that_have_ended_or_are_unknown() {
     let lost = TaskStatus::new(TaskState::Lost, Timestamp::from_millis(9), "");
     let agent = AgentId::new("a1");
     rig.store.record(vec![Command::RecordStatuses { agent, statuses: vec![(task(1), lost)] }]);
-    let known = vec![report(1, TaskState::Running), report(77, TaskState::Running)];
-    let mut connection = rig.connect(info("boot", 1), known).await;
+    let reported = vec![report(1, TaskState::Running), report(77, TaskState::Running)];
+    let mut connection = rig.connect(info("boot", 1), reported).await;
     welcomed(&mut connection).await;
     assert_eq!(names(&assigned(&mut connection).await.0), [(task(1), false), (task(77), false)]);
 }

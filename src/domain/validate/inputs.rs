@@ -3,12 +3,12 @@
 use super::{Violations, are_distinct};
 use crate::domain::{ARTIFACT_SCHEMES, Limit, Millionths, RunSpec, Scalar, UnreachableStrategy, Volume};
 
-/// Artifacts per app. Each instance downloads them one after another.
+/// Maximum number of artifacts per app. Each instance downloads them one after another.
 const ARTIFACTS_MAX: usize = 128;
 const SECRETS_MAX: usize = 256;
-/// Variables with values of the key/value store.
+/// Maximum number of environment variables with values from the key/value store.
 const ENV_KEYS_MAX: usize = 256;
-/// Files with values of the key/value store.
+/// Maximum number of files with values from the key/value store.
 const FILE_KEYS_MAX: usize = 32;
 /// Longest path of such a file.
 const PATH_BYTES_MAX: usize = 100;
@@ -44,7 +44,7 @@ pub(super) fn check_secrets(spec: &RunSpec, violations: &mut Violations) {
     }
     for (variable, secret) in &spec.env_secrets {
         let path = format!("/env/{variable}");
-        violations.require(is_variable(variable), &path, INVALID_VARIABLE);
+        violations.require(is_valid_variable_name(variable), &path, INVALID_VARIABLE);
         violations.require(spec.secrets.contains_key(secret), &path, "references an undefined secret");
     }
     let container = spec.container.as_ref();
@@ -86,7 +86,7 @@ pub(super) fn check_residency(spec: &RunSpec, violations: &mut Violations) {
 
 const INVALID_VARIABLE: &str = "a variable's name must not be empty nor contain '=' or NUL";
 
-fn is_variable(name: &str) -> bool {
+fn is_valid_variable_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(['=', '\0'])
 }
 
@@ -94,7 +94,7 @@ pub(super) fn check_env_keys(spec: &RunSpec, violations: &mut Violations) {
     violations.check_count(spec.env_keys.len(), ENV_KEYS_MAX, "/env");
     for (variable, source) in &spec.env_keys {
         let path = format!("/env/{variable}");
-        violations.require(is_variable(variable), &path, INVALID_VARIABLE);
+        violations.require(is_valid_variable_name(variable), &path, INVALID_VARIABLE);
         violations.require(
             !source.key.is_empty(),
             &format!("{path}/kv"),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn requires_plain_paths_for_files_of_keys() {
+    fn validates_paths_of_key_files() {
         let file = |path: &str, image: Option<&str>| {
             let kv = Some(FileKey { key: "shop/app.conf".to_owned(), index: Some(1) });
             let volumes = vec![Volume { container_path: path.to_owned(), kv, ..Volume::default() }];

@@ -129,7 +129,7 @@ fn check_process(container: &ContainerSpec, path: &str, violations: &mut Violati
     violations.require(spec.is_host_network() || spec.image().is_some(), &format!("{path}/image"), message);
 }
 
-/// The containers share one network, and so their ports.
+/// The containers share one network, so their ports must be unique across the pod.
 fn check_ports(spec: &RunSpec, violations: &mut Violations) {
     let path = "/containers";
     let mappings = || spec.container.iter().flat_map(|container| &container.port_mappings);

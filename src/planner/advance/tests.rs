@@ -14,7 +14,7 @@ fn app(id: &str) -> AppId {
     AppId::parse(id).unwrap()
 }
 
-/// Intents of one deployment, without recording them.
+/// Plans the intents of one deployment without recording them.
 fn planned(test_cluster: &TestCluster, deployment: &DeploymentId) -> Vec<Intent> {
     let row = test_cluster.state.deployments.get(deployment).unwrap();
     let mut ids_created = 1_000_000;

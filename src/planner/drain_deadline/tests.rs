@@ -9,7 +9,7 @@ use crate::testkit::{AppBuilder, TestCluster, an_app};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// All instances of `app` on `a1`, and then an empty `a2`.
+/// Runs all instances of `app` on `a1`, then adds an empty agent `a2`.
 fn on_a1(app: &AppBuilder) -> (TestCluster, Vec<InstanceId>) {
     let mut cluster = TestCluster::with_agents(1);
     cluster.deploy(app);

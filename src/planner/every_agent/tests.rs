@@ -131,7 +131,7 @@ fn upgrades_one_agent_after_another_while_one_joins() {
         assert!(live(state).values().all(|count| *count == 1), "{:?}", live(state));
         min = min.min(state.instances.values().filter(|row| state.serves(row)).count());
     });
-    // Instances without checks count after some time.
+    // Instances without checks count as ready after `MIN_READY`.
     while !cluster.state.deployments.is_empty() {
         cluster.advance_time(crate::domain::MIN_READY);
         cluster.settle_with(|state| {
@@ -149,11 +149,11 @@ proptest! {
     fn runs_exactly_one_instance_on_each_agent(steps in proptest::collection::vec((0u8..8, 1u8..5), 1..40)) {
         let mut cluster = TestCluster::with_agents(2);
         cluster.deploy(&logs());
-        for (what, number) in steps {
+        for (action, number) in steps {
             let name = format!("a{number}");
             let agent = AgentId::new(name.as_str());
             let is_known = cluster.state.agents.contains(&agent);
-            match what {
+            match action {
                 0 => cluster.register(&name),
                 1 if is_known => cluster.mark_unreachable(&name),
                 2 if is_known => drop(cluster.record(vec![drain(&name)])),

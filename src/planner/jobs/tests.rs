@@ -34,7 +34,7 @@ fn schedule(cron: &str, concurrency: ConcurrencyPolicy) -> Schedule {
 }
 
 impl Jobs {
-    /// With one agent, at midnight.
+    /// Creates a cluster with one agent and sets the time to midnight.
     fn new() -> Self {
         let mut cluster = TestCluster::with_agents(1);
         let midnight = Timestamp::parse("2026-01-05T00:00:00Z").unwrap();
@@ -113,7 +113,7 @@ impl Jobs {
         live.iter().for_each(|instance| drop(cluster.report_state(instance, state)));
     }
 
-    /// Runs a job from start to end, and what starts after it.
+    /// Runs a job until its tasks end in the state `end`, then lets dependent jobs start.
     fn run(&mut self, job: &str, end: TaskState) {
         self.start(job);
         self.advance(2, MINUTE);
@@ -194,7 +194,7 @@ fn starts_one_run_for_each_scheduled_time() {
 }
 
 #[test]
-fn makes_up_for_latest_missed_time_only() {
+fn starts_run_only_for_latest_missed_time() {
     let mut jobs = Jobs::new();
     jobs.put("often", RestartPolicy::Never, &[], &[schedule("* * * * *", ConcurrencyPolicy::Allow)]);
     jobs.put("daily", RestartPolicy::Never, &[], &[schedule("0 3 * * *", ConcurrencyPolicy::Allow)]);
@@ -240,7 +240,7 @@ fn fails_run_that_found_no_agent_in_time() {
 }
 
 #[test]
-fn changed_schedule_counts_from_now_on() {
+fn ignores_scheduled_times_before_schedule_change() {
     let mut jobs = Jobs::new();
     let mut nightly = schedule("0 1 * * *", ConcurrencyPolicy::Allow);
     nightly.enabled = false;

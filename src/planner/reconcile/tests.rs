@@ -18,7 +18,7 @@ fn one_running(app: &AppBuilder) -> (TestCluster, InstanceId) {
     (test_cluster, id)
 }
 
-/// Intents, without recording them.
+/// Plans intents without recording them.
 fn planned(test_cluster: &TestCluster) -> Reconciliation {
     let mut ids_created = 1_000_000;
     reconcile(&test_cluster.state, test_cluster.now(), &mut |app| {

@@ -20,7 +20,7 @@ fn web(count: u32) -> AppBuilder {
     an_app("/web").instances(count).service_ports(&[10_000])
 }
 
-/// A cluster with proxies that runs `app`, and the instances.
+/// Returns a cluster with proxies that runs `app`, and the ids of the app's instances.
 fn running(app: &AppBuilder) -> (TestCluster, Vec<InstanceId>) {
     let mut cluster = TestCluster::default();
     for agent in ["a1", "a2"] {
@@ -42,7 +42,7 @@ fn endpoints(cluster: &TestCluster) -> Vec<(InstanceId, u32)> {
     routed(cluster).into_iter().filter(|(_, weight)| *weight > 0).collect()
 }
 
-/// As [`endpoints`], followed by the backups.
+/// Like [`endpoints`], but includes the backups, which have weight 0.
 fn routed(cluster: &TestCluster) -> Vec<(InstanceId, u32)> {
     let table = RoutingTable::of(&cluster.state);
     let endpoints = table.services().flat_map(|routes| routes.endpoints.clone());
@@ -444,10 +444,10 @@ fn replaces_in_batches_without_room_for_second_set() {
     cluster.deploy(&large.clone().cmd("new"));
     cluster.settle();
     assert_eq!((phase(&cluster), endpoints(&cluster)), (Some(RolloutPhase::Starting), with_weight(&old, 1)));
-    cluster.advance_time(NO_ROOM_AFTER);
+    cluster.advance_time(NO_CAPACITY_AFTER);
     cluster.plan();
     let rollout = cluster.state.apps.get(&id()).unwrap().rollout.clone().unwrap();
-    assert_eq!((rollout.phase, rollout.note.as_deref()), (RolloutPhase::Replacing, Some(NO_ROOM)));
+    assert_eq!((rollout.phase, rollout.note.as_deref()), (RolloutPhase::Replacing, Some(NO_CAPACITY_NOTE)));
     cluster.settle_with(|state| {
         let serving = state.app_instances(&id()).filter(|row| state.serves(row)).count();
         assert!(serving >= 3);
@@ -463,7 +463,7 @@ fn waits_for_promotion_of_canary_without_room_for_second_set() {
     let options = RolloutOptions { canary, ..Default::default() };
     let deployment = cluster.deploy(&large.clone().cmd("new").rollout(options));
     cluster.settle();
-    for time in [NO_ROOM_AFTER, 3_600 * SECOND] {
+    for time in [NO_CAPACITY_AFTER, 3_600 * SECOND] {
         cluster.advance_time(time);
         cluster.settle();
         assert_eq!(phase(&cluster), Some(RolloutPhase::Canary));
@@ -527,13 +527,13 @@ proptest! {
         steps in proptest::collection::vec((0u8..13, any::<u8>(), any::<u8>()), 1..60),
     ) {
         let (mut cluster, _) = running(&web(3));
-        for (what, a, b) in steps {
+        for (action, a, b) in steps {
             let before = capacity(&cluster.state);
             let live: Vec<InstanceId> = cluster.state.instances.values()
                 .filter(|row| row.is_live()).map(|row| row.id.clone()).collect();
             let picked = live.get(usize::from(a) % live.len().max(1));
             let agent = ["a1", "a2"][usize::from(a % 2)];
-            match (what, picked) {
+            match (action, picked) {
                 (0..=3, _) => {
                     cluster.plan();
                 }
@@ -564,7 +564,7 @@ proptest! {
                 _ => cluster.advance_time(u32::from(b) * SECOND),
             }
             let (after, floor) = (capacity(&cluster.state), floor(&cluster.state));
-            prop_assert!(after >= before.min(floor), "{before} -> {after}, at least {floor}, step {what}");
+            prop_assert!(after >= before.min(floor), "{before} -> {after}, at least {floor}, step {action}");
         }
         for agent in ["a1", "a2"] {
             cluster.record(vec![an_agent(agent).with_proxy().register()]);

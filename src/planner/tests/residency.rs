@@ -1,4 +1,4 @@
-//! Apps with persistent volumes: their instances return to their data.
+//! Apps with persistent volumes: their instances restart on the agents that hold their volumes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn running(app: &AppBuilder, agents: usize) -> TestCluster {
     cluster
 }
 
-/// The agent of each instance that counts.
+/// The agent of each counted instance of `/db`.
 fn agents(cluster: &TestCluster) -> BTreeMap<InstanceId, AgentId> {
     let ids = cluster.counted_instances("/db").into_iter();
     ids.map(|id| (id.clone(), cluster.row(&id).task.as_ref().unwrap().agent.clone())).collect()
@@ -30,7 +30,7 @@ fn explained(cluster: &TestCluster) -> Explanation {
 }
 
 #[test]
-fn upgrade_restarts_instances_beside_their_data() {
+fn upgrade_restarts_instances_on_same_agents() {
     let mut cluster = running(&db(4), 3);
     let before = agents(&cluster);
     for app in [db(4).cmd("new"), db(4).cmd("new").mem(64.0), db(4)] {
@@ -90,7 +90,7 @@ fn scale_up_uses_volumes_of_earlier_scale_down() {
 }
 
 #[test]
-fn waits_for_lost_agent_unless_told_otherwise() {
+fn waits_for_lost_agent_unless_relaunch_timeout_is_set() {
     let hour = Duration::from_secs(3600);
     for (app, is_replaced) in [(db(1), false), (db(1).relaunch_after(hour), true)] {
         let mut cluster = running(&app, 2);

@@ -28,8 +28,8 @@ pub(crate) enum Record {
     /// All entries up to this one are committed. May be outdated after a crash, because it is not synced
     /// immediately.
     Committed(Option<LogIdRecord>),
-    /// First record of a group: number of bytes of this segment that were already synced. An invalid record
-    /// within them is corrupt, not incomplete because of a crash.
+    /// First record of a group: the number of bytes of this segment that were already synced. An invalid record within
+    /// these bytes is corruption, not a torn write.
     Synced(u64),
 }
 

@@ -23,7 +23,7 @@ pub enum LogError {
         advice = REPLACE_MEMBER
     )]
     Corrupt { path: PathBuf, offset: u64, reason: String },
-    /// The log had content before.
+    /// The log is missing or empty, although it had content earlier.
     #[error(
         "log in '{}' is missing or empty, but this master was a member of a cluster; {advice}; if it was the \
          only master, restore the directory from a backup",

@@ -18,7 +18,7 @@ pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.wal"))
 }
 
-/// Returns the numbers of all segments in order. Removes an incomplete preallocated one.
+/// Returns the numbers of all segments in order. Deletes a leftover preallocated file.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for item in fs::read_dir(dir)? {

@@ -23,7 +23,7 @@ use crate::raft::types::TypeConfig;
 /// Maximum number of pending appends. Further callers wait.
 const PENDING_MAX: usize = 1024;
 
-/// Maximum size of a group. Limits the latency of its first append.
+/// Maximum size of a group of appends that share one write. Limits the latency of its first append.
 const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum size of the `Record::Synced` before each group.
@@ -96,7 +96,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Continues the log in `dir`.
+    /// Opens the recovered log in `dir` for appending.
     pub(crate) fn open(
         dir: &Path,
         segment_bytes: u64,
@@ -253,7 +253,7 @@ fn notify_callers(group: Vec<Append>, outcome: &io::Result<()>) {
 #[cfg(not(feature = "sim"))]
 pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiver<()>)> {
     let (appender, mut pending) = mpsc::channel(PENDING_MAX);
-    let (set_closed, closed) = oneshot::channel();
+    let (closed_sender, closed) = oneshot::channel();
     std::thread::Builder::new().name("wal".into()).spawn(move || {
         while let Some(first) = pending.blocking_recv() {
             let group = collect_group(first, &mut pending);
@@ -264,7 +264,7 @@ pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiv
             }
         }
         drop(writer);
-        let _ = set_closed.send(());
+        let _ = closed_sender.send(());
     })?;
     Ok((appender, closed))
 }
@@ -273,7 +273,7 @@ pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiv
 #[cfg(feature = "sim")]
 pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiver<()>)> {
     let (appender, mut pending) = mpsc::channel(PENDING_MAX);
-    let (set_closed, closed) = oneshot::channel();
+    let (closed_sender, closed) = oneshot::channel();
     crate::env::spawn(async move {
         while let Some(first) = pending.recv().await {
             let group = collect_group(first, &mut pending);
@@ -288,7 +288,7 @@ pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiv
             }
         }
         drop(writer);
-        let _ = set_closed.send(());
+        let _ = closed_sender.send(());
     });
     Ok((appender, closed))
 }

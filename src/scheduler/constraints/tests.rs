@@ -1,4 +1,4 @@
-//! Each operator with the answers that Marathon gives, and which instances count.
+//! Tests that each operator gives the same results as in Marathon, and which instances constraints count.
 
 use super::*;
 use crate::domain::{AttributeValue, Timestamp};
@@ -27,15 +27,15 @@ fn constraint_set(field: &str, operator: &str, operand: Option<&str>, instances:
     ConstraintSet(vec![CompiledConstraint::of(&constraint, u64::from(instances))])
 }
 
-/// One row: constraint, the agent's value (`-`: none), values of placed instances, whether the agent is
-/// allowed.
+/// Asserts whether `constraint` allows an agent with attribute `value` (`-` for none). `placed` lists the attribute
+/// values of the instances that are already placed.
 #[track_caller]
 fn check(constraint: (&str, &str, &str), value: &str, placed: &str, expected: bool) {
-    check_of(constraint, value, placed, 5, expected);
+    check_with_instances(constraint, value, placed, 5, expected);
 }
 
 #[track_caller]
-fn check_of(
+fn check_with_instances(
     (field, operator, operand): (&str, &str, &str),
     value: &str,
     placed: &str,
@@ -203,7 +203,7 @@ fn requires_all_constraints_to_match() {
     assert_eq!(both.violation(&agent).unwrap(), r#"["rackid","LIKE","r[12]"]: agent has no rackid"#);
 }
 
-/// Whether an instance is counted: then UNIQUE rejects the only agent.
+/// Asserts whether the instance is counted. If it is, `UNIQUE` rejects the only agent.
 #[track_caller]
 fn check_counted(test_cluster: &TestCluster, app: &crate::testkit::AppBuilder, expected: bool) {
     let app_version = test_cluster.state.current(&app.id()).unwrap();

@@ -7,9 +7,9 @@ use crate::scheduler::hash_map::FixedHashMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ValueCounts {
-    /// Instances by value, without zeros.
+    /// Number of instances by value. Values without instances have no entry.
     counts: FixedHashMap<String, u64>,
-    /// Number of values by their number of instances.
+    /// Maps a number of instances to the number of values that have that many.
     values_by_count: BTreeMap<u64, u64>,
     /// Value of the instance that was placed first.
     first: Option<String>,
@@ -83,8 +83,8 @@ impl ValueCounts {
         listed.join(", ")
     }
 
-    /// `GROUP_BY` with a number: at most this many values, each with an even share of the instances; the
-    /// remainder goes to any values, one each.
+    /// Whether `GROUP_BY` with a number allows one more instance on `value`. At most `groups` values may have
+    /// instances, each an equal share of `instances`. Any value may take one instance of the remainder.
     pub(super) fn has_room_in(&self, value: &str, groups: u64, instances: u64) -> bool {
         let (share, remainder) = (instances / groups, instances % groups);
         let count = self.count(value);
@@ -97,7 +97,7 @@ impl ValueCounts {
         count < share || (count == share && beyond_share() < remainder)
     }
 
-    /// `GROUP_BY` without a number: a new value, or one with the fewest instances.
+    /// Whether `value` has no instances or the fewest, as `GROUP_BY` without a number requires.
     pub(super) fn is_least_used(&self, value: &str) -> bool {
         let count = self.count(value);
         count == 0 || count == self.least()

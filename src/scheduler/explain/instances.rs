@@ -63,12 +63,12 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) ->
     let notes = [
         paused(state, app),
         earlier_step(state, app),
-        leaving_agents(live),
+        relocating_instances(live),
         outdated(state, live),
         failing_checks(state, live),
         awaiting_replacement(live),
         failing_readiness_checks(live),
-        without_requests(state, live),
+        not_routed_yet(state, live),
         on_unreachable_agents(state, app, live),
         awaiting_volumes(state, app),
     ];
@@ -81,7 +81,7 @@ fn paused(state: &ClusterState, app: &AppId) -> Option<String> {
     Some(format!("The upgrade is paused{by} since {}. 'platformd resume {app}' continues it.", pause.since))
 }
 
-/// The deployment has to finish another step before it changes the app.
+/// Reports a deployment that has to finish another step before it changes the app.
 fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
     let concerns = |step: &Step| step.actions.iter().any(|action| action.app == *app);
     state.deployments.values().find_map(|deployment| {
@@ -104,7 +104,7 @@ fn earlier_step(state: &ClusterState, app: &AppId) -> Option<String> {
     })
 }
 
-fn leaving_agents(live: &[&InstanceRow]) -> Option<String> {
+fn relocating_instances(live: &[&InstanceRow]) -> Option<String> {
     let leaving = live.iter().filter(|row| row.goal == Goal::Running && row.is_relocating());
     let hosts: Vec<&str> = leaving.filter_map(|row| Some(row.task.as_ref()?.hostname.as_str())).collect();
     match hosts.as_slice() {
@@ -170,7 +170,7 @@ fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {
 }
 
 /// Instances without health checks that the traffic proxies do not use yet.
-fn without_requests(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
+fn not_routed_yet(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
     let reachable = live.iter().filter(|row| is_reachable(row));
     let mut addresses = reachable.filter_map(|row| state.unready_address(row));
     let first = addresses.next()?;
@@ -204,7 +204,7 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
     Some(format!("{instances} unreachable, on {host} since {since}. A replacement {replacement}."))
 }
 
-/// Pending instances whose data is on a certain agent.
+/// Reports pending instances that can only run on the agent that has their persistent volumes.
 fn awaiting_volumes(state: &ClusterState, app: &AppId) -> Option<String> {
     let tasks: Vec<&TaskRow> = state.app_instances(app).filter_map(InstanceRow::returning_task).collect();
     let task = tasks.first()?;

@@ -11,7 +11,7 @@ use crate::scheduler::scorer::{ScoreComponent, Scorer};
 use crate::scheduler::{load, rank, share};
 use crate::state::{AgentRow, ClusterState, InstanceRow};
 
-/// The values by which agents are ranked for one instance: points if the app has preferences or is packed,
+/// The values by which agents are ranked for one instance: points if the app has preferences or uses bin-packing,
 /// otherwise the number of instances of the app and then the load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentScore {
@@ -20,7 +20,7 @@ pub struct AgentScore {
     pub instances_on_agent: u32,
     /// The larger share of CPUs or memory that is in use without the instance, in millionths.
     pub load: u64,
-    /// `None` unless the app has preferences or is packed.
+    /// `None` unless the app has preferences or uses bin-packing.
     pub components: Option<Vec<ScoreComponent>>,
 }
 

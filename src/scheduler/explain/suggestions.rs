@@ -42,7 +42,7 @@ pub(super) fn suggestions(
 
 struct App<'a> {
     state: &'a ClusterState,
-    /// The version of the pending instances.
+    /// The version that is explained.
     app_version: &'a AppVersion,
     live: &'a [&'a InstanceRow],
 }
@@ -66,11 +66,12 @@ impl App<'_> {
         Some(Millionths(percent * 10_000))
     }
 
-    /// During an upgrade: lets outdated instances stop first, if a replacement would fit in their place.
+    /// During an upgrade, suggests stopping outdated instances first if a replacement would fit in their place.
     fn stop_outdated_first(&self, ineligible: &[InfeasibleAgent]) -> Option<(usize, String)> {
         let fits_instead = |agent: &&InfeasibleAgent| {
             let mut outdated = self.tasks_on(&agent.info.id).filter(|(row, _)| self.state.is_outdated(row));
-            outdated.any(|(_, task)| agent.unmet.iter().all(|unmet| unmet.is_met_with(&task.resources)))
+            outdated
+                .any(|(_, task)| agent.unmet.iter().all(|unmet| unmet.is_met_after_freeing(&task.resources)))
         };
         let agents = ineligible.iter().filter(fits_instead).count();
         let lower = self.lower_health_capacity().filter(|_| agents > 0)?.to_f64();
@@ -82,7 +83,7 @@ impl App<'_> {
         Some((agents, text))
     }
 
-    /// Lowers the amount of a resource. Running instances are replaced by smaller ones, too.
+    /// Suggests a lower amount of a resource, assuming that smaller instances also replace the running ones.
     fn lower_resource(&self, group: &AgentGroup<'_>) -> Option<(usize, String)> {
         let amounts = group.iter().filter_map(|(agent, unmet)| {
             let UnmetRequirement::Resource { kind, requested, free } = unmet else { return None };
@@ -147,7 +148,7 @@ impl App<'_> {
     }
 }
 
-/// An amount that a person would write: 7500 instead of 7564.666 MiB, or 3.9 instead of 3.999 CPUs.
+/// Rounds down to a readable amount: 7500 instead of 7564.666 MiB, or 3.9 instead of 3.999 CPUs.
 fn round_down(amount: Scalar, kind: ResourceKind) -> Scalar {
     let thousandths = amount.thousandths();
     let step = match (kind, thousandths) {
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suggests_amounts_that_people_write() {
+    fn rounds_suggested_amounts_down() {
         let rounded = |amount: f64, kind| round_down(Scalar::from_f64(amount).unwrap(), kind).to_f64();
         let mem =
             [7_564.666, 128.5, 2_048.0, 1_999.0, 15_872.0, 31_999.0].map(|it| rounded(it, ResourceKind::Mem));

@@ -177,7 +177,7 @@ fn suggests_restoring_unavailable_agents() {
     cluster.mark_unreachable("a2");
     let limit = Duration::from_secs(10);
     let ineligible_agents = IneligibleAgents::from([
-        // The recorded state takes precedence over the leader's connections.
+        // An agent that is recorded as unreachable is reported as such, whatever its connection status is.
         (AgentId::new("a1"), IneligibleReason::NotReconnected),
         (AgentId::new("a3"), IneligibleReason::Silent { elapsed: Duration::from_secs(4), limit }),
         (AgentId::new("a4"), IneligibleReason::Draining),
@@ -294,8 +294,8 @@ fn reports_instances_that_do_not_listen() {
     cluster.put(&app);
     cluster.run_one("/web");
     assert_eq!(explain_app(&cluster, &app).notes, [""; 0]);
-    let mute = cluster.stage_one("/web");
-    let task = cluster.row(&mute).task.clone().unwrap();
+    let not_listening = cluster.stage_one("/web");
+    let task = cluster.row(&not_listening).task.clone().unwrap();
     let statuses = vec![(task.id, TaskStatus::new(TaskState::Running, cluster.now(), ""))];
     cluster.record(vec![Command::RecordStatuses { agent: task.agent, statuses }]);
     let notes = explain_app(&cluster, &app).notes;

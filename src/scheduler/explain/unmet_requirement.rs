@@ -30,11 +30,11 @@ pub enum UnmetRequirement {
     Relocating,
     /// The app has `everyAgent` set, and this agent already runs an instance.
     HasInstance,
-    /// The instance returns to the agent that has its persistent volumes.
+    /// The instance must restart on another agent, which has its persistent volumes.
     VolumesElsewhere {
         hostname: String,
     },
-    /// Enough is free, but reserved for roles that the app does not accept.
+    /// Enough resources are free, but they are reserved for roles that the app does not accept.
     Reserved {
         accepted: String,
     },
@@ -62,7 +62,7 @@ pub(super) struct AgentCheck<'a> {
     /// One set for each constraint, so that each is reported by itself.
     constraints: Vec<ConstraintSet>,
     ineligible_agents: &'a IneligibleAgents,
-    /// The latest task of the pending instance, if it returns to the agent with its volumes.
+    /// The latest task of the pending instance, if it must restart on the agent that has its volumes.
     returning: Option<&'a TaskRow>,
 }
 
@@ -272,7 +272,7 @@ impl UnmetRequirement {
     }
 
     /// Whether the agent meets the requirement after a task with these resources has ended.
-    pub(super) fn is_met_with(&self, freed: &Resources) -> bool {
+    pub(super) fn is_met_after_freeing(&self, freed: &Resources) -> bool {
         match self {
             Self::Resource { kind, requested, free } => *requested <= free.plus(freed.amount(*kind)),
             Self::Ports { requested, free } => {

@@ -20,7 +20,7 @@ const CLASS_VALUES_MAX: usize = 256;
 /// New classes cause a rebuild only above this number of classes.
 const CLASSES_MIN: usize = 1_024;
 
-/// Minimum capacity of the log of improvements.
+/// Minimum capacity of the log of improvements, `Agents::improved`.
 const IMPROVED_MIN: usize = 1_024;
 
 /// Class of an agent that is in no class yet.
@@ -84,10 +84,10 @@ pub(super) struct Class {
 /// Whether agents run containers, and their values of the class attributes.
 type ClassKey = (bool, Vec<Option<String>>);
 
-/// The result for an instance that returns to the agent with its volumes.
+/// The result of placing an instance that must restart on the agent that has its volumes.
 pub(super) enum Returning {
     Placed(Box<Placement>),
-    /// Another instance returns to the same agent. The next cycle can place this one.
+    /// This cycle has already placed an instance on the agent, or has reached its limit. The next cycle tries again.
     Later,
     /// The agent has no room, or gets no tasks now.
     Blocked,
@@ -103,12 +103,12 @@ pub(super) struct Agents {
     attributes: BTreeMap<String, bool>,
     are_classes_outdated: bool,
     classes_max: usize,
-    /// Changes with the classes and with the positions in their trees. Searches then start again.
+    /// Increases when the classes or the node positions in their trees change, which invalidates all searches.
     pub(super) generation: u64,
-    /// Log of agents that may have become eligible for an app, or better for it.
+    /// The log of improvements: agents that may have become eligible for an app, or may now score higher for it.
     improved: Vec<u32>,
     by_hostname: FixedHashMap<String, Vec<u32>>,
-    /// Position of the first entry of `improved`.
+    /// Log position of the first entry of `improved`.
     improved_start: u64,
     excluded: BTreeSet<AgentId>,
     assumed: Vec<u32>,
@@ -285,7 +285,7 @@ impl Agents {
         }
     }
 
-    /// Records that an agent may have become eligible for an app, or better for it.
+    /// Records that an agent may have become eligible for an app, or may now score higher for it.
     pub(super) fn record_improvement(&mut self, number: u32) {
         if self.improved.len() >= self.agents.len() / 4 + IMPROVED_MIN {
             // Skip one position, so that all earlier positions become invalid.
@@ -301,7 +301,7 @@ impl Agents {
         host.cloned().unwrap_or_default().into_iter().for_each(|agent| self.record_improvement(agent));
     }
 
-    /// Position in the log of improvements.
+    /// Position of the end of the log of improvements.
     pub(super) fn log_position(&self) -> u64 {
         self.improved_start + self.improved.len() as u64
     }

@@ -40,8 +40,8 @@ impl App {
         if version < self.config { old } else { current }
     }
 
-    /// Drops demands whose constraints count instances, so that the instances are counted again. Returns whether it
-    /// dropped any demand.
+    /// Drops each [`Demand`] whose constraints count instances, so that the instances are counted again. Returns
+    /// whether it dropped any.
     pub(super) fn drop_instance_counts(&mut self) -> bool {
         let mut dropped = false;
         for group in self.groups.values_mut() {
@@ -58,7 +58,7 @@ impl App {
 pub(super) struct PendingInstances {
     /// Pending instances with the number of their next attempt.
     pub(super) pending: BTreeMap<QueueKey, u32>,
-    /// The group's key in the queue, and its number of pending instances at that time.
+    /// The group's key in the queue, and its number of pending instances when it was queued.
     pub(super) queued: Option<(QueueKey, usize)>,
     /// `None` until instances are pending, and after changes that invalidate the demand.
     pub(super) demand: Option<Demand>,
@@ -70,7 +70,7 @@ pub(super) struct Demand {
     pub(super) requirements: Requirements,
     /// For `Order::Scored`, the scorer has no instance counts; each new search adds them to a copy.
     pub(super) order: Order,
-    /// Instances of older versions do not count for its constraints.
+    /// The oldest version whose instances the constraints count.
     pub(super) counts_from: SpecVersion,
     /// The search of the last cycle, as long as it can continue.
     pub(super) search: Option<Search>,

@@ -39,7 +39,7 @@ use super::scorer::Scorer;
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRow, Table};
 
-/// Maximum entries that searches keep for the next cycle, about 10 MiB. If there are more, all are dropped.
+/// Maximum number of entries (about 10 MiB) that searches keep for the next cycle. Above it, all searches are dropped.
 const SEARCH_ENTRIES_MAX: usize = 1 << 18;
 
 /// The scheduler's data between cycles. A new index makes the same decisions, but reads the whole state first.
@@ -51,11 +51,11 @@ pub struct PlacementIndex {
     queue: BTreeSet<(Timestamp, InstanceId, AppId, SpecVersion)>,
     /// Number of pending instances in `queue`.
     pending: usize,
-    /// Pending instances that return to the agents with their volumes.
+    /// Pending instances that must restart on the agents that have their volumes.
     returning: BTreeSet<InstanceId>,
     /// Apps whose queue entries the next update refreshes.
     changed: Vec<AppId>,
-    /// Placements of the last cycle.
+    /// Placements of the last cycle, which the next update confirms or reverts.
     assumed: FixedHashMap<InstanceId, AssumedPlacement>,
     indexed: IndexedState,
     /// Upper bound of the entries of all searches: dropped searches are not always subtracted.
@@ -275,7 +275,7 @@ impl PlacementIndex {
         }
         let others = app.groups.values_mut().filter_map(|group| group.demand.as_mut());
         for demand in others.filter(|demand| demand.counts(version)) {
-            if !demand.requirements.constraints.limits_hosts_only() {
+            if !demand.requirements.constraints.has_only_per_host_limits() {
                 demand.search = None;
             }
             for placement in placements {
@@ -307,14 +307,14 @@ impl PlacementIndex {
     fn count_instances(&self, app: &App, mut scorer: Scorer) -> Scorer {
         for (agent, instances) in &app.instances {
             if let Some(info) = self.agents.get(*agent).info() {
-                scorer.record_own(info, instances.live);
+                scorer.record_own_instances(info, instances.live);
             }
         }
         let others: BTreeSet<AppId> = scorer.affinity_apps().cloned().collect();
         for other in &others {
             for agent in self.apps.get(other).into_iter().flat_map(|app| app.instances.keys()) {
                 if let Some(info) = self.agents.get(*agent).info() {
-                    scorer.record_other(other, info);
+                    scorer.record_other_app(other, info);
                 }
             }
         }

@@ -6,10 +6,9 @@
 //!
 //! With `Order::Spread`, placements only lower scores. With other orders they can raise them; `record_placement`
 //! then adds the agent again. So the score of a candidate is never too low; a score that is too high is corrected
-//! when the candidate reaches the top of the heap. Agents that improve for other reasons are in the log of
-//! improvements,
-//! from which the search adds them when it continues in a later cycle. An app that fits nowhere therefore costs
-//! only a check of these agents.
+//! when the candidate reaches the top of the heap. [`Agents`] logs the agents that improve for other reasons, for
+//! example because a task ended. The search adds them when it continues in a later cycle. An app that fits nowhere
+//! therefore costs only a check of these agents.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -164,8 +163,8 @@ impl Search {
         true
     }
 
-    /// Whether the search can continue in the next cycle. In other orders than `Spread`, placements can also
-    /// improve agents, and the log of improvements does not contain that.
+    /// Whether the search can continue in the next cycle. In orders other than `Spread`, placements can also raise the
+    /// scores of agents, which the log of improvements does not record.
     pub(super) fn can_resume(&self) -> bool {
         self.is_exhausted || matches!(self.order, Order::Spread)
     }
@@ -257,7 +256,7 @@ impl Search {
     /// Counts an instance that was placed on an agent, and adds the agent with its new score.
     pub(super) fn record_placement(&mut self, context: Context<'_>, agent: u32) {
         if let (Order::Scored(scorer), Some(info)) = (&mut self.order, context.agents.get(agent).info()) {
-            scorer.record_own(info, 1);
+            scorer.record_own_instances(info, 1);
         }
         self.add_agent(context, agent);
     }

@@ -24,7 +24,7 @@ fn pick<T: Clone>(from: &[T], at: u8) -> Option<T> {
 }
 
 /// An agent with random size, rack, Docker support, reservations and ports.
-fn some_agent((_, id, a, b): RandomBytes) -> AgentBuilder {
+fn random_agent((_, id, a, b): RandomBytes) -> AgentBuilder {
     let agent = an_agent(&format!("a{}", id % 14))
         .cpus(f64::from(a % 7) / 2.0 + 0.5)
         .mem(f64::from(b % 5) * 300.0 + 64.0)
@@ -47,7 +47,7 @@ fn some_agent((_, id, a, b): RandomBytes) -> AgentBuilder {
 
 /// Apps with up to two constraints, with ports and preferences. All operators occur, on attributes that divide
 /// agents into classes and on hostnames.
-fn some_app((_, id, a, b): RandomBytes) -> AppBuilder {
+fn random_app((_, id, a, b): RandomBytes) -> AppBuilder {
     let app = match id % 9 {
         5 | 7 => an_app("/db/one").role("db"),
         6 | 8 => an_app("/ml/one").role("ml"),
@@ -108,7 +108,7 @@ fn some_app((_, id, a, b): RandomBytes) -> AppBuilder {
         .fold(app, |app, (field, operator, operand)| app.constraint(field, operator, operand))
 }
 
-/// Changes the cluster.
+/// Applies one random change to the cluster.
 fn change(test_cluster: &mut TestCluster, bytes: RandomBytes) {
     let (kind, a, b, c) = bytes;
     let rows: Vec<InstanceId> = test_cluster.state.instances.values().map(|row| row.id.clone()).collect();
@@ -116,12 +116,12 @@ fn change(test_cluster: &mut TestCluster, bytes: RandomBytes) {
         test_cluster.state.instances.values().filter(|row| row.is_live()).map(|row| row.id.clone()).collect();
     let agents: Vec<AgentId> = test_cluster.state.agents.iter().map(|(id, _)| id.clone()).collect();
     match kind % 17 {
-        0 | 1 => drop(test_cluster.record(vec![some_agent(bytes).register()])),
+        0 | 1 => drop(test_cluster.record(vec![random_agent(bytes).register()])),
         2 => {
             let known = pick(&agents, a);
             known.into_iter().for_each(|agent| test_cluster.mark_unreachable(agent.as_str()));
         }
-        3 | 4 => test_cluster.put(&some_app(bytes)),
+        3 | 4 => test_cluster.put(&random_app(bytes)),
         5..=8 => {
             let apps: Vec<AppId> = test_cluster.state.apps.iter().map(|(id, _)| id.clone()).collect();
             if let Some(app) = pick(&apps, a) {
@@ -179,7 +179,7 @@ fn change(test_cluster: &mut TestCluster, bytes: RandomBytes) {
             ];
             test_cluster.record(pick(&commands, u8::from(c % 3 == 0)).into_iter().collect());
         }
-        _ if c % 3 == 0 => drop(test_cluster.remove(&some_app(bytes))),
+        _ if c % 3 == 0 => drop(test_cluster.remove(&random_app(bytes))),
         _ => test_cluster.advance_time(Duration::from_secs(u64::from(c))),
     }
 }
@@ -207,7 +207,7 @@ fn launch(test_cluster: &mut TestCluster, mut report: CycleReport, recorded: u8)
     }
 }
 
-/// For each role, tasks use at most the agent's resources, or what they used before if the agent shrank.
+/// Asserts that, for each role, tasks use at most the agent's resources, or what they used before if the agent shrank.
 fn assert_not_overcommitted(before: &AgentRow, after: &AgentRow) {
     let info = &after.info;
     let used_by_role = |row: &AgentRow, role: &str| row.reserved_part.get(role).cloned().unwrap_or_default();
@@ -252,7 +252,7 @@ proptest! {
     ) {
         let mut test_cluster = TestCluster::default();
         let agents_count = agents.len();
-        test_cluster.record(agents.into_iter().map(|bytes| some_agent(bytes).register()).collect());
+        test_cluster.record(agents.into_iter().map(|bytes| random_agent(bytes).register()).collect());
         let strategy = if agents_count % 6 == 5 { Strategy::Binpack } else { Strategy::Spread };
         let mut placement_index = PlacementIndex::new(strategy);
         for (bytes, recorded, excludes) in steps {

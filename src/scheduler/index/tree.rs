@@ -10,9 +10,9 @@ pub(super) const ROOT: usize = 1;
 /// The largest amounts at or below a node, in this order:
 ///
 /// * CPUs, memory, disk, GPUs and ports.
-/// * Slices of one CPU with 4 GiB. Without them, an agent with many CPUs and another with much memory would
-///   look like one agent that has both.
-/// * The score.
+/// * The number of bundles of one CPU and 4 GiB that fit, in thousandths. Without it, an agent with many CPUs and
+///   another with much memory would look like one agent that has both.
+/// * The spread score.
 /// * The bin-packing score plus 1. The value 0 marks a subtree without agents.
 ///
 /// Free amounts are rounded up and requested ones down, so that no agent with enough room is skipped.

@@ -6,15 +6,16 @@ use crate::domain::{AgentId, AppId, InstanceId, SpecVersion, Timestamp};
 use crate::scheduler::constraints;
 use crate::state::{ClusterState, InstanceRow};
 
-/// Removed agents stay in the index, which is rebuilt once it has more than `2 * agents in the state + REMOVED_AGENTS_MAX`.
+/// Removed agents stay in the index. It is rebuilt once it holds this many agents more than twice the number in the
+/// state.
 const REMOVED_AGENTS_MAX: usize = 1_024;
 
 /// The properties of an instance that the index depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct IndexedInstance<'a> {
     version: SpecVersion,
-    /// For a pending instance, the time since which it is pending and the number of its next attempt. `None` if it needs no
-    /// placement because it must restart on the agent that has its volumes.
+    /// The time since which the instance is pending, and the number of its next attempt. `None` if it is not pending,
+    /// or if it must restart on the agent that has its volumes.
     pending: Option<(Timestamp, u32)>,
     /// Agent on which the instance runs, or on which it must restart.
     agent: Option<&'a AgentId>,
@@ -193,7 +194,7 @@ impl PlacementIndex {
                 } else {
                     constraints.remove_instance(info);
                 }
-                if !constraints.limits_hosts_only() {
+                if !constraints.has_only_per_host_limits() {
                     demand.search = None;
                 }
             }

@@ -13,7 +13,7 @@ pub(super) struct SpreadScorer {
     other_values: Option<u32>,
     /// Number of instances by value id.
     counts: Vec<i64>,
-    /// Target by value id; `None` if there are no targets.
+    /// Target percentage by value id; `None` if there are no targets.
     percents: Vec<Option<i64>>,
 }
 

@@ -11,8 +11,8 @@ use crate::state::cluster_state::DerivedIndex;
 use crate::state::event::{AgentChange, InstanceChange};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, DrainRow, Refusal};
 
-/// Whether `new` may replace the registered run of an agent. For a run from another data directory,
-/// `dispatcher::registration` has checked that the registered run is not connected.
+/// Whether `new` may replace the registered incarnation of an agent. If `new` has another data directory,
+/// `dispatcher::registration` has checked that the registered incarnation is not connected.
 fn can_take_over(known: &Incarnation, new: &Incarnation) -> bool {
     known.can_coexist_with(new) || !new.is_superseded_by(known)
 }
@@ -72,7 +72,7 @@ pub(super) fn register(
         return;
     }
     row.identity_token = identity_token.cloned();
-    // Shares the id that the tables already have.
+    // Reuse the existing id, so that the tables share its allocation.
     row.info = Arc::new(AgentInfo { id: row.info.id.clone(), ..info.clone() });
     row.availability = AgentAvailability::Registered;
     row.held_ports = held.clone();
@@ -155,8 +155,8 @@ pub(super) fn mark_unreachable(
     }
 }
 
-/// Marks the agent's desired instances without persistent volumes for relocation. No instances are added later, since
-/// launches on a draining agent are refused.
+/// Starts or updates a drain, and marks the agent's instances for relocation if their goal is `Running` and they have
+/// no persistent volumes. No instances are added later, since launches on a draining agent are refused.
 pub(super) fn drain(
     state: &mut ClusterState,
     agent: &AgentId,

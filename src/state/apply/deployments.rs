@@ -105,7 +105,7 @@ fn end(
     }
 }
 
-/// Checks that a deployment still fits the state. Returns the deployments that it cancels.
+/// Checks that a deployment is still valid in the current state. Returns the deployments that it cancels.
 fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<DeploymentId>, Refusal> {
     if let Some((failed, _)) = start.failed.as_ref().filter(|(failed, _)| !state.deployments.contains(failed))
     {

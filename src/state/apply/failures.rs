@@ -9,12 +9,12 @@ use crate::state::{ClusterState, FailedTask, InstanceRow, TaskRow};
 
 /// Records a failure if the task exited without being asked to, or was killed as unhealthy. Ignores outdated instances.
 pub(super) fn record_failure(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow) {
-    let is_own_fault = match task.status.state {
+    let is_failure = match task.status.state {
         TaskState::Finished | TaskState::Failed | TaskState::Error => !task.is_stopping(),
         TaskState::Killed => is_unhealthy_kill(task),
         _ => false,
     };
-    if !is_own_fault || row.goal != Goal::Running || row.expunged || state.is_outdated(row) {
+    if !is_failure || row.goal != Goal::Running || row.expunged || state.is_outdated(row) {
         return;
     }
     let Some(app) = state.apps.get(&row.app) else { return };
@@ -59,7 +59,7 @@ pub(super) fn replace_unhealthy(state: &mut ClusterState, tasks: &[TaskId], reco
     }
 }
 
-/// Adds evidence to a failure that is still kept.
+/// Adds the agent's diagnostics to a task's failure record, if the record still exists.
 pub(super) fn record_evidence(state: &mut ClusterState, agent: &AgentId, task: &TaskId, evidence: &Evidence) {
     let Some(deployment) = state.deployment_lacking_evidence(agent, task).cloned() else { return };
     let failures = state.failures.get_mut(&deployment);

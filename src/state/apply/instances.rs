@@ -112,12 +112,12 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
     }
 }
 
-/// Whether the app of an instance exists, and is not a later one with the same id.
+/// Whether the app of an instance still exists. An app that was created later with the same id does not count.
 fn has_app(state: &ClusterState, row: &InstanceRow) -> bool {
     state.apps.get(&row.app).is_some_and(|app| row.version >= app.created.unwrap_or_default())
 }
 
-/// Hides an instance that has ended and keeps its volumes, so that a later scale-up can use them.
+/// Hides an ended instance but keeps its volumes, so that a later scale-up can use them.
 fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
     let app_version = state.instances.get(id).and_then(|row| state.app_version_of(row));
     let disk = app_version.map_or(Scalar::ZERO, |app_version| app_version.spec.volume_size());
@@ -144,7 +144,7 @@ pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Re
     }
 }
 
-/// The agent deletes the volumes once the instance is removed.
+/// Stops tracking the volumes of an instance. The agent deletes them once the instance is removed.
 fn forget_volumes(state: &mut ClusterState, id: &InstanceId) {
     if !state.instances.get(id).is_some_and(|row| row.has_volumes) {
         return;
@@ -239,7 +239,7 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
     for (id, reason) in instances {
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
-            // Runs of jobs do not move: they would start again.
+            // Job runs are not relocated, because they would restart from the beginning.
             let is_desired = row.goal == Goal::Running && !row.expunged && !row.app.is_job_run();
             let can_leave = row.relocation_reason.is_none() && !state.is_resident(row);
             row.is_live() && is_reachable && is_desired && can_leave

@@ -24,7 +24,7 @@ const TASKS_PER_RUN_MAX: usize = 20;
 /// Maximum number of ended runs kept per job. Successful and failed runs count separately.
 const ENDED_RUNS_MAX: usize = 100;
 
-/// Older runs are removed when another run of the job ends.
+/// How long ended runs are kept. Older ones are removed when another run of the job ends with the same result.
 const ENDED_RUN_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Pause after the first failure of a run. Doubles each time.
@@ -58,14 +58,14 @@ pub(super) fn put(state: &mut ClusterState, put: &PutJob, record: &mut Recorder)
     let schedules = content.schedules.iter().map(|schedule| {
         let mut earlier = known.iter().flat_map(|row| &row.schedules);
         let earlier = earlier.find(|row| row.schedule == *schedule);
-        // A new or changed schedule counts from now on.
+        // A new or changed schedule starts no runs for times in the past.
         let settled_until = earlier.map_or(now, |row| row.settled_until);
         ScheduleRow { schedule: Arc::clone(schedule), settled_until }
     });
     let known_dependencies = known.as_ref().map_or(&[][..], |row| &row.definition.dependencies);
     let depends_since = content.definition.dependencies.iter().filter_map(|id| {
         let added_at = known.as_ref().and_then(|row| row.depends_since.get(id)).copied();
-        // A known dependency has no time if it was added before `depends_since` existed.
+        // An existing dependency has no timestamp if it was added before `depends_since` existed.
         let at = if known_dependencies.contains(id) { added_at } else { Some(now) };
         Some((id.clone(), at?))
     });
@@ -113,7 +113,7 @@ pub(super) fn start_run(state: &mut ClusterState, start: &StartRun, record: &mut
             else {
                 return record.refuse(Refusal::NotDue(start.job.clone()));
             };
-            settle(state, &start.job, id, *due);
+            mark_time_handled(state, &start.job, id, *due);
             if let Some(reason) = skip_reason(&job, &schedule, *due, state.now, count) {
                 let reason = reason.to_owned();
                 return record.job_event(&start.job, JobChange::RunSkipped { due: *due, reason });
@@ -166,7 +166,7 @@ fn skip_reason(
     }
 }
 
-fn settle(state: &mut ClusterState, job: &JobId, schedule: &str, due: Timestamp) {
+fn mark_time_handled(state: &mut ClusterState, job: &JobId, schedule: &str, due: Timestamp) {
     let row = state.jobs.get_mut(job);
     for row in row.into_iter().flat_map(|row| &mut row.schedules).filter(|row| row.schedule.id == schedule) {
         row.settled_until = due;
@@ -278,7 +278,8 @@ fn keep_ended_run(state: &mut ClusterState, job: &JobId, run: EndedRun) {
     }
 }
 
-/// Ends the run of an ended task, or lets another task start. Returns whether the instance is still needed.
+/// Handles the end of a run's task: ends the run, or allows another attempt. Returns whether the instance is still
+/// needed.
 pub(super) fn record_task_end(state: &mut ClusterState, row: &InstanceRow, record: &mut Recorder) -> bool {
     let (Some(task), now) = (&row.task, state.now) else { return false };
     let Some(run) = state.runs.get_mut(&row.app) else { return false };
@@ -333,7 +334,7 @@ fn retry(
     true
 }
 
-/// Counts the task of a run on an unreachable agent as failed. If the agent returns, it stops the task.
+/// Counts a run's task as failed because its agent is unreachable. If the agent returns, it stops the task.
 pub(super) fn replace_lost(
     state: &mut ClusterState,
     lost: &InstanceId,
@@ -355,7 +356,7 @@ pub(super) fn replace_lost(
     }
 }
 
-/// Removes what belongs to a removed instance of a run.
+/// Ends a run and deletes its version if `row`, which was just removed, was its last instance.
 pub(super) fn clean_up(state: &mut ClusterState, row: &InstanceRow, record: &mut Recorder) {
     if state.app_instances(&row.app).next().is_some() {
         return;

@@ -199,8 +199,8 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
     }
 }
 
-/// Whether an earlier request has the same idempotency key. Records its result, or refuses the command if that was a
-/// different request.
+/// Whether an earlier request has the same idempotency key. If so, records the earlier result, or refuses the command
+/// if the two requests differ.
 fn is_repeated(state: &ClusterState, request: Option<&RequestKey>, record: &mut Recorder) -> bool {
     let Some(request) = request else { return false };
     let Some(row) = state.requests.get(&request.key) else { return false };

@@ -22,15 +22,15 @@ pub(super) fn adopt_instances(
     config: SpecVersion,
     record: &mut Recorder,
 ) {
-    let Some((version, wanted)) = state.apps.get(app).map(|row| row.version).zip(state.current(app)) else {
+    let Some((version, current)) = state.apps.get(app).map(|row| row.version).zip(state.current(app)) else {
         return;
     };
-    let wanted = usize::try_from(wanted.spec.instances).unwrap_or(usize::MAX);
+    let desired_count = usize::try_from(current.spec.instances).unwrap_or(usize::MAX);
     let (desired, other): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state
         .app_instances(app)
         .filter(|row| state.config_of(row) == Some(config))
         .partition(|row| row.goal == Goal::Running);
-    let missing = wanted.saturating_sub(desired.iter().filter(|row| row.is_counted()).count());
+    let missing = desired_count.saturating_sub(desired.iter().filter(|row| row.is_counted()).count());
     let draining = other.into_iter().filter(|row| state.can_stay(row)).take(missing);
     let returning: Vec<InstanceId> = draining.map(|row| row.id.clone()).collect();
     let desired: Vec<InstanceId> = desired.into_iter().map(|row| row.id.clone()).collect();
@@ -124,7 +124,7 @@ pub(super) fn advance(state: &mut ClusterState, change: &AdvanceRollout, record:
     }
 }
 
-/// Pauses or resumes the upgrades of a deployment. The time of a pause does not count towards their timeouts.
+/// Pauses or resumes the upgrades of a deployment. Time spent paused does not count towards their timeouts.
 pub(super) fn set_paused(
     state: &mut ClusterState,
     id: &DeploymentId,
@@ -144,9 +144,9 @@ pub(super) fn set_paused(
         if is_paused {
             rollout.paused.get_or_insert_with(|| Pause { since: now, by: record.user.clone() });
         } else if let Some(pause) = rollout.paused.take() {
-            let continued = |at: Timestamp| at.plus(now.since(pause.since)).min(now);
+            let shift_by_pause = |at: Timestamp| at.plus(now.since(pause.since)).min(now);
             (rollout.phase_since, rollout.progress_at) =
-                (continued(rollout.phase_since), continued(rollout.progress_at));
+                (shift_by_pause(rollout.phase_since), shift_by_pause(rollout.progress_at));
         }
     }
     if !is_upgrading {
@@ -158,7 +158,7 @@ pub(super) fn set_paused(
     }
 }
 
-/// Records that the upgrade of an app makes progress, if there is one.
+/// Records progress in the upgrade of an app. Does nothing if the app is not being upgraded.
 pub(super) fn record_progress(state: &mut ClusterState, app: &AppId) {
     let now = state.now;
     if state.apps.get(app).is_some_and(|row| row.rollout.is_some())

@@ -33,7 +33,7 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
         return Err(not_pending());
     }
     let stale = || Refusal::OfferStale { agent: placement.agent.clone(), instance: id.clone() };
-    // Shares the id that the tables already have.
+    // Shares the memory of the id in the instances table.
     let id = instance.id.clone();
     if state.drains.contains(&placement.agent) {
         return Err(stale());
@@ -85,7 +85,7 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
     Ok(())
 }
 
-/// A launch or a state change of a task starts the backoff pause of its version again; the length stays the same.
+/// Restarts the backoff of a version without changing its length. Called when a task launches or changes state.
 fn restart_delay(state: &mut ClusterState, app: &AppId, version: SpecVersion) {
     let now = state.now;
     let Some(delay) = state.launch_delay(app, version) else { return };
@@ -182,7 +182,7 @@ fn record_status(
     Ok(())
 }
 
-/// From now on, an instance with persistent volumes has data on its agent.
+/// Records that an instance has data on its agent, if its version has persistent volumes.
 fn record_volumes(state: &mut ClusterState, id: &InstanceId) {
     let gets_volumes =
         |row: &InstanceRow| !row.has_volumes && row.goal == Goal::Running && state.is_resident(row);
@@ -239,11 +239,11 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
     }
     failures::record_failure(state, &row, task);
     let app_version = state.app_version_of(&row).cloned();
-    let can_run = state.agents.get(&task.agent).is_some_and(|agent| agent.conditions.is_empty());
+    let is_agent_healthy = state.agents.get(&task.agent).is_some_and(|agent| agent.conditions.is_empty());
     let has_failed = !state.is_outdated(&row)
         && app_version
             .as_ref()
-            .is_some_and(|app_version| can_run && is_own_failure(&row, task, app_version, now));
+            .is_some_and(|app_version| is_agent_healthy && is_caused_by_app(&row, task, app_version, now));
     if let Some(app) = state.apps.get_mut(&row.app) {
         record_failure(app, &row, task);
         if let Some(rollout) = app.rollout.as_mut().filter(|_| has_failed) {
@@ -269,16 +269,16 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
     }
 }
 
-/// Whether a task ended because of the app, and not of its agent or a stop request.
-fn is_own_failure(row: &InstanceRow, task: &TaskRow, app_version: &AppVersion, now: Timestamp) -> bool {
+/// Whether the app itself caused the end of a task, rather than its agent or a stop request.
+fn is_caused_by_app(row: &InstanceRow, task: &TaskRow, app_version: &AppVersion, now: Timestamp) -> bool {
     let min_ready = app_version.spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
-    let is_own = match task.status.state {
+    let is_app_fault = match task.status.state {
         TaskState::Killed => failures::is_unhealthy_kill(task),
         _ if task.is_stopping() => false,
         TaskState::Finished => task.started_at.is_none_or(|started| now.since(started) < min_ready),
         state => matches!(state, TaskState::Failed | TaskState::Error),
     };
-    is_own && row.goal == Goal::Running
+    is_app_fault && row.goal == Goal::Running
 }
 
 fn record_failure(app: &mut AppRow, row: &InstanceRow, task: &TaskRow) {

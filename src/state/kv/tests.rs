@@ -72,7 +72,7 @@ fn changes_nothing_if_one_operation_fails() {
 }
 
 #[test]
-fn index_of_prefix_never_falls_after_deletions() {
+fn prefix_index_never_decreases_after_deletions() {
     let mut kv = KvStore::default();
     for (index, key) in [(1, "a/b"), (2, "a/c"), (3, "b")] {
         run(&mut kv, index, KvOperation::Set(write(key, "x"))).unwrap();
@@ -115,7 +115,7 @@ fn lock_has_one_holder() {
 }
 
 #[test]
-fn counter_of_lock_never_falls_while_its_key_exists() {
+fn lock_counter_never_decreases_while_key_exists() {
     let mut kv = with_sessions(SessionBehavior::Release);
     let operations = [
         (lock("l", "a", "s1"), 1),

@@ -14,7 +14,7 @@ fn unpacked(state: &ClusterState) -> ClusterState {
     unpacker.end()
 }
 
-/// Numbers of all rows and of those with named fields.
+/// Returns the total number of rows and the number of rows that are encoded with field names.
 fn row_counts(state: &ClusterState) -> (usize, usize) {
     let chunks = pack(state).skip(1).map(|chunk| codec::decode::<Chunk>("chunk", &chunk).unwrap());
     chunks.fold((0, 0), |(all, named), chunk| (all + chunk.rows.len(), named + chunk.other_rows.len()))

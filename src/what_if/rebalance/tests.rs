@@ -64,8 +64,8 @@ fn some_app(at: usize, (kind, a, b): RandomBytes) -> AppBuilder {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Agents join and change their racks. Then every plan improves the score, no app ever has fewer serving
-    /// instances than before, and the plans end.
+    /// Agents join and change their racks. Then every plan improves the score, no app ever has fewer serving instances
+    /// than before, and rebalancing terminates.
     #[test]
     fn rebalances_to_convergence_without_reducing_capacity(
         agents in proptest::collection::vec(any::<RandomBytes>(), 1..4),
@@ -122,13 +122,13 @@ proptest! {
                 }
                 serving
             };
-            let floor = serving(&test_cluster.state);
+            let serving_before = serving(&test_cluster.state);
             carry_out(&mut test_cluster, &plan);
             let mut short = None;
             test_cluster.settle_with(|state| {
                 let now = serving(state);
-                let is_short = |(app, least): &(&AppId, &usize)| now.get(*app).copied().unwrap_or(0) < **least;
-                short = short.take().or(floor.iter().find(is_short).map(|(app, _)| app.clone()));
+                let is_short = |(app, min): &(&AppId, &usize)| now.get(*app).copied().unwrap_or(0) < **min;
+                short = short.take().or(serving_before.iter().find(is_short).map(|(app, _)| app.clone()));
             });
             prop_assert_eq!(short, None);
             for it in &plan.moves {
@@ -262,7 +262,7 @@ fn keeps_preferred_placement_despite_uneven_load() {
     assert_eq!(moves_after(&[(web(3, 0.2), None), other(1.7)]), []);
     let near = web(5, 0.3).near("/other", "hostname", 100);
     assert_eq!(moves_after(&[other(0.4), (near, None)]), []);
-    // An app without preferences and other instances does move.
+    // An app with one instance and no preferences does move.
     let moves = moves_after(&[(web(1, 0.9), Some("a1")), other(0.9)]);
     assert_eq!(moves.len(), 1, "{moves:?}");
 }

@@ -140,11 +140,11 @@ fn excludes_given_agents_and_reports_partial_results() {
 #[test]
 fn checks_agents_with_more_instances_than_one_cycle_places() {
     let mut test_cluster = TestCluster::default();
-    let most = u32::try_from(crate::scheduler::PLACEMENTS_MAX).unwrap();
+    let per_cycle = u32::try_from(crate::scheduler::PLACEMENTS_MAX).unwrap();
     test_cluster.record(vec![an_agent("a1").cpus(1e6).mem(1e9).register()]);
-    test_cluster.deploy(&an_app("/many").instances(most + 200));
+    test_cluster.deploy(&an_app("/many").instances(per_cycle + 200));
     test_cluster.settle();
-    test_cluster.record(vec![an_agent("a2").cpus(f64::from(most + 100) / 10.0).mem(1e9).register()]);
+    test_cluster.record(vec![an_agent("a2").cpus(f64::from(per_cycle + 100) / 10.0).mem(1e9).register()]);
     let found = report(&test_cluster);
     assert_eq!(found.critical[0].pending.values().sum::<usize>(), 100);
 }

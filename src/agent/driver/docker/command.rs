@@ -1,4 +1,4 @@
-//! Runs a command of a client in a container, and signals containers.
+//! Runs `exec` commands in containers, and sends the reload signal to containers.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::agent::driver::{DriverError, TaskHandle};
 use crate::agent::process_identity::ProcessIdentity;
 use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
-/// The engine knows the exit code shortly after the end of the output.
+/// Maximum wait for the exit code, which the engine reports shortly after the output ends.
 const EXIT_CODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the engine to start the process of a command that is to be killed.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ impl CommandControl for Control {
         .boxed()
     }
 
-    /// The engine has no API for this, and may still be starting the command.
+    /// Kills the process directly, since the engine has no API for it. Waits if the command is still starting.
     fn kill(&self) -> BoxFuture<'_, ()> {
         async {
             let until = Instant::now() + START_TIMEOUT;

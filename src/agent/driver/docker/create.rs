@@ -137,7 +137,8 @@ fn mounts(
             Some(mount) => mount.source.clone(),
             None => settings.allow.host_path(&volume.host_path, sandbox)?,
         };
-        // The agent writes to the directory with the files of keys, so a task must not be able to put links there.
+        // Read-only mounts stay read-only. Otherwise a task could put symlinks into the directory where the agent
+        // writes files from the key-value store.
         let read_only = volume.read_only || persistent.is_some_and(|mount| mount.read_only);
         mounts.push(bind(&source, target(&volume.container_path), read_only));
     }

@@ -1,4 +1,4 @@
-//! Waits until containers end, and finds out why.
+//! Waits for containers to exit, and determines the cause.
 
 use std::time::Duration;
 
@@ -18,13 +18,16 @@ impl DockerDriver {
     /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
     pub(super) async fn wait_for_end(&self, handle: &TaskHandle) -> Result<Ended, DriverError> {
         let mut delay = RETRY_DELAY;
-        // During its shutdown, the engine refuses connections before it ends its containers.
+        // During its shutdown, the engine refuses connections before it stops its containers.
         let (mut was_running, mut was_down) = (false, false);
         loop {
             let result = match self.find(handle).await {
                 Ok(found) if has_ended(&found.inspect) => {
                     let ended = self.describe_end(handle, found).await;
-                    if was_down && !ended.exit.out_of_memory && self.engine.ends_containers().await {
+                    if was_down
+                        && !ended.exit.out_of_memory
+                        && self.engine.stops_containers_on_restart().await
+                    {
                         return Err(DriverError::Interrupted("the Docker engine was restarted"));
                     }
                     return Ok(ended);

@@ -144,8 +144,8 @@ impl Engine {
         }
     }
 
-    /// Whether the engine ends its containers when it is restarted. `false` if it does not answer.
-    pub(super) async fn ends_containers(&self) -> bool {
+    /// Whether live restore is disabled. Returns `false` if the engine does not answer.
+    pub(super) async fn stops_containers_on_restart(&self) -> bool {
         let Ok(docker) = self.docker() else { return false };
         let info = within(QUERY_TIMEOUT, docker.info()).await;
         info.is_ok_and(|info| info.live_restore_enabled != Some(true))
@@ -281,7 +281,7 @@ impl Engine {
         within(QUERY_TIMEOUT, self.docker()?.resize_exec(exec, options)).await
     }
 
-    /// Returns the exit code of a command and its process id on the host, as far as they are known.
+    /// Returns the exit code of a command and its process id on the host, each if known.
     pub(super) async fn inspect_command(&self, exec: &str) -> Result<(Option<i32>, Option<i32>), CallError> {
         let found = within(QUERY_TIMEOUT, self.docker()?.inspect_exec(exec)).await?;
         let to_i32 = |number: Option<i64>| number.and_then(|number| i32::try_from(number).ok());

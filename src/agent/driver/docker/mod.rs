@@ -44,7 +44,7 @@ const LABEL_PREFIX: &str = "platformd.";
 const LABEL_AGENT: &str = "platformd.agent";
 const LABEL_TASK: &str = "platformd.task";
 const LABEL_APP: &str = "platformd.app";
-/// Concurrent starts. The engine would only queue more.
+/// Maximum number of concurrent starts per CPU. The engine would only queue additional ones.
 const STARTS_PER_PROCESSOR: usize = 2;
 /// Concurrent pulls.
 const PULLS_MAX: usize = 3;
@@ -275,11 +275,11 @@ impl DockerDriver {
             () = cancellation.cancelled() => {
                 Err(unavailable(format!("the pull of image '{}' was cancelled", container.image), true))
             }
-            result = self.pull_uncancelled(container) => result,
+            result = self.pull_image(container) => result,
         }
     }
 
-    async fn pull_uncancelled(&self, container: &LaunchContainer) -> Result<(), DriverError> {
+    async fn pull_image(&self, container: &LaunchContainer) -> Result<(), DriverError> {
         let image = container.image.as_str();
         let credentials = credentials::for_container(container, &self.settings)
             .map_err(|error| DriverError::Failed(format!("cannot {error}")))?;
@@ -379,8 +379,8 @@ impl DockerDriver {
         Ok(handles)
     }
 
-    /// `None` if the container belongs to another agent. Containers of an agent that has lost its data directory belong to
-    /// the new agent with this directory.
+    /// `None` if the container belongs to another agent. A container with another agent id still belongs to this agent
+    /// if its sandbox is in this agent's data directory: the agent lost its data and got a new id.
     fn own_handle(&self, container: ContainerSummary) -> Option<TaskHandle> {
         let mut labels = container.labels?;
         let task = TaskId::new(labels.remove(LABEL_TASK)?);

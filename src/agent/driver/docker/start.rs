@@ -1,6 +1,7 @@
-//! Starts a created container. First creates links at absolute paths to the files that hold values of keys.
+//! Starts a created container, after adding symlinks for the key-value store's files that have absolute paths.
 //!
-//! A mounted file could not be replaced while the container runs, but one in a mounted directory can.
+//! The symlinks point into a mounted directory, because a bind-mounted file cannot be replaced while the container
+//! runs.
 
 use std::iter;
 

@@ -20,7 +20,7 @@ pub(in crate::api::wire) const AMOUNT_MAX: f64 = 1e12;
 /// Largest value of [`Millionths`].
 pub(in crate::api::wire) const FACTOR_MAX: f64 = 1e9;
 
-/// Fields of responses, which clients may send back. They have no effect.
+/// Read-only fields of responses. Clients may send them back, and they are ignored.
 const READ_ONLY: [&str; 12] = [
     "versionInfo",
     "tasksStaged",
@@ -168,7 +168,7 @@ fn read_constraint(item: &Item, problems: &Problems) -> Option<Constraint> {
         .filter_map(|part| text_at(part.value, &part.path, problems))
         .collect();
     if parts.len() != item.value.as_array().map_or(0, Vec::len) {
-        return None; // A part that is not a string has been reported.
+        return None; // `text_at` has already reported the part that is not a string.
     }
     let (field, operator, operand) = match parts.as_slice() {
         [field, operator] => (field, operator, None),
@@ -211,7 +211,7 @@ pub(in crate::api::wire) fn read_kill_selection(fields: &mut Fields) -> Option<K
 
 fn read_upgrade(fields: &mut Fields) -> Option<UpgradeStrategy> {
     let mut inner = fields.object("upgradeStrategy")?;
-    // Marathon requires both fractions. An object that Marathon's clients would not send may omit them.
+    // Marathon requires both fractions. They are optional if the object has a field that only platformd supports.
     let has_options = OPTION_FIELDS.into_iter().any(|name| inner.value(name).is_some());
     let default = UpgradeStrategy::default();
     let mut fraction = |name: &'static str, fallback: Millionths| {
@@ -239,7 +239,7 @@ const OPTION_FIELDS: [&str; 7] = [
     "onKeyChange",
 ];
 
-/// The fields that Marathon does not have.
+/// Reads the rollout options, which Marathon does not have.
 pub(in crate::api::wire) fn read_options(fields: &mut Fields) -> RolloutOptions {
     let canary = fields.object("canary").and_then(|mut inner| {
         let share = inner.integer("share", 1, 99);

@@ -16,7 +16,7 @@ use crate::domain::{
 /// The app as `versions/{version}` returns it. Other responses add fields.
 pub fn app_json(id: &AppId, app: &AppVersion) -> Map<String, Value> {
     let mut map = definition_json(id, &app.spec);
-    // Every change updates at least one of the two.
+    // Every change updates at least one of these two versions, so the later one is the version of the app.
     let version = app.last_scaling.max(app.last_config_change);
     map.insert("version".to_owned(), json!(version.to_string()));
     map.insert(

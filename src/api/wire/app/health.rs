@@ -36,27 +36,27 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
             HealthProtocol::ALL.into_iter().find(|protocol| protocol.as_str().eq_ignore_ascii_case(text))
         })
         .unwrap_or(HealthProtocol::Http);
-    let fixed = port(&mut inner, "port");
+    let fixed_port = port(&mut inner, "port");
     let index = inner.integer("portIndex", 0, INT_MAX);
     // Marathon omits the default index in some cases. Always adding it keeps a definition unchanged when a
     // client sends it back.
-    let needs_index = protocol != HealthProtocol::Command && fixed.is_none();
+    let needs_index = protocol != HealthProtocol::Command && fixed_port.is_none();
     let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
     let check = HealthCheck {
         path: inner.text("path"),
         port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
-        port: fixed,
+        port: fixed_port,
         command: read_command(&mut inner),
         ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
         ipv6: read_ipv6(&mut inner),
-        ..read_times(&mut inner, protocol)
+        ..read_timing(&mut inner, protocol)
     };
     inner.finish();
     Some(check)
 }
 
-/// A check without a port or command.
-pub(in crate::api::wire) fn read_times(fields: &mut Fields, protocol: HealthProtocol) -> HealthCheck {
+/// Reads the timing fields and the failure threshold. The returned check has no path, port or command.
+pub(in crate::api::wire) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> HealthCheck {
     HealthCheck {
         protocol,
         path: None,
@@ -95,7 +95,7 @@ fn supports_ignore_http_1xx(protocol: HealthProtocol) -> bool {
     matches!(protocol, HealthProtocol::Http | HealthProtocol::Https)
 }
 
-pub(in crate::api::wire) fn write_times(check: &HealthCheck) -> Map<String, Value> {
+pub(in crate::api::wire) fn write_timing(check: &HealthCheck) -> Map<String, Value> {
     into_map(json!({
         "gracePeriodSeconds": check.grace_period.as_secs(),
         "intervalSeconds": check.interval.as_secs(),
@@ -106,7 +106,7 @@ pub(in crate::api::wire) fn write_times(check: &HealthCheck) -> Map<String, Valu
 }
 
 pub(in crate::api::wire) fn write(check: &HealthCheck) -> Value {
-    let mut map = write_times(check);
+    let mut map = write_timing(check);
     map.insert("protocol".to_owned(), json!(check.protocol.as_str()));
     map.insert("ipProtocol".to_owned(), json!(if check.ipv6 { "IPv6" } else { "IPv4" }));
     if let Some(path) = &check.path {

@@ -48,7 +48,7 @@ pub(in crate::api::wire) fn read_artifact(item: &Item, fields: &Fields) -> Optio
     Some(artifact)
 }
 
-/// Variables with their values, the names of their secrets, or keys of the key/value store.
+/// Reads environment variables. Each has a literal value, or refers to a secret or to a key of the key/value store.
 pub(in crate::api::wire) fn read_env(fields: &mut Fields, field: &'static str, spec: &mut RunSpec) {
     let Some(value) = fields.value(field) else { return };
     let Some(map) = value.as_object() else { return fields.json_error(field, "error.expected.jsobject") };
@@ -79,7 +79,7 @@ pub(in crate::api::wire) fn read_secrets(fields: &mut Fields) -> BTreeMap<String
         let source = inner.text("source");
         let source = inner.required("source", source);
         inner.finish();
-        // Marathon's examples start with a slash.
+        // In Marathon's examples, `source` starts with a slash.
         Some((name.clone(), source?.trim_start_matches('/').to_owned()))
     };
     map.iter().filter_map(read).collect()

@@ -150,9 +150,9 @@ fn read_definitions(fields: &mut Fields, has_ip_address: bool) -> Option<Vec<Por
         items.iter().filter_map(|item| read_definition(item, fields.problems())).collect::<Vec<_>>()
     });
     let ports = read_ports(fields);
-    let is_filled = definitions.as_ref().is_some_and(|list: &Vec<_>| !list.is_empty())
+    let has_ports = definitions.as_ref().is_some_and(|list: &Vec<_>| !list.is_empty())
         || ports.as_ref().is_some_and(|ports| !ports.is_empty());
-    if has_ip_address && is_filled {
+    if has_ip_address && has_ports {
         fields.problems().violation(fields.path(), "cannot specify both an IP address and port");
     }
     let Some(definitions) = definitions else { return ports.map(|ports| definitions_of(&ports)) };

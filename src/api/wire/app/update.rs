@@ -122,7 +122,7 @@ fn replace_process(body: &Map<String, Value>, current: &mut Map<String, Value>) 
     }
 }
 
-/// Responses have `uris` beside `fetch`, so a client that changes `fetch` may send the current `uris` back.
+/// Responses contain both `uris` and `fetch`, so a client that changes `fetch` may send the current `uris` back.
 fn replace_artifacts(body: &mut Map<String, Value>, current: &mut Map<String, Value>, spec: &RunSpec) {
     let Some(uris) = body.get("uris") else { return };
     let is_unchanged = *uris == spec.fetch.iter().map(|artifact| artifact.uri.as_str()).collect::<Value>();
@@ -136,15 +136,15 @@ fn replace_artifacts(body: &mut Map<String, Value>, current: &mut Map<String, Va
 /// Older clients send `ports` in addition to or instead of `portDefinitions`. The field that differs from the
 /// current ports is the one that the client changed.
 fn replace_ports(body: &mut Map<String, Value>, current: &mut Map<String, Value>, spec: &RunSpec) {
-    let now: Vec<u64> = spec.service_ports().into_iter().map(u64::from).collect();
+    let current_ports: Vec<u64> = spec.service_ports().into_iter().map(u64::from).collect();
     let Some(ports) = body.get("ports").and_then(network::port_numbers) else { return };
     let defined = body.get("portDefinitions").and_then(network::port_numbers);
-    let ports_changed = ports != now;
+    let ports_changed = ports != current_ports;
     match defined {
         None if ports_changed => {
             current.remove("portDefinitions");
         }
-        Some(defined) if ports_changed && defined == now => {
+        Some(defined) if ports_changed && defined == current_ports => {
             body.remove("portDefinitions");
             current.remove("portDefinitions");
         }

@@ -1,4 +1,4 @@
-//! Decodes and encodes volumes, and how apps with persistent volumes behave.
+//! Decodes and encodes volumes, and the `residency` settings of apps with persistent volumes.
 
 use serde_json::{Value, json};
 

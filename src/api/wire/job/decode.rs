@@ -19,8 +19,8 @@ const STARTING_DEADLINE_DEFAULT: u32 = 900;
 const DEPENDENCIES_MAX: usize = 1024;
 const ID_EXPECTED: &str = "expected lower case letters, digits and inner hyphens, in parts joined by dots";
 
-/// What a code of [`super::super::reader`] means.
-const MEANINGS: [(&str, &str); 11] = [
+/// Readable messages for the error codes of [`super::super::reader`].
+const ERROR_MESSAGES: [(&str, &str); 11] = [
     ("error.path.missing", "is missing"),
     ("error.expected.jsstring", "expected a string"),
     ("error.expected.jsnumber", "expected a number"),
@@ -47,19 +47,22 @@ pub fn decode_job(body: &Value, now: Timestamp) -> Result<DecodedJob, AppError> 
     problems.into_result(read).map(|(job, _)| job).map_err(not_valid)
 }
 
+/// `id` overrides the id in the body.
+///
 /// # Errors
-/// All problems of the document. `id` overrides the id in the body.
+/// All problems of the document.
 pub fn decode_schedule(body: &Value, id: Option<&str>, now: Timestamp) -> Result<Arc<Schedule>, AppError> {
     let problems = Problems::default();
     let read = read_schedule(body, "", id, now, &problems);
     problems.into_result(read).map(|(schedule, _)| Arc::new(schedule)).map_err(not_valid)
 }
 
-/// Metronome has one message for all invalid documents.
+/// Converts any error to `NotValid` and replaces error codes with text. Metronome has one top-level message for all
+/// invalid documents.
 fn not_valid(error: AppError) -> AppError {
     let (AppError::InvalidJson(violations) | AppError::NotValid(violations)) = error;
     let explain = |violation: Violation| {
-        let meaning = MEANINGS.iter().find(|(code, _)| *code == violation.message);
+        let meaning = ERROR_MESSAGES.iter().find(|(code, _)| *code == violation.message);
         let message = meaning.map_or(violation.message.clone(), |(_, meaning)| (*meaning).to_owned());
         Violation { message, ..violation }
     };

@@ -10,10 +10,10 @@ use crate::scheduler::{IneligibleAgents, explain};
 use crate::service::StartedRun;
 use crate::state::{ClusterState, EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask};
 
-/// Waiting runs whose reason is explained in one response. Each explanation takes a pass over all agents.
+/// Maximum number of waiting runs explained in one response. Each explanation takes a pass over all agents.
 const EXPLAINED_MAX: usize = 20;
 
-/// Runs that have not ended, in one response of [`run_list_json`].
+/// Maximum number of active runs in one response of [`run_list_json`].
 const ACTIVE_LISTED_MAX: usize = 1_000;
 
 /// Optional parts of a job.
@@ -49,7 +49,7 @@ fn time(at: Timestamp) -> String {
     at.to_string().replace('Z', "+0000")
 }
 
-/// `in_list`: clients show a job as running if it has `activeRuns`, so lists omit the field for idle jobs.
+/// With `in_list`, omits `activeRuns` for an idle job, because clients show any job with that field as running.
 pub fn job_json(state: &ClusterState, row: &JobRow, embeds: Embeds, in_list: bool, now: Timestamp) -> Value {
     let mut map: Map<String, Value> = serde_json::from_str(&row.definition.document).unwrap_or_default();
     map.insert("id".to_owned(), json!(row.id.as_str()));
@@ -112,7 +112,7 @@ pub fn run_json(state: &ClusterState, run: &RunRow) -> Value {
     run_fields((&run.id, &run.job, run.created_at), status, None, &tasks)
 }
 
-/// The answer to a request that starts a run.
+/// The response to a request that starts a run.
 pub fn started_run_json(run: &StartedRun) -> Value {
     run_fields((&run.id, &run.job, run.created_at), "INITIAL", None, &[])
 }

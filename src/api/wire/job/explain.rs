@@ -1,4 +1,4 @@
-//! Why runs of a job wait, or why there are none.
+//! Explains why runs of a job are waiting, and when its next run starts.
 
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ pub fn job_explanation_json(
     })
 }
 
-/// When or why the next run starts.
+/// Describes when, or on which condition, the next run starts.
 fn next_start(state: &ClusterState, job: &JobRow, explain_context: &ExplainContext<'_>) -> String {
     if let Some(schedule) = job.schedules.first().map(|row| &row.schedule) {
         return match schedule.next_after(explain_context.now).filter(|_| schedule.enabled) {

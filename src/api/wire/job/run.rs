@@ -1,4 +1,4 @@
-//! Decodes what a job runs, by way of an app definition: both have the same features.
+//! Decodes the `run` field of a job by converting it to an app definition, since both have the same features.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(super) struct Run {
     pub(super) restart: RestartPolicy,
 }
 
-/// `run` as the client will see it, and the same as an app.
+/// Two forms of the same settings: `run` as responses contain it, and the equivalent app definition.
 #[derive(Default)]
 struct Documents {
     run: Map<String, Value>,

@@ -139,7 +139,7 @@ fn read_resources(fields: &mut Fields, spec: &mut RunSpec) {
 
 type Endpoints = (Vec<PortMapping>, BTreeMap<String, Vec<String>>);
 
-/// The ports, and the protocols as they were given.
+/// Returns the port mappings, and the protocols of each endpoint as the client wrote them.
 fn read_endpoints(fields: &mut Fields, networks: &[Network]) -> Endpoints {
     let (mut ports, mut protocols) = (Vec::new(), BTreeMap::new());
     for item in fields.list("endpoints").unwrap_or_default() {
@@ -208,16 +208,16 @@ fn read_health_check(fields: &mut Fields, container: &ContainerSpec) -> Option<H
                 "HTTPS" => Some(true),
                 _ => None,
             });
-            let port_index = read_endpoint_name(&mut http, container);
+            let port_index = read_endpoint_index(&mut http, container);
             http.finish();
             let is_https = is_https.unwrap_or_default();
             let protocol = if is_https { HealthProtocol::MesosHttps } else { HealthProtocol::MesosHttp };
-            HealthCheck { path, port_index, ..health::read_times(&mut inner, protocol) }
+            HealthCheck { path, port_index, ..health::read_timing(&mut inner, protocol) }
         }
         (None, Some(mut tcp), None) => {
-            let port_index = read_endpoint_name(&mut tcp, container);
+            let port_index = read_endpoint_index(&mut tcp, container);
             tcp.finish();
-            HealthCheck { port_index, ..health::read_times(&mut inner, HealthProtocol::MesosTcp) }
+            HealthCheck { port_index, ..health::read_timing(&mut inner, HealthProtocol::MesosTcp) }
         }
         (None, None, Some(mut exec)) => {
             let command = match read_command(&mut exec) {
@@ -229,7 +229,7 @@ fn read_health_check(fields: &mut Fields, container: &ContainerSpec) -> Option<H
                 None => None,
             };
             exec.finish();
-            HealthCheck { command, ..health::read_times(&mut inner, HealthProtocol::Command) }
+            HealthCheck { command, ..health::read_timing(&mut inner, HealthProtocol::Command) }
         }
         _ => {
             inner.problems().violation(inner.path(), "must have exactly one of http, tcp and exec");
@@ -241,7 +241,7 @@ fn read_health_check(fields: &mut Fields, container: &ContainerSpec) -> Option<H
 }
 
 /// The position of an endpoint in the host ports of its container.
-fn read_endpoint_name(check: &mut Fields, container: &ContainerSpec) -> Option<u32> {
+fn read_endpoint_index(check: &mut Fields, container: &ContainerSpec) -> Option<u32> {
     let name = check.non_empty_text("endpoint");
     let name = check.required("endpoint", name)?;
     let position = container.host_port_names().iter().position(|known| *known == name);

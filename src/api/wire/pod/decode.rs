@@ -17,7 +17,7 @@ use crate::domain::{
     RunSpec, Scalar, UpgradeStrategy,
 };
 
-/// What Marathon adds to each pod for its executor, and to each response: CPUs, memory and disk.
+/// CPUs, memory and disk that Marathon adds to each pod for its executor by default, and includes in each response.
 const EXECUTOR_RESOURCES: [f64; 3] = [0.1, 32.0, 10.0];
 
 /// Decodes a definition. `domain::validate` checks the rules for its values.

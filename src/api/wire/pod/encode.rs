@@ -12,7 +12,7 @@ use crate::domain::{
     RunSpec, Scalar, VolumeMount,
 };
 
-/// A recorded pod.
+/// The definition of a pod with its version.
 pub fn pod_json(pod: &AppVersion) -> Value {
     let mut map = definition_json(pod.app.as_str(), &pod.spec);
     let version = pod.last_scaling.max(pod.last_config_change);
@@ -60,7 +60,7 @@ fn put(map: &mut Map<String, Value>, name: &str, value: Option<Value>) {
 }
 
 /// Omits an empty list or object.
-fn put_filled(map: &mut Map<String, Value>, name: &str, value: Value) {
+fn put_non_empty(map: &mut Map<String, Value>, name: &str, value: Value) {
     let is_empty =
         value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
     put(map, name, (!is_empty).then_some(value));
@@ -124,11 +124,11 @@ fn container(container: &ContainerSpec) -> Value {
     let grace = spec.kill_grace.map(|grace| json!({ "killGracePeriodSeconds": seconds(grace) }));
     put(&mut map, "lifecycle", grace);
     put(&mut map, "tty", spec.tty.then_some(Value::Bool(true)));
-    put_filled(&mut map, "endpoints", endpoints(container));
-    put_filled(&mut map, "environment", inputs::write_env(spec));
-    put_filled(&mut map, "labels", json!(spec.labels));
-    put_filled(&mut map, "volumeMounts", container.mounts.iter().map(mount).collect());
-    put_filled(&mut map, "artifacts", spec.fetch.iter().map(inputs::write_artifact).collect());
+    put_non_empty(&mut map, "endpoints", endpoints(container));
+    put_non_empty(&mut map, "environment", inputs::write_env(spec));
+    put_non_empty(&mut map, "labels", json!(spec.labels));
+    put_non_empty(&mut map, "volumeMounts", container.mounts.iter().map(mount).collect());
+    put_non_empty(&mut map, "artifacts", spec.fetch.iter().map(inputs::write_artifact).collect());
     Value::Object(map)
 }
 
@@ -145,7 +145,7 @@ fn endpoints(container: &ContainerSpec) -> Value {
     let mapped = spec.container.iter().flat_map(|container| &container.port_mappings).map(|port| {
         let mut map = into_map(json!({ "name": port.name, "containerPort": port.container_port }));
         put(&mut map, "hostPort", port.host_port.map(|port| json!(port)));
-        put_filled(&mut map, "networkNames", json!(port.network_names));
+        put_non_empty(&mut map, "networkNames", json!(port.network_names));
         (port.name.as_ref(), map, &port.labels)
     });
     let ports = on_host.chain(mapped);
@@ -153,14 +153,14 @@ fn endpoints(container: &ContainerSpec) -> Value {
         .map(|(name, mut map, labels)| {
             let protocols = name.and_then(|name| container.protocols.get(name));
             put(&mut map, "protocol", protocols.map(|protocols| json!(protocols)));
-            put_filled(&mut map, "labels", json!(labels));
+            put_non_empty(&mut map, "labels", json!(labels));
             Value::Object(map)
         })
         .collect()
 }
 
 fn health_check(check: &HealthCheck, container: &ContainerSpec) -> Value {
-    let mut map = health::write_times(check);
+    let mut map = health::write_timing(check);
     let names = container.host_port_names();
     let index = check.port_index.and_then(|index| usize::try_from(index).ok());
     let endpoint = index.and_then(|index| names.get(index).copied()).unwrap_or_default();

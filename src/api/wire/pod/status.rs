@@ -67,22 +67,22 @@ fn since(task: &TaskRow) -> Timestamp {
 
 fn instance(state: &ClusterState, row: &InstanceRow, task: &TaskRow, spec: &RunSpec) -> Value {
     let ((status, message), since) = (instance_status(row, task, spec), since(task).to_string());
-    let (mut ports, mut checks_before) = (task.ports.as_slice(), 0);
+    let (mut ports, mut check_index) = (task.ports.as_slice(), 0);
     let pod = spec.pod.as_ref();
     let containers = pod.into_iter().flat_map(|pod| &pod.containers).map(|container| {
         let names = container.host_port_names();
-        let (own, others) = ports.split_at_checked(names.len()).unwrap_or((&[], &[]));
-        ports = others;
+        let (container_ports, remaining_ports) = ports.split_at_checked(names.len()).unwrap_or((&[], &[]));
+        ports = remaining_ports;
         let has_check = !container.spec.health_checks.is_empty();
         let healthy = has_check.then(|| {
-            let result = task.status.health.iter().find(|result| result.check == checks_before);
-            checks_before += 1;
+            let result = task.status.health.iter().find(|result| result.check == check_index);
+            check_index += 1;
             result.map(|result| result.alive)
         });
-        let checked = container.spec.health_checks.first().and_then(|check| check.port_index);
-        let endpoints = names.iter().zip(own).enumerate().map(|(at, (name, port))| {
+        let checked_port_index = container.spec.health_checks.first().and_then(|check| check.port_index);
+        let endpoints = names.iter().zip(container_ports).enumerate().map(|(at, (name, port))| {
             let mut endpoint = into_map(json!({ "name": name, "allocatedHostPort": port }));
-            let is_checked = checked.is_some_and(|checked| usize::try_from(checked) == Ok(at));
+            let is_checked = checked_port_index.is_some_and(|index| usize::try_from(index) == Ok(at));
             if let Some(healthy) = healthy.flatten().filter(|_| is_checked) {
                 endpoint.insert("healthy".to_owned(), json!(healthy));
             }

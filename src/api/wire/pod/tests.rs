@@ -33,7 +33,7 @@ const PODS: [(&str, &[&str]); 8] = [
     ("ports-pod", &[]),
     ("private-docker-pod", &[]),
     ("simple-pod", &[]),
-    // Upper case letters, which Marathon refuses, too.
+    // The container names have upper case letters, which Marathon also rejects.
     ("test-pod", &["/containers(0)/name", "/containers(1)/name"]),
 ];
 

@@ -13,19 +13,24 @@ fn ignores_unchanged_agent_registration() {
 #[test]
 fn tracks_index_of_last_agent_change() {
     let mut test_cluster = TestCluster::with_agents(1);
-    let known = |test_cluster: &TestCluster, index| test_cluster.state.agents_unchanged_since(index);
+    let is_unchanged_since =
+        |test_cluster: &TestCluster, index| test_cluster.state.agents_unchanged_since(index);
     let joined = test_cluster.state.index;
     test_cluster.record(vec![
         an_agent("a1").register(),
         Command::CollectGarbage { requests_before: Timestamp::default() },
     ]);
-    assert!(test_cluster.state.index > joined && known(&test_cluster, joined), "unchanged");
+    assert!(test_cluster.state.index > joined && is_unchanged_since(&test_cluster, joined), "unchanged");
     let before = test_cluster.state.index;
     test_cluster.record(vec![an_agent("a1").run(2).register()]);
-    assert!(!known(&test_cluster, before) && known(&test_cluster, test_cluster.state.index), "another run");
+    assert!(
+        !is_unchanged_since(&test_cluster, before)
+            && is_unchanged_since(&test_cluster, test_cluster.state.index),
+        "another run"
+    );
     let before = test_cluster.state.index;
     test_cluster.record(vec![an_agent("a2").register()]);
-    assert!(!known(&test_cluster, before), "another agent");
+    assert!(!is_unchanged_since(&test_cluster, before), "another agent");
 }
 
 #[test]

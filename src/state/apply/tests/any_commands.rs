@@ -52,14 +52,14 @@ fn put_job(state: &ClusterState, a: u8, b: u8, c: u8) -> Command {
     Command::PutJob(Box::new(PutJob { job, expected, content: (!c.is_multiple_of(8)).then_some(content) }))
 }
 
-/// A command that may or may not fit the state.
+/// A random command, which `apply` may accept or refuse.
 fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command> {
     let agent = AgentId::new(pick(&AGENTS, a)?);
     let app = an_app(pick(&APPS, a)?).instances(u32::from(b % 4)).cmd(&format!("{}", c % 3)).any_ports(1);
     let app = if a % 2 == 1 { app.role("team") } else { app };
     let app = if a % 4 == 3 { app.volume(5.0) } else { app };
     let rows: Vec<&InstanceRow> = state.instances.values().map(|row| &**row).collect();
-    let some: Vec<InstanceId> =
+    let picked_ids: Vec<InstanceId> =
         [a, b].into_iter().filter_map(|at| Some(pick(&rows, at)?.id.clone())).collect();
     let tasks: Vec<TaskId> = rows.iter().filter_map(|row| Some(row.task.as_ref()?.id.clone())).collect();
     let deployments: Vec<DeploymentId> = state.deployments.iter().map(|(id, _)| id.clone()).collect();
@@ -102,7 +102,7 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             let version = state.apps.get(&app.id())?.version;
             Command::SetInstances { app: app.id(), version, instances: u32::from(b % 4) }
         }
-        10 => Command::SetGoal { instances: some, goal: Goal::Decommissioned, reason: String::new() },
+        10 => Command::SetGoal { instances: picked_ids, goal: Goal::Decommissioned, reason: String::new() },
         11 => Command::StopTasks { tasks: pick(&tasks, a).into_iter().collect(), reason: String::new() },
         12 | 13 => {
             let placements = run_cycle(&SchedulingView::of(state, Default::default()), state.now).placements;
@@ -120,7 +120,7 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             } else {
                 crate::domain::Reserved::new()
             };
-            let instance = pick(&some, 0)?;
+            let instance = pick(&picked_ids, 0)?;
             let attempt = u32::from(c % 3);
             Command::LaunchTasks {
                 placements: vec![Placement {
@@ -143,16 +143,16 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             Command::RecordStatuses { agent, statuses: vec![(pick(&tasks, a)?, status)] }
         }
         20 => Command::RelocateInstances {
-            instances: some.into_iter().map(|id| (id, "test".to_owned())).collect(),
+            instances: picked_ids.into_iter().map(|id| (id, "test".to_owned())).collect(),
         },
-        21 => Command::CancelRelocation { instances: some },
+        21 => Command::CancelRelocation { instances: picked_ids },
         22 => Command::DrainAgent { agent, deadline: (b % 2 == 0).then_some(state.now) },
         23 if c % 4 == 0 => Command::RemoveAgent { agent },
         23 => Command::ActivateAgent { agent },
         24 => Command::Decommission {
             app: app.id(),
             version: state.apps.get(&app.id()).map(|row| row.version),
-            instances: some,
+            instances: picked_ids,
             keep_serving: (b % 4 != 0).then_some(u32::from(c % 3)),
             reason: String::new(),
         },
@@ -161,7 +161,7 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             let tasks = draining.filter_map(|task| Some((task.id.clone(), task.drain.as_ref()?.index)));
             Command::StopDrained { tasks: tasks.take(usize::from(b % 3)).collect() }
         }
-        26 => Command::ReturnToService { instances: some },
+        26 => Command::ReturnToService { instances: picked_ids },
         27 => put_job(state, a, b, c),
         28 | 29 => {
             let job = job_id(a);
@@ -181,20 +181,20 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             Command::StopRun { run: pick(&runs, a)?, reason: String::new(), unless_started: b % 2 == 0 }
         }
         31 => {
-            let row = state.instances.get(&pick(&some, 0)?)?;
+            let row = state.instances.get(&pick(&picked_ids, 0)?)?;
             let replacement = InstanceId::new_id(&row.app, uuid::Uuid::from_u128(u128::from(c)));
             Command::ReplaceLostRunTask { instance: row.id.clone(), replacement }
         }
         32 if b % 2 == 0 => Command::PauseUpgrade { deployment: pick(&deployments, a)? },
         32 => Command::ResumeUpgrade { deployment: pick(&deployments, a)? },
         33 => {
-            let row = state.instances.get(&pick(&some, 0)?)?;
+            let row = state.instances.get(&pick(&picked_ids, 0)?)?;
             let replacement = InstanceId::new_id(&row.app, uuid::Uuid::from_u128(u128::from(c)));
             Command::ReplaceLost { instances: vec![(row.id.clone(), replacement)] }
         }
-        17 => Command::MarkInactive { instances: some },
-        18 => Command::Expunge { instances: some },
-        _ if c % 2 == 0 => Command::RestoreInstances { instances: some },
+        17 => Command::MarkInactive { instances: picked_ids },
+        18 => Command::Expunge { instances: picked_ids },
+        _ if c % 2 == 0 => Command::RestoreInstances { instances: picked_ids },
         _ => Command::CollectGarbage { requests_before: state.now },
     })
 }

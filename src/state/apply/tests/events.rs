@@ -41,7 +41,7 @@ fn reports_kind_of_app_change_and_user() {
 }
 
 #[test]
-fn reports_life_of_instance_in_order() {
+fn reports_instance_lifecycle_in_order() {
     let mut test_cluster = TestCluster::with_agents(1);
     test_cluster.put(&an_app("/web").any_ports(1));
     let from = EventId::end_of(test_cluster.state.index);
@@ -90,7 +90,7 @@ fn reports_unreachable_and_returned_instances() {
 }
 
 #[test]
-fn keeps_bounded_history_and_more_of_notable_events() {
+fn limits_notable_and_routine_events_separately() {
     let (mut test_cluster, id) = running(&an_app("/web"));
     test_cluster.report_state(&id, TaskState::Failed);
     let (mut history, index) = (test_cluster.state.history.clone(), test_cluster.state.index);

@@ -1,4 +1,4 @@
-//! What is kept about failed tasks.
+//! Tests of the records that the state keeps of failed tasks.
 
 use super::*;
 use crate::domain::{Evidence, Exit};

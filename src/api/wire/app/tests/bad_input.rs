@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Checks all violations in a valid app with these additional fields.
+/// Adds `fields` to a valid app, and checks that this causes exactly the `expected` violations.
 #[track_caller]
 fn check(fields: Value, class: fn(Vec<Violation>) -> AppError, expected: &[(&str, &str)]) {
     let mut body = json!({"id": "/web", "cmd": "sleep 100"});
@@ -302,7 +302,7 @@ fn validates_volumes_like_marathon() {
 }
 
 #[test]
-fn upgrade_strategy_with_own_fields_gets_default_capacities() {
+fn upgrade_strategy_with_rollout_options_gets_default_capacities() {
     let mut body = json!({"id": "/db", "cmd": "x", "upgradeStrategy": {"onKeyChange": "signal"}});
     let shown = |body: &Value| get_json(&accept(body).unwrap())["upgradeStrategy"].clone();
     assert_eq!(

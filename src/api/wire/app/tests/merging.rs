@@ -163,7 +163,7 @@ fn keeps_artifacts_secrets_and_limits_unless_replaced() {
 }
 
 #[test]
-fn replaces_fetch_beside_unchanged_uris() {
+fn replaces_fetch_when_uris_are_unchanged() {
     check(
         json!({"cmd": "a", "fetch": [{"uri": "http://a/1"}]}),
         json!({"fetch": [{"uri": "http://a/2"}], "uris": ["http://a/1"]}),

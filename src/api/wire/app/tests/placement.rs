@@ -7,7 +7,7 @@ fn app_with(placement: Value) -> Value {
     json!({"id": "/shop/web", "cmd": "sleep 100", "placement": placement})
 }
 
-/// `placement` as a response contains it.
+/// Checks that a response contains `placement` as `expected`, and that it decodes to the same spec.
 #[track_caller]
 fn check(placement: Value, expected: Value) {
     let spec = accept(&app_with(placement)).unwrap();
