@@ -16,7 +16,7 @@
 
 mod beside_docker;
 #[path = "../../tests/it/cluster/harness.rs"]
-#[allow(dead_code, reason = "shared with tests")]
+#[allow(dead_code, unused_imports, reason = "shared with tests")]
 mod harness;
 mod load;
 mod scenarios;
