@@ -51,7 +51,7 @@ pub(super) fn launch(
         resources: Resources::default(),
         limits: spec.limits,
         ports: bindings(spec, ports),
-        health_checks: checks(spec, ports),
+        health_checks: checks(spec, ports, state.app_version_of(row)?.spec.pod.is_some()),
         readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace.unwrap_or(KILL_GRACE_DEFAULT),
         min_ready: spec.upgrade.options.min_ready.unwrap_or(MIN_READY),
@@ -151,10 +151,18 @@ fn bindings(spec: &RunSpec, ports: &[u16]) -> Vec<PortBinding> {
         .collect()
 }
 
-fn checks(spec: &RunSpec, ports: &[u16]) -> Vec<LaunchCheck> {
+/// The port index of a check counts host ports in a pod, and all port mappings in an app.
+fn checks(spec: &RunSpec, ports: &[u16], is_pod: bool) -> Vec<LaunchCheck> {
+    let mut host_ports = ports.iter().copied();
+    let ports: Vec<Option<u16>> = if is_pod || spec.is_host_network() {
+        host_ports.map(Some).collect()
+    } else {
+        let mappings = spec.container.iter().flat_map(|container| &container.port_mappings);
+        mappings.map(|mapping| mapping.host_port.and_then(|_| host_ports.next())).collect()
+    };
     let numbered = (0u32..).zip(&spec.health_checks);
     numbered
-        .map(|(index, check)| LaunchCheck { index, check: check.clone(), host_port: port_of(check, ports) })
+        .map(|(index, check)| LaunchCheck { index, check: check.clone(), host_port: port_of(check, &ports) })
         .collect()
 }
 
@@ -164,10 +172,34 @@ fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck
     Some(LaunchReadinessCheck { check: check.clone(), host_port })
 }
 
-fn port_of(check: &HealthCheck, ports: &[u16]) -> Option<u16> {
+fn port_of(check: &HealthCheck, ports: &[Option<u16>]) -> Option<u16> {
     if check.protocol == HealthProtocol::Command {
         return None;
     }
-    let by_index = || ports.get(usize::try_from(check.port_index.unwrap_or(0)).ok()?).copied();
+    let by_index = || ports.get(usize::try_from(check.port_index.unwrap_or(0)).ok()?).copied()?;
     check.port.or_else(by_index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::PortMapping;
+    use crate::testkit::an_app;
+
+    #[test]
+    fn port_index_of_health_check_counts_unpublished_ports() {
+        let mapping = |host_port| PortMapping { host_port, ..PortMapping::default() };
+        let container =
+            Container { port_mappings: vec![mapping(None), mapping(Some(0))], ..Container::default() };
+        let mut spec = RunSpec {
+            networks: vec![Network::Bridge],
+            container: Some(container),
+            ..an_app("/web").health_check().spec()
+        };
+        for (index, expected) in [(0, None), (1, Some(31_000))] {
+            spec.health_checks[0].protocol = HealthProtocol::Http;
+            spec.health_checks[0].port_index = Some(index);
+            assert_eq!(checks(&spec, &[31_000], false)[0].host_port, expected);
+        }
+    }
 }

@@ -27,6 +27,7 @@ impl AgentInfo {
         let names = [
             ("id", self.id.as_str()),
             ("hostname", &self.hostname),
+            ("IP address", self.ip_address.as_deref().unwrap_or_default()),
             ("HTTP address", &self.http),
             ("boot id", &self.incarnation.boot_id),
             ("data directory id", &self.incarnation.data_dir_id),

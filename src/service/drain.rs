@@ -132,7 +132,11 @@ impl ClusterService {
             Command::RemoveAgent { agent },
         ];
         let applied = self.propose(lost.into_iter().chain(removal).collect()).await?;
-        match applied.refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::AgentReturned(_))) {
+        match applied
+            .refusals
+            .iter()
+            .any(|(_, refusal)| matches!(refusal, Refusal::AgentReturned(_) | Refusal::AgentInUse(..)))
+        {
             true => Err(in_service_error()),
             false => Ok(()),
         }

@@ -198,6 +198,7 @@ impl KvStore {
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
             && self.sessions.is_empty()
+            && self.sessions_changed_at == 0
             && self.lock_delays.is_empty()
             && self.deletions.is_empty()
             && self.files.is_empty()

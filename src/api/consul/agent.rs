@@ -138,7 +138,7 @@ pub(super) async fn service_health(
     query: Query,
 ) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
-    Ok(health_response(&query, records::service(&name.to_ascii_lowercase(), &catalog, &view)))
+    Ok(health_response(&query, records::service(&name.to_ascii_lowercase(), &catalog, &view), Value::Array))
 }
 
 /// `GET /v1/agent/health/service/id/ID`: as [`service_health`] for one instance.
@@ -148,10 +148,11 @@ pub(super) async fn instance_health(
     query: Query,
 ) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
-    Ok(health_response(&query, find_instance(&id, &catalog, &view).into_iter().collect()))
+    let records = find_instance(&id, &catalog, &view).into_iter().collect();
+    Ok(health_response(&query, records, |mut instances| instances.pop().unwrap_or_default()))
 }
 
-fn health_response(query: &Query, records: Vec<ServiceRecord>) -> Response {
+fn health_response(query: &Query, records: Vec<ServiceRecord>, to_body: fn(Vec<Value>) -> Value) -> Response {
     let state = |record: &ServiceRecord| {
         if record.node.status().is_passing() { record.status } else { EndpointStatus::Critical }
     };
@@ -174,7 +175,7 @@ fn health_response(query: &Query, records: Vec<ServiceRecord>) -> Response {
             "Checks": [record.check_json()],
         })
     };
-    (code, json_response(query, &records.iter().map(instance).collect::<Vec<_>>())).into_response()
+    (code, json_response(query, &to_body(records.iter().map(instance).collect()))).into_response()
 }
 
 fn find_instance(id: &str, catalog: &Catalog, state: &ClusterState) -> Option<ServiceRecord> {

@@ -103,6 +103,14 @@ fn unlock(key: &str, value: &str, session: &str) -> KvOperation {
 }
 
 #[test]
+fn store_with_only_ended_sessions_is_part_of_snapshots() {
+    let mut kv = with_sessions(SessionBehavior::Release);
+    kv.end_session("s1", 10, seconds(10));
+    kv.end_session("s2", 11, seconds(10));
+    assert!(!kv.is_empty() && KvStore::default().is_empty());
+}
+
+#[test]
 fn lock_has_one_holder() {
     let mut kv = with_sessions(SessionBehavior::Release);
     assert_eq!(run(&mut kv, 2, lock("l", "", "s3")), Err(KvRefusal::UnknownSession("s3".into())));

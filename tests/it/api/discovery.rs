@@ -153,6 +153,8 @@ async fn answers_as_local_agent() {
         (answer.status.as_u16(), answer.text)
     };
     assert_eq!(health(&format!("id/{}_0", tasks[0])).await, (200, "passing".into()));
+    let instance = json_of(&api, &format!("/v1/agent/health/service/id/{}_0", tasks[0])).await;
+    assert_eq!(instance["AggregatedStatus"], "passing");
     assert_eq!(health("name/shop-web").await, (503, "critical".into()));
     assert_eq!(health("name/nope").await.0, 404);
     assert_eq!(api.put("/v1/agent/self", json!({})).await.status.as_u16(), 405);
