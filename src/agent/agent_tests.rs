@@ -217,7 +217,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         version: "test".to_owned(),
         boot_id: setup.boot_id.to_owned(),
         stop_tasks_on_shutdown: setup.stop_tasks_on_shutdown,
-        feeds_proxy: false,
+        updates_proxy: false,
     };
     let parts = AgentDependencies {
         driver: Arc::new(machine.driver()),

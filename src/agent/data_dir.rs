@@ -222,11 +222,11 @@ mod tests {
             (data_dir.agent_id(), data_dir.identity_token()),
             (copy.agent_id(), copy.identity_token())
         );
-        assert!(data_dir.incarnation("b").can_coexist_with(&copy.incarnation("b")));
+        assert!(data_dir.incarnation("b").may_run_concurrently_with(&copy.incarnation("b")));
         let before = data_dir.incarnation("b");
         drop(data_dir);
         let again = AgentDataDir::open(&first, &clock).unwrap();
-        assert!(!before.can_coexist_with(&again.incarnation("b")));
+        assert!(!before.may_run_concurrently_with(&again.incarnation("b")));
     }
 
     #[test]

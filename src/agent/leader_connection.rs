@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
 
 use crate::env;
-use crate::protocol::{FromAgent, FromMaster, is_quiet};
+use crate::protocol::{FromAgent, FromMaster, can_skip_heartbeat_ack};
 use crate::transport::{Connection, ConnectionReceiver, ConnectionSender, Purpose, Security};
 
 /// Delay before the next master is tried. Doubles up to [`RECONNECT_DELAY_MAX`].
@@ -252,7 +252,7 @@ impl Session {
             let result = match event {
                 SessionEvent::HeartbeatDue => {
                     seq += 1;
-                    let quiet = is_quiet(last_received.elapsed(), heartbeat_interval);
+                    let quiet = can_skip_heartbeat_ack(last_received.elapsed(), heartbeat_interval);
                     self.send(&FromAgent::Heartbeat { seq, quiet }).await
                 }
                 SessionEvent::Send(Some(message)) => {

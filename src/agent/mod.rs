@@ -109,7 +109,7 @@ pub struct AgentSettings {
     /// Set by `platformd dev`. Otherwise, tasks keep running after a shutdown.
     pub stop_tasks_on_shutdown: bool,
     /// Whether this agent relays between the leader and the proxy of its host. True for at most one agent per host.
-    pub feeds_proxy: bool,
+    pub updates_proxy: bool,
 }
 
 #[derive(Clone)]
@@ -199,7 +199,7 @@ impl Agent {
         let (results, inputs) = mpsc::channel(INPUTS_MAX);
         let clock = Arc::clone(&dependencies.clock);
         let (proxy, dns) = (dependencies.proxy.clone(), dependencies.dns.clone());
-        let proxy_report = proxy.as_ref().filter(|_| settings.feeds_proxy).map(|proxy| proxy.report());
+        let proxy_report = proxy.as_ref().filter(|_| settings.updates_proxy).map(|proxy| proxy.report());
         let operations = Operations::new(dependencies, settings.probe_host, results);
         let port_ranges = settings.totals.ports.clone();
         let info = AgentInfo {

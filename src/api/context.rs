@@ -85,7 +85,7 @@ impl Context {
         if !stale {
             return Ok(self.store().consistent_snapshot().await?);
         }
-        match self.members.not_a_member() {
+        match self.members.non_member_reason() {
             Some(why) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
             None => Ok(self.store().snapshot()),
         }
@@ -93,7 +93,7 @@ impl Context {
 
     /// Why this master is not ready, or `None` if it is.
     pub fn not_ready_reason(&self) -> Option<String> {
-        let reason = self.ready.not_ready_reason().or_else(|| self.members.not_a_member());
+        let reason = self.ready.not_ready_reason().or_else(|| self.members.non_member_reason());
         reason.or_else(|| self.members.no_leader_contact()).or_else(|| self.no_leader_reason())
     }
 
@@ -125,7 +125,7 @@ pub trait Members: Send + Sync + 'static {
 
     /// Why this master has no usable copy of the state: it is not a member, or has not received the state
     /// yet. A complete sentence.
-    fn not_a_member(&self) -> Option<String>;
+    fn non_member_reason(&self) -> Option<String>;
 
     /// Why this master cannot forward requests: it has had no contact with a leader since its start. A
     /// complete sentence.

@@ -305,7 +305,7 @@ async fn find_leader(context: &Context, until: Instant) -> Result<Leader, ApiErr
         }
         _ => {
             let unknown = "Could not determine the current leader";
-            Err(bad_gateway(match context.members.not_a_member() {
+            Err(bad_gateway(match context.members.non_member_reason() {
                 Some(why) => format!("{unknown}. {why}"),
                 None => unknown.to_owned(),
             }))

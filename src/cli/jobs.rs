@@ -16,7 +16,7 @@ use super::table::{Column, Width, age, column, format_table, number_at, rounded,
 use super::task_flags::{check_not_command, command_field, parse_cpus, parse_mem, quote, variables};
 use super::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
 use crate::domain::Timestamp;
-use crate::domain::schedule::Timetable;
+use crate::domain::schedule::ParsedSchedule;
 use crate::env::random_uuid;
 use crate::settings::parse_duration;
 
@@ -218,7 +218,7 @@ fn parse_cron(text: &str) -> Result<String, String> {
         "@yearly" | "@annually" => "0 0 1 1 *",
         cron => cron,
     };
-    Timetable::parse(cron, "UTC").map(|_| cron.to_owned()).map_err(|error| error.to_string())
+    ParsedSchedule::parse(cron, "UTC").map(|_| cron.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Runs a command. `connect` reads the credentials.

@@ -69,7 +69,7 @@ impl api::Members for Members {
         })
     }
 
-    fn not_a_member(&self) -> Option<String> {
+    fn non_member_reason(&self) -> Option<String> {
         let reason = match self.0.membership_status() {
             MembershipStatus::Member | MembershipStatus::NoLeaderContact => return None,
             MembershipStatus::CatchingUp => {

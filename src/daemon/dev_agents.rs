@@ -68,7 +68,7 @@ async fn start_agent(
         stop_tasks_on_shutdown: true,
         probe_host: publish_on.to_string(),
         // All agents share one proxy.
-        feeds_proxy: n == 0,
+        updates_proxy: n == 0,
         ..runtimes::settings(masters.to_vec(), hostname, resources, runtimes::boot_id()?)
     };
     let running =

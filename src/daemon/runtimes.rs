@@ -219,7 +219,7 @@ pub(super) fn settings(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id,
         stop_tasks_on_shutdown: false,
-        feeds_proxy: true,
+        updates_proxy: true,
     }
 }
 

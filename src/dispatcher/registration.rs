@@ -62,7 +62,7 @@ pub(super) fn admit(
             info.id
         ));
     }
-    if row.info.incarnation.can_coexist_with(&info.incarnation)
+    if row.info.incarnation.may_run_concurrently_with(&info.incarnation)
         && is_id_in_use(contact, register.was_refused, now)
     {
         return refuse(duplicate_agent_message(row));

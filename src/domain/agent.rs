@@ -58,7 +58,7 @@ pub struct Incarnation {
 
 impl Incarnation {
     /// Whether both may run at the same time: in different boots or different data directories.
-    pub fn can_coexist_with(&self, other: &Self) -> bool {
+    pub fn may_run_concurrently_with(&self, other: &Self) -> bool {
         let is_known = !self.data_dir_id.is_empty() && !other.data_dir_id.is_empty();
         self.boot_id != other.boot_id || (is_known && self.data_dir_id != other.data_dir_id)
     }
@@ -86,12 +86,15 @@ mod tests {
     #[test]
     fn detects_agent_on_other_boot_or_directory() {
         let known = incarnation("boot", "1:2", 5, 5);
-        let can_coexist_with =
-            |boot, data_dir_id| known.can_coexist_with(&incarnation(boot, data_dir_id, 9, 9));
-        assert!(!can_coexist_with("boot", "1:2"), "a restart");
-        assert!(can_coexist_with("boot", "1:3"), "a copy on the same machine");
-        assert!(can_coexist_with("boot 2", "1:2"), "another machine, or the same one after a reboot");
-        assert!(!can_coexist_with("boot", ""), "an unknown directory is assumed to be the same");
+        let may_run_concurrently_with =
+            |boot, data_dir_id| known.may_run_concurrently_with(&incarnation(boot, data_dir_id, 9, 9));
+        assert!(!may_run_concurrently_with("boot", "1:2"), "a restart");
+        assert!(may_run_concurrently_with("boot", "1:3"), "a copy on the same machine");
+        assert!(
+            may_run_concurrently_with("boot 2", "1:2"),
+            "another machine, or the same one after a reboot"
+        );
+        assert!(!may_run_concurrently_with("boot", ""), "an unknown directory is assumed to be the same");
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub use rollout::{
 };
 pub use routed_port::RoutedPort;
 pub use run_spec::{AppVersion, EnvKey, PortDemand, RunSpec, SpecChange};
-pub use schedule::{Schedule, ScheduleError, Timetable};
+pub use schedule::{ParsedSchedule, Schedule, ScheduleError};
 pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use task::{Exit, HealthResult, MIN_READY, TaskState, TaskStatus, UpdateId};
 pub use time::{SpecVersion, Timestamp};

@@ -49,7 +49,7 @@ pub enum ScheduleError {
 
 /// A parsed schedule.
 #[derive(Clone, Debug)]
-pub struct Timetable {
+pub struct ParsedSchedule {
     cron: Cron,
     zone: TimeZone,
 }
@@ -57,17 +57,17 @@ pub struct Timetable {
 impl Schedule {
     /// # Errors
     /// [`ScheduleError`] if the expression or the time zone is invalid.
-    pub fn timetable(&self) -> Result<Timetable, ScheduleError> {
-        Timetable::parse(&self.cron, &self.timezone)
+    pub fn parse_schedule(&self) -> Result<ParsedSchedule, ScheduleError> {
+        ParsedSchedule::parse(&self.cron, &self.timezone)
     }
 
     /// The first scheduled time after `at`.
     pub fn next_after(&self, at: Timestamp) -> Option<Timestamp> {
-        self.timetable().ok()?.next_after(at)
+        self.parse_schedule().ok()?.next_after(at)
     }
 }
 
-impl Timetable {
+impl ParsedSchedule {
     /// # Errors
     /// [`ScheduleError`] if the expression or the time zone is invalid.
     pub fn parse(cron: &str, timezone: &str) -> Result<Self, ScheduleError> {
@@ -105,7 +105,7 @@ impl Timetable {
 }
 
 /// Removes redundant parts of a cron expression.
-pub fn tidy_cron(expression: &str) -> String {
+pub fn normalize_cron(expression: &str) -> String {
     let fields = expression.split_whitespace().map(|field| if field == "*/1" { "*" } else { field });
     fields.collect::<Vec<_>>().join(" ")
 }
@@ -134,7 +134,7 @@ mod tests {
     /// Checks the scheduled times in a time zone from a date on, as `month-day hour:minute` with the offset.
     #[track_caller]
     fn check(cron: &str, zone: &str, from: &str, expected: &[&str]) {
-        let table = Timetable::parse(cron, zone).unwrap();
+        let table = ParsedSchedule::parse(cron, zone).unwrap();
         let mut at = Timestamp::parse(from).unwrap();
         let found: Vec<String> = expected
             .iter()
@@ -210,19 +210,19 @@ mod tests {
     #[test]
     fn rejects_invalid_expressions_and_zones() {
         for cron in ["", "* * * *", "@daily", "61 * * * *", "* * * * * * *", "a b c d e", "* 25 * * *"] {
-            assert!(matches!(Timetable::parse(cron, "UTC"), Err(ScheduleError::Cron { .. })), "{cron}");
+            assert!(matches!(ParsedSchedule::parse(cron, "UTC"), Err(ScheduleError::Cron { .. })), "{cron}");
         }
-        assert!(matches!(Timetable::parse("* * * * *", "Mars/Base"), Err(ScheduleError::TimeZone(_))));
-        let never = Timetable::parse("0 0 30-31 2 *", "UTC").unwrap();
+        assert!(matches!(ParsedSchedule::parse("* * * * *", "Mars/Base"), Err(ScheduleError::TimeZone(_))));
+        let never = ParsedSchedule::parse("0 0 30-31 2 *", "UTC").unwrap();
         assert_eq!(never.next_after(Timestamp::from_millis(0)), None);
-        assert_eq!(tidy_cron(" */1  */2 * * * "), "* */2 * * *");
+        assert_eq!(normalize_cron(" */1  */2 * * * "), "* */2 * * *");
     }
 
     #[test]
     fn finds_latest_time_without_visiting_all() {
         let at = |text: &str| Timestamp::parse(text).unwrap();
         let check = |cron: &str, after: &str, until: &str, expected: Option<&str>| {
-            let found = Timetable::parse(cron, "UTC").unwrap().latest(at(after), at(until));
+            let found = ParsedSchedule::parse(cron, "UTC").unwrap().latest(at(after), at(until));
             assert_eq!(found, expected.map(at), "{cron}");
         };
         check("* * * * *", "2000-01-01T00:00:00Z", "2026-01-01T00:00:30Z", Some("2026-01-01T00:00:00Z"));

@@ -4,7 +4,7 @@
 
 use super::app_instances::{AppInstances, can_keep_running, health_check_count, returning_instances, serves};
 use super::kill_selection::victims;
-use super::{CREATED_MAX, CREATED_PER_PASS_MAX, Intent, Reconciliation, every_agent};
+use super::{CREATED_PER_PASS_MAX, INSTANCES_PER_CREATE_MAX, Intent, Reconciliation, every_agent};
 use crate::domain::{Action, ActionKind, AppId, AppVersion, InstanceId, Timestamp};
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
@@ -101,7 +101,7 @@ impl StepPlanner<'_> {
             self.decommission(app, leftovers, None, "belongs to a removed app with the same id");
             return false;
         }
-        if let Some(agents) = every_agent::wanted_agents(state, app) {
+        if let Some(agents) = every_agent::desired_agents(state, app) {
             let intents = every_agent::balance(state, app, &agents, &app_instances, self.new_id);
             let is_done = intents.is_empty() && self.are_new_serving(&app_instances);
             self.intents.extend(intents);
@@ -176,7 +176,7 @@ pub(super) fn count(rows: &[&InstanceRow]) -> u32 {
     rows.len().try_into().unwrap_or(u32::MAX)
 }
 
-/// Creates `count` instances of an app's current version, in batches of at most [`CREATED_MAX`].
+/// Creates `count` instances of an app's current version, in batches of at most [`INSTANCES_PER_CREATE_MAX`].
 pub(super) fn create(
     state: &ClusterState,
     app: &AppId,
@@ -185,7 +185,7 @@ pub(super) fn create(
 ) -> Vec<Intent> {
     let Some(version) = state.apps.get(app).map(|row| row.version) else { return Vec::new() };
     let ids: Vec<InstanceId> = (0..count.min(CREATED_PER_PASS_MAX)).map(|_| new_id(app)).collect();
-    let part_max = usize::try_from(CREATED_MAX).unwrap_or(usize::MAX);
+    let part_max = usize::try_from(INSTANCES_PER_CREATE_MAX).unwrap_or(usize::MAX);
     let parts = ids.chunks(part_max);
     parts.map(|part| Intent::Create { app: app.clone(), version, ids: part.to_vec() }).collect()
 }

@@ -6,20 +6,20 @@ use super::Intent;
 use super::advance::create;
 use super::app_instances::{AppInstances, is_unreachable};
 use crate::domain::{AgentId, AppId, InstanceId, RunSpec};
-use crate::scheduler::agents_for;
+use crate::scheduler::every_agent_targets;
 use crate::state::{ClusterState, InstanceRow};
 
 /// Sets the number of instances of an app that runs on every agent.
 pub fn fit_to_agents(state: &ClusterState, spec: &mut RunSpec) {
     if spec.is_on_every_agent() {
-        spec.fit_to_agents(u32::try_from(agents_for(state, spec).len()).unwrap_or(u32::MAX));
+        spec.fit_to_agents(u32::try_from(every_agent_targets(state, spec).len()).unwrap_or(u32::MAX));
     }
 }
 
 /// The agents on which an app has to run; `None` if it does not run on every agent.
-pub(super) fn wanted_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
+pub(super) fn desired_agents<'a>(state: &'a ClusterState, app: &AppId) -> Option<BTreeSet<&'a AgentId>> {
     let app_version = state.current(app).filter(|app_version| app_version.spec.is_on_every_agent())?;
-    Some(agents_for(state, &app_version.spec))
+    Some(every_agent_targets(state, &app_version.spec))
 }
 
 /// Creates instances for agents in `wanted` that have none, and removes surplus instances. At most one runs on each
@@ -68,7 +68,7 @@ fn is_draining_other_tasks(state: &ClusterState, agent: &AgentId) -> bool {
     state.drains.contains(agent) && state.instances_to_drain(agent).any(is_other)
 }
 
-/// Whether agents changed in a way that may affect [`wanted_agents`] of any app, or [`is_draining_other_tasks`].
+/// Whether agents changed in a way that may affect [`desired_agents`] of any app, or [`is_draining_other_tasks`].
 pub(super) fn agents_changed(old: &ClusterState, new: &ClusterState) -> bool {
     let has_changed = |agent: &AgentId| {
         let (old, new) = (old.agents.get(agent), new.agents.get(agent));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::domain::{AppId, InstanceId, JobId, RunCause, RunId, Timestamp};
-use crate::scheduler::agents_for;
+use crate::scheduler::every_agent_targets;
 use crate::state::{ClusterState, InstanceRow, JobRow, PinnedRun, RunRow, ScheduleRow, StartRun, Table};
 
 /// How long the task of a run may be on an unreachable agent before it counts as failed. Longer than for apps, because it is
@@ -163,7 +163,7 @@ pub fn plan_start(
     new_id: &mut dyn FnMut(&AppId) -> InstanceId,
 ) -> StartRun {
     let spec = state.jobs.get(&job).map(|row| &row.definition.spec).filter(|spec| spec.is_on_every_agent());
-    let agents = spec.into_iter().flat_map(|spec| agents_for(state, spec));
+    let agents = spec.into_iter().flat_map(|spec| every_agent_targets(state, spec));
     let hosts: BTreeSet<&str> =
         agents.filter_map(|id| Some(state.agents.get(id)?.info.hostname.as_str())).collect();
     // Consecutive numbers, because random ids of thousands of runs could collide.
@@ -184,10 +184,10 @@ pub fn plan_start(
 /// Starts a run for the latest scheduled time that has passed, and skips earlier times. Returns when to check again;
 /// that time stays in the past until the run is recorded.
 fn check_schedule(job: &JobId, row: &ScheduleRow, now: Timestamp, plan: &mut JobPlan) -> Option<Timestamp> {
-    let timetable = row.schedule.timetable().ok()?;
-    let first = timetable.next_after(row.settled_until)?;
+    let parse_schedule = row.schedule.parse_schedule().ok()?;
+    let first = parse_schedule.next_after(row.settled_until)?;
     if first <= now {
-        let due = timetable.latest(row.settled_until, now).unwrap_or(first);
+        let due = parse_schedule.latest(row.settled_until, now).unwrap_or(first);
         if first < due {
             plan.missed.push((job.clone(), first, due));
         }

@@ -40,7 +40,7 @@ pub use rollout::{RolloutCounts, promote, rollout_counts};
 pub use unready::unready_reason;
 
 /// Maximum instances per [`Intent::Create`], so that log entries stay small.
-pub const CREATED_MAX: u32 = 1_000;
+pub const INSTANCES_PER_CREATE_MAX: u32 = 1_000;
 
 /// Maximum instances created for one app per pass. The next pass creates more, unless the app was
 /// changed in the meantime.

@@ -101,7 +101,7 @@ fn reconcile_rows(
     for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_job_run()) {
         let app_instances = AppInstances::group(rows.into_iter());
         let mut target = state.current(app).map_or(0, |app_version| app_version.spec.instances);
-        let agents = every_agent::wanted_agents(state, app);
+        let agents = every_agent::desired_agents(state, app);
         if let Some(agents) = &agents {
             let instances = u32::try_from(agents.len()).unwrap_or(u32::MAX);
             let version = state.apps.get(app).map(|row| row.version).filter(|_| instances != target);

@@ -103,7 +103,7 @@ mod tests {
     fn check(instances: u32, failed: usize, expected: usize) {
         let (mut test_cluster, ids) = healthy(instances);
         for id in &ids[..failed] {
-            test_cluster.fail_health_check(id, "500");
+            test_cluster.exceed_check_failures(id, "500");
         }
         assert_eq!(stopped(&mut test_cluster), expected, "{failed} of {instances}");
         assert_eq!(stopped(&mut test_cluster), 0, "{failed} of {instances}");
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn replaces_next_instance_when_previous_one_is_healthy() {
         let (mut test_cluster, ids) = healthy(3);
-        ids.iter().for_each(|id| test_cluster.fail_health_check(id, "500"));
+        ids.iter().for_each(|id| test_cluster.exceed_check_failures(id, "500"));
         let mut stops = 0;
         for _ in 0..20 {
             stops += stopped(&mut test_cluster);
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn restarts_no_others_while_replacement_fails() {
         let (mut test_cluster, ids) = healthy(3);
-        ids.iter().for_each(|id| test_cluster.fail_health_check(id, "500"));
+        ids.iter().for_each(|id| test_cluster.exceed_check_failures(id, "500"));
         for _ in 0..10 {
             assert_eq!(stopped(&mut test_cluster), 1);
             let is_stopping = |id: &&InstanceId| test_cluster.row(id).task.as_ref().unwrap().is_stopping();
@@ -146,7 +146,7 @@ mod tests {
             test_cluster.report_state(replaced, TaskState::Killed);
             test_cluster.place();
             test_cluster.start_unready(replaced);
-            test_cluster.fail_health_check(replaced, "500");
+            test_cluster.exceed_check_failures(replaced, "500");
         }
         let attempts = ids.iter().map(|id| test_cluster.row(id).task.as_ref().unwrap().attempt);
         assert_eq!(attempts.max(), Some(11));
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn waits_limited_time_for_replacement() {
         let (mut test_cluster, ids) = healthy(3);
-        ids.iter().for_each(|id| test_cluster.fail_health_check(id, "500"));
+        ids.iter().for_each(|id| test_cluster.exceed_check_failures(id, "500"));
         assert_eq!(stopped(&mut test_cluster), 1);
         let first = ids.iter().find(|id| test_cluster.row(id).task.as_ref().unwrap().is_stopping()).unwrap();
         test_cluster.report_state(first, TaskState::Killed);
@@ -174,13 +174,13 @@ mod tests {
     #[test]
     fn ignores_instances_that_have_recovered_or_are_unreachable() {
         let (mut test_cluster, ids) = healthy(2);
-        test_cluster.fail_health_check(&ids[0], "500");
+        test_cluster.exceed_check_failures(&ids[0], "500");
         let task = test_cluster.row(&ids[0]).task.as_ref().unwrap().id.clone();
         test_cluster.report_health(&ids[0], true);
         assert_eq!(stopped(&mut test_cluster), 0);
         test_cluster.record(vec![Command::ReplaceUnhealthy { tasks: vec![task] }]);
         assert!(!test_cluster.row(&ids[0]).task.as_ref().unwrap().is_stopping(), "the decision is outdated");
-        test_cluster.fail_health_check(&ids[0], "500");
+        test_cluster.exceed_check_failures(&ids[0], "500");
         test_cluster.mark_unreachable("a1");
         assert_eq!(stopped(&mut test_cluster), 0);
     }

@@ -48,7 +48,10 @@ impl UnreachableInstances {
         let strategy = state.app_version_of(row).map(|app_version| app_version.spec.unreachable_strategy());
         let strategy = strategy.unwrap_or_default();
         let UnreachableStrategy::After { inactive, expunge } = strategy else { return };
-        if !task.inactive && self.is_due(since, inactive.min(expunge), now) && state.is_kept_by_upgrade(row) {
+        if !task.inactive
+            && self.is_due(since, inactive.min(expunge), now)
+            && state.needs_same_version_replacement(row)
+        {
             self.replaced.push((row.id.clone(), new_id(&row.app)));
         } else if self.is_due(since, expunge, now) {
             self.expunged.push(row.id.clone());

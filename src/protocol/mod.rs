@@ -87,7 +87,7 @@ pub enum FromAgent {
 }
 
 /// Whether a heartbeat needs no response. At least every other heartbeat gets one.
-pub fn is_quiet(since_last_message: Duration, heartbeat_interval: Duration) -> bool {
+pub fn can_skip_heartbeat_ack(since_last_message: Duration, heartbeat_interval: Duration) -> bool {
     since_last_message < heartbeat_interval + heartbeat_interval / 2
 }
 
@@ -220,7 +220,7 @@ mod tests {
         let interval = Duration::from_secs(1);
         let silence = [0, 999, 1_001, 1_499, 1_500, 2_000, 9_000].map(Duration::from_millis);
         assert_eq!(
-            silence.map(|silence| is_quiet(silence, interval)),
+            silence.map(|silence| can_skip_heartbeat_ack(silence, interval)),
             [true, true, true, true, false, false, false]
         );
     }

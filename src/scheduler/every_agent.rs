@@ -8,7 +8,7 @@ use crate::state::{AgentAvailability, ClusterState};
 
 /// Agents on which an app with `everyAgent` has to run: those that are reachable, not draining, and allowed by its
 /// constraints. Whether they have enough free resources does not matter.
-pub fn agents_for<'a>(state: &'a ClusterState, spec: &RunSpec) -> BTreeSet<&'a AgentId> {
+pub fn every_agent_targets<'a>(state: &'a ClusterState, spec: &RunSpec) -> BTreeSet<&'a AgentId> {
     let constraints: Vec<_> = spec.constraints.iter().map(|it| (it, Predicate::of(it, 0))).collect();
     let is_allowed = |agent: &AgentInfo| {
         constraints.iter().all(|(constraint, predicate)| match constraint.attribute_value_of(agent) {

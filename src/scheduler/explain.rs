@@ -17,7 +17,7 @@ pub use self::unmet_requirement::UnmetRequirement;
 use self::unmet_requirement::AgentCheck;
 use super::launch_queue::{PendingGroup, pending_of};
 use super::requirements::Requirements;
-use super::{IneligibleAgents, agents_for};
+use super::{IneligibleAgents, every_agent_targets};
 use crate::domain::{AgentInfo, AppId, Resources, Strategy, Timestamp};
 use crate::state::{AgentRow, ClusterState, InstanceRow, TaskFailure};
 
@@ -140,7 +140,7 @@ pub fn explain(
             let mut candidates = ineligible.clone();
             // Suggest changes only for agents on which the app has to run.
             if requirements.one_per_agent {
-                let agents = agents_for(state, &app_version.spec);
+                let agents = every_agent_targets(state, &app_version.spec);
                 candidates.retain(|agent| agents.contains(&agent.info.id));
             }
             suggestions::suggestions(

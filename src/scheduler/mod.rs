@@ -27,7 +27,7 @@ mod scorer;
 mod view;
 
 pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, run_cycle};
-pub use every_agent::agents_for;
+pub use every_agent::every_agent_targets;
 pub use explain::{
     AgentScore, Explanation, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask, ReasonSummary,
     UnmetRequirement, explain,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, earlier_result, plan};
+use super::edits::{InstancesToKill, idempotent_result, plan};
 use super::groups::{Edits, GroupEdit};
 use super::{DEPLOYMENTS_MAX, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::{AppId, DeploymentId, Timestamp};
@@ -173,7 +173,7 @@ fn plan_entry(view: &View, now: Timestamp, waiting: VecDeque<WaitingRequest>) ->
         if request.outcome.is_closed() {
             continue; // The client has disconnected.
         }
-        let (command, outcome) = match earlier_result(&state, request.change.options.request.as_ref()) {
+        let (command, outcome) = match idempotent_result(&state, request.change.options.request.as_ref()) {
             Ok(Some(earlier)) if earlier.index > view.index => {
                 // Repeats a request in this entry, whose index is not known yet.
                 entry.rest.push_front(request);

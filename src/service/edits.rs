@@ -38,8 +38,11 @@ impl ClusterService {
     ///
     /// # Errors
     /// `IdempotencyKeyReused` if that was a different request.
-    pub fn earlier_result(&self, options: &WriteOptions) -> Result<Option<StartedDeployment>, ServiceError> {
-        earlier_result(&self.store.snapshot(), options.request.as_ref())
+    pub fn idempotent_result(
+        &self,
+        options: &WriteOptions,
+    ) -> Result<Option<StartedDeployment>, ServiceError> {
+        idempotent_result(&self.store.snapshot(), options.request.as_ref())
     }
 
     pub(super) async fn edit_apps_and_kill(
@@ -53,7 +56,7 @@ impl ClusterService {
     }
 }
 
-pub(super) fn earlier_result(
+pub(super) fn idempotent_result(
     state: &ClusterState,
     request: Option<&RequestKey>,
 ) -> Result<Option<StartedDeployment>, ServiceError> {

@@ -266,7 +266,7 @@ impl ClusterState {
 
     /// Whether an instance, if lost, gets a replacement of the same version. This is the case while the upgrade of its
     /// app is paused or relies on the instance.
-    pub fn is_kept_by_upgrade(&self, instance: &InstanceRow) -> bool {
+    pub fn needs_same_version_replacement(&self, instance: &InstanceRow) -> bool {
         let rollout = self.apps.get(&instance.app).and_then(|row| row.rollout.as_ref());
         let Some((rollout, current)) = rollout.zip(self.current(&instance.app)) else { return false };
         let is_old = self.is_outdated(instance);

@@ -20,7 +20,7 @@ use crate::domain::{
 use crate::env::{self, Clock, SystemClock};
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, PROTOCOL_VERSION, Register, StatusUpdate,
-    TaskReport, is_quiet,
+    TaskReport, can_skip_heartbeat_ack,
 };
 use crate::transport::{Connection, ConnectionSender, Purpose, Security};
 
@@ -272,7 +272,7 @@ impl Agent {
                 }
                 _ = ticks.tick() => {
                     seq += 1;
-                    let quiet = is_quiet(last_contact.elapsed(), heartbeat_interval);
+                    let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
                     sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
                     self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
                 }

@@ -203,7 +203,7 @@ impl TestCluster {
     }
 
     /// Reports one failure of an instance's first health check.
-    pub fn fail_check(&mut self, id: &InstanceId, cause: &str) {
+    pub fn fail_check_once(&mut self, id: &InstanceId, cause: &str) {
         let (agent, task, mut status) = self.task(id);
         status.ready = false;
         let cause = Some(cause.to_owned());
@@ -214,7 +214,7 @@ impl TestCluster {
     }
 
     /// Reports that an instance has failed its first health check so often that it must be replaced.
-    pub fn fail_health_check(&mut self, id: &InstanceId, cause: &str) {
+    pub fn exceed_check_failures(&mut self, id: &InstanceId, cause: &str) {
         let (agent, task, mut status) = self.task(id);
         status.ready = false;
         let last_failure_cause = Some(cause.to_owned());

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::Command;
 
-use platformd::domain::{Timestamp, Timetable};
+use platformd::domain::{ParsedSchedule, Timestamp};
 use platformd::testkit::not_run;
 
 #[test]
@@ -24,7 +24,7 @@ fn scheduled_times_match_independent_implementation() {
     for line in output.lines() {
         let fields: Vec<&str> = line.split('\t').collect();
         let expected: Vec<i64> = fields[2..].iter().map(|time| time.parse::<i64>().unwrap() * 1000).collect();
-        let table = Timetable::parse(fields[1], fields[0]).unwrap();
+        let table = ParsedSchedule::parse(fields[1], fields[0]).unwrap();
         let next = |at: &Timestamp| table.next_after(*at).filter(|next| *next < end.unwrap());
         let first = next(&Timestamp::from_millis(start.unwrap().as_millis() - 1));
         let found: Vec<i64> = std::iter::successors(first, next).map(Timestamp::as_millis).collect();

@@ -305,7 +305,7 @@ pub fn add_agent(
                 version: "simulated".to_owned(),
                 boot_id: format!("{}-boot", machine.name),
                 stop_tasks_on_shutdown: false,
-                feeds_proxy: true,
+                updates_proxy: true,
             };
             let runtime_parts = AgentRuntimeParts {
                 driver: Arc::new(machine.tasks.driver()),

@@ -136,7 +136,7 @@ fn is_replaced(state: &ClusterState, task: &TaskId) -> bool {
 
 /// Sends a GET request about a task to its agent. If the state no longer contains the task, asks all agents: one of them
 /// may still have its output.
-pub(super) async fn request_about(
+pub(super) async fn get_task_resource(
     context: &Context,
     task: &TaskId,
     path: &str,

@@ -132,7 +132,7 @@ struct Follower {
 impl Follower {
     async fn open(&self, task: &TaskId, has_prefix: bool) -> Result<Lines, ApiError> {
         let path = agent_client::task_path(task, &format!("logs?{}&timestamps=true", self.query));
-        let response = agent_client::request_about(&self.context, task, &path, &self.headers).await?;
+        let response = agent_client::get_task_resource(&self.context, task, &path, &self.headers).await?;
         let prefix = if has_prefix { self.prefix(task) } else { Arc::from("") };
         let with_times = self.with_times;
         let lines = lines(Body::new(response.into_body()).into_data_stream());

@@ -74,7 +74,7 @@ pub(in crate::api) async fn stream(
     let with_times = query.flag("timestamps", false);
     let resource = format!("logs?{}&timestamps={with_times}", agent_query(&query));
     let path = agent_client::task_path(&task, &resource);
-    let response = agent_client::request_about(&context, &task, &path, &headers).await?;
+    let response = agent_client::get_task_resource(&context, &task, &path, &headers).await?;
     Ok(continuing(Body::new(response.into_body()).into_data_stream(), permit))
 }
 

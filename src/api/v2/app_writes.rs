@@ -105,7 +105,7 @@ async fn write_changes(
     let mut attempts = 0;
     loop {
         // Retries with the same idempotency key get the result of the first request.
-        if let Some(earlier) = context.service.earlier_result(&options)? {
+        if let Some(earlier) = context.service.idempotent_result(&options)? {
             return Ok(earlier);
         }
         let (state, changes) = (context.store().snapshot(), Arc::clone(&changes));

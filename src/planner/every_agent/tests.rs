@@ -174,7 +174,7 @@ proptest! {
         }
         let state = &cluster.state;
         prop_assert_eq!(state.deployments.len(), 0);
-        let wanted = agents_for(state, &state.current(&logs().id()).unwrap().spec);
+        let wanted = every_agent_targets(state, &state.current(&logs().id()).unwrap().spec);
         let rows = state.instances.values().map(|row| &**row);
         let rows: Vec<&InstanceRow> = rows.filter(|row| row.goal == Goal::Running && !row.expunged).collect();
         let running: BTreeSet<&AgentId> = rows.iter().filter_map(|row| agent_of(row)).collect();

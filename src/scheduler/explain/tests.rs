@@ -261,10 +261,10 @@ fn reports_latest_health_check_failure() {
     cluster.report_message(&unhealthy, "404 Not Found");
     let notes = explain_app(&cluster, &app).notes;
     assert!(notes[0].ends_with(" fails: 404 Not Found"), "{notes:?}");
-    cluster.fail_check(&unhealthy, "connection refused");
+    cluster.fail_check_once(&unhealthy, "connection refused");
     let notes = explain_app(&cluster, &app).notes;
     assert!(notes[0].ends_with(": connection refused"), "{notes:?}");
-    cluster.fail_health_check(&healthy, "connection refused");
+    cluster.exceed_check_failures(&healthy, "connection refused");
     let notes = explain_app(&cluster, &app).notes;
     assert_eq!(notes[1], "1 unhealthy instance waits until the replacements of others are healthy.");
 }

@@ -14,11 +14,11 @@ use crate::state::{AgentAvailability, AgentRow, ClusterState, DrainRow, Refusal}
 /// Whether `new` may replace the registered incarnation of an agent. If `new` has another data directory,
 /// `dispatcher::registration` has checked that the registered incarnation is not connected.
 fn can_take_over(known: &Incarnation, new: &Incarnation) -> bool {
-    known.can_coexist_with(new) || !new.is_superseded_by(known)
+    known.may_run_concurrently_with(new) || !new.is_superseded_by(known)
 }
 
 /// Applies a change of one agent and updates the number of proxies.
-pub(super) fn counting_proxies(
+pub(super) fn update_agent_and_proxy_count(
     state: &mut ClusterState,
     agent: &AgentId,
     change: impl FnOnce(&mut ClusterState),

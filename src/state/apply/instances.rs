@@ -203,7 +203,7 @@ pub(super) fn replace_lost(
         let Some(row) = state.instances.get(lost) else { continue };
         let is_lost =
             row.is_counted() && row.task.as_ref().is_some_and(|task| task.unreachable_since.is_some());
-        if !is_lost || !state.is_kept_by_upgrade(row) || state.instances.contains(replacement) {
+        if !is_lost || !state.needs_same_version_replacement(row) || state.instances.contains(replacement) {
             continue;
         }
         let (app, version) = (row.app.clone(), row.version);

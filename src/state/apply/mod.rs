@@ -83,7 +83,7 @@ impl Recorder {
         self.applied.refusals.push((self.command, refusal));
     }
 
-    fn earlier_result(&mut self, row: RequestRow) {
+    fn idempotent_result(&mut self, row: RequestRow) {
         self.applied.earlier_results.push((self.command, row));
     }
 }
@@ -124,7 +124,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             }
         }
         Command::RegisterAgent { info, held_ports, identity_token } => {
-            agents::counting_proxies(state, &info.id, |state| {
+            agents::update_agent_and_proxy_count(state, &info.id, |state| {
                 agents::register(state, info, held_ports, identity_token.as_ref(), record);
             });
         }
@@ -133,7 +133,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             agents::set_agent_conditions(state, agent, conditions, record);
         }
         Command::MarkAgentUnreachable { agent, run, since } => {
-            agents::counting_proxies(state, agent, |state| {
+            agents::update_agent_and_proxy_count(state, agent, |state| {
                 agents::mark_unreachable(state, agent, *run, *since, record);
             });
         }
@@ -205,7 +205,7 @@ fn is_repeated(state: &ClusterState, request: Option<&RequestKey>, record: &mut 
     let Some(request) = request else { return false };
     let Some(row) = state.requests.get(&request.key) else { return false };
     if row.digest == request.digest {
-        record.earlier_result(RequestRow::clone(row));
+        record.idempotent_result(RequestRow::clone(row));
     } else {
         record.refuse(Refusal::IdempotencyKeyReused);
     }

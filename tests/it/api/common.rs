@@ -96,7 +96,7 @@ async fn ping_negotiates_format_and_reflects_readiness() {
 async fn master_outside_cluster_is_live_but_not_ready() {
     let api = TestApi::default();
     let why = "This master is not a member of the cluster.";
-    *api.fakes.not_a_member.lock().unwrap() = Some(why.into());
+    *api.fakes.non_member_reason.lock().unwrap() = Some(why.into());
     api.get("/ping").await.expect_status(200);
     api.get("/ready").await.expect(503, json!({"ready": false, "message": why}));
     for uri in ["/v2/apps", "/v2/apps/a", "/v2/apps/a/explain", "/v2/tasks", "/v2/queue", "/v1/agents"] {

@@ -58,7 +58,7 @@ pub struct TestStore {
 #[derive(Default)]
 pub struct Fakes {
     pub not_ready: Mutex<Option<String>>,
-    pub not_a_member: Mutex<Option<String>>,
+    pub non_member_reason: Mutex<Option<String>>,
     pub no_leader_contact: Mutex<Option<String>>,
     pub step_downs: Mutex<u32>,
     pub replaced: Mutex<Vec<(u64, u64)>>,
@@ -133,8 +133,8 @@ impl Members for Fakes {
         std::future::ready(answer).boxed()
     }
 
-    fn not_a_member(&self) -> Option<String> {
-        self.not_a_member.lock().unwrap().clone()
+    fn non_member_reason(&self) -> Option<String> {
+        self.non_member_reason.lock().unwrap().clone()
     }
 
     fn no_leader_contact(&self) -> Option<String> {

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Problems, items_at};
 use super::run;
-use crate::domain::schedule::tidy_cron;
+use crate::domain::schedule::normalize_cron;
 use crate::domain::{
     ConcurrencyPolicy, JobDefinition, JobId, RestartPolicy, Schedule, ScheduleError, Timestamp, Violation,
 };
@@ -146,7 +146,7 @@ fn read_schedule(
         None => read_id(&mut fields).map(|id| id.to_string()),
     };
     let cron = fields.text("cron");
-    let cron = tidy_cron(&fields.required("cron", cron)?);
+    let cron = normalize_cron(&fields.required("cron", cron)?);
     // One client spells the field `timeZone`.
     let timezone = fields.text("timezone").or_else(|| fields.text("timeZone"));
     let timezone = timezone.filter(|zone| !zone.is_empty()).unwrap_or_else(|| "UTC".to_owned());
@@ -163,7 +163,7 @@ fn read_schedule(
         concurrency: fields.choice("concurrencyPolicy", policy).unwrap_or_default(),
         enabled: fields.flag("enabled").unwrap_or(true),
     };
-    let checked = schedule.timetable().and_then(|timetable| match timetable.next_after(now) {
+    let checked = schedule.parse_schedule().and_then(|parse_schedule| match parse_schedule.next_after(now) {
         Some(_) => Ok(()),
         None => Err(ScheduleError::Never(schedule.cron.clone())),
     });

@@ -47,7 +47,7 @@ fn reports_instance_lifecycle_in_order() {
     let from = EventId::end_of(test_cluster.state.index);
     let id = test_cluster.run_one("/web");
     test_cluster.report_health(&id, true);
-    test_cluster.fail_check(&id, "refused");
+    test_cluster.fail_check_once(&id, "refused");
     decommission(&mut test_cluster, &id);
     test_cluster.report_state(&id, TaskState::Killing);
     test_cluster.report_state(&id, TaskState::Killed);
