@@ -94,7 +94,7 @@ impl Context {
     /// Why this master is not ready, or `None` if it is.
     pub fn not_ready_reason(&self) -> Option<String> {
         let reason = self.ready.not_ready_reason().or_else(|| self.members.non_member_reason());
-        reason.or_else(|| self.members.no_leader_contact()).or_else(|| self.no_leader_reason())
+        reason.or_else(|| self.members.no_leader_reason()).or_else(|| self.no_leader_reason())
     }
 
     /// Why there is no leader that can handle requests, or `None` if there is one.
@@ -129,7 +129,7 @@ pub trait Members: Send + Sync + 'static {
 
     /// Why this master cannot forward requests: it has had no contact with a leader since its start. A
     /// complete sentence.
-    fn no_leader_contact(&self) -> Option<String>;
+    fn no_leader_reason(&self) -> Option<String>;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,5 +177,5 @@ pub trait AvailabilitySource: Send + Sync + 'static {
     fn closed_ports(&self) -> Vec<(AgentId, ClosedPort)>;
 
     /// Agents whose proxies have not yet applied the routing table for the log index `index`.
-    fn proxies_behind(&self, state: &ClusterState, index: u64) -> Vec<AgentId>;
+    fn agents_with_stale_routes(&self, state: &ClusterState, index: u64) -> Vec<AgentId>;
 }

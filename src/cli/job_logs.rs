@@ -59,7 +59,7 @@ pub(super) async fn logs(
         match print_stream(master, get_stream(master, &path).await?).await {
             // Later attempts may have output.
             Err(error) if error.code == exit_code::FAILED && tasks.peek().is_some() => {
-                print_note(&error.message)
+                print_note(&error.message);
             }
             result => result?,
         }

@@ -39,7 +39,8 @@ fn change(definition: &mut Value, flags: &UpdateFlags) -> Result<(), ExitError> 
     match (&flags.image, image) {
         (Some(new), Some(image)) => *image = json!(new),
         (Some(_), None) => {
-            let text = "the app has no image, but a command; pass the new one after '--'";
+            let text =
+                "cannot set --image, because the app has no image; to change its command, pass it after '--'";
             return Err(ExitError::new(exit_code::USAGE, text));
         }
         (None, _) => {}

@@ -88,7 +88,7 @@ impl api::Members for Members {
         Some(reason.to_owned())
     }
 
-    fn no_leader_contact(&self) -> Option<String> {
+    fn no_leader_reason(&self) -> Option<String> {
         (self.0.membership_status() == MembershipStatus::NoLeaderContact).then(|| {
             "This master has found no leader since it started. Check that a majority of masters runs and can \
              reach it; stale=true reads the state on this master's disk."
@@ -157,7 +157,7 @@ impl api::AvailabilitySource for AvailabilitySource {
         self.proxies.closed_ports()
     }
 
-    fn proxies_behind(&self, state: &ClusterState, index: u64) -> Vec<AgentId> {
+    fn agents_with_stale_routes(&self, state: &ClusterState, index: u64) -> Vec<AgentId> {
         self.proxies.agents_behind(state, index)
     }
 }

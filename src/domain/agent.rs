@@ -63,9 +63,9 @@ impl Incarnation {
         self.boot_id != other.boot_id || (is_known && self.data_dir_id != other.data_dir_id)
     }
 
-    /// Whether `later`, in the same boot and directory, replaced this run. With a known directory, both the
-    /// clock and the run count must agree, since the clock may have been set back or the count restored from
-    /// a backup.
+    /// Whether `later`, in the same boot and directory, replaced this run. If the directory is known, `later` must
+    /// have both a later start time and a higher run count, since the clock may have been set back or the count restored
+    /// from a backup.
     pub fn is_superseded_by(&self, later: &Self) -> bool {
         if self.data_dir_id.is_empty() || later.data_dir_id.is_empty() {
             return (self.started, self.run) < (later.started, later.run);

@@ -7,7 +7,7 @@ use crate::state::{AdvanceRollout, ClusterState, Command};
 pub enum Intent {
     /// Create instances of an app's current version.
     Create { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
-    /// Record the number of agents on which an app runs.
+    /// Set the instance count of an app that runs on every agent to the number of matching agents.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },
     /// Stop and remove instances.
     Decommission {
@@ -15,7 +15,7 @@ pub enum Intent {
         /// The app's current version; `None` if it was removed.
         version: Option<SpecVersion>,
         ids: Vec<InstanceId>,
-        /// Keep serving instances if fewer than this would be left; `None` to stop all.
+        /// Minimum number of serving instances that must remain. `None` stops all of `ids`.
         keep_serving: Option<u32>,
         reason: &'static str,
     },
@@ -25,7 +25,7 @@ pub enum Intent {
     StopTasks { tasks: Vec<TaskId>, reason: &'static str },
     /// Stop tasks that fail their health checks. Their instances are launched again.
     ReplaceUnhealthy(Vec<TaskId>),
-    /// Move the traffic of an upgrade, or begin its next phase.
+    /// Shift traffic between the old and the new version, or begin the rollout's next phase.
     AdvanceRollout(Box<AdvanceRollout>),
     FinishStep {
         deployment: DeploymentId,

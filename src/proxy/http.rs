@@ -272,7 +272,7 @@ impl ClientConnection {
         response.map(|()| ResponseBody::text(format!("{reason}\n"), self))
     }
 
-    /// Makes the client connect to the next proxy for its next request.
+    /// If a new proxy has taken over, closes the connection after this response, so that the client reconnects to that one.
     fn close_if_replaced<T>(&self, response: &mut Response<T>) {
         if self.service.is_replaced.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -37,7 +37,7 @@ pub use jobs::{JobError, NewSchedules, ScheduleChange, StartedRun};
 pub use key_status::{KeyStatus, key_status};
 pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
-pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, share_of_current_version};
+pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version};
 pub use tasks::KillMode;
 pub use user::{as_user, current_user};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};

@@ -89,7 +89,7 @@ pub fn rollback_target(state: &ClusterState, deployment: &DeploymentRow) -> Opti
 }
 
 /// Share of an app's requests that instances of its current version get, 0 to 1.
-pub fn share_of_current_version(state: &ClusterState, app: &AppId) -> f64 {
+pub fn traffic_share_of_current_version(state: &ClusterState, app: &AppId) -> f64 {
     let serves = state.counts_as_capacity(app);
     let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
         state.app_instances(app).filter(|row| serves(row)).partition(|row| state.is_outdated(row));

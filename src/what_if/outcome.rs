@@ -52,7 +52,7 @@ pub struct AppOutcome {
 /// Instances of one app that are missing, still to be relocated, or outdated.
 #[derive(Clone, Copy, Default)]
 struct Unplaced {
-    /// Pending, without replacements of instances that still run.
+    /// Pending instances, except those that replace an instance that still runs.
     missing: usize,
     not_relocated: usize,
     not_updated: usize,
@@ -124,7 +124,7 @@ impl Outcome {
                 pending_after,
                 not_relocated: unplaced.not_relocated,
                 not_updated: unplaced.not_updated,
-                newly_unplaced: unplaced.more_than(unplaced_before),
+                newly_unplaced: unplaced.increase_since(unplaced_before),
                 reason: if needs_reason { simulation.pending_reason(app) } else { None },
             });
             let stopped = old.iter().filter(|(task, _)| !new.contains_key(*task)).map(|(_, row)| *row);
@@ -145,7 +145,7 @@ impl Outcome {
 }
 
 impl Unplaced {
-    /// `running` are the app's [`running`] instances in `state`.
+    /// The argument `running` must be the result of the function [`running`] for `app` in `state`.
     fn of(state: &ClusterState, app: &AppId, running: &BTreeMap<&TaskId, &InstanceRow>) -> Self {
         if !state.apps.contains(app) {
             return Self::default();
@@ -159,7 +159,7 @@ impl Unplaced {
         }
     }
 
-    fn more_than(self, before: Self) -> usize {
+    fn increase_since(self, before: Self) -> usize {
         self.missing.saturating_sub(before.missing)
             + self.not_relocated.saturating_sub(before.not_relocated)
             + self.not_updated.saturating_sub(before.not_updated)

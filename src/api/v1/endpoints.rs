@@ -112,7 +112,7 @@ pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: 
     let Some(closed) = context.closed_ports().map(by_port) else { return conflicts.collect() };
     let drains = state.app_instances(app).filter_map(|row| row.task.as_ref()?.drain.as_ref());
     let waiting = drains.map(|drain| drain.index).max().and_then(|index| {
-        let behind = context.availability.proxies_behind(state, index);
+        let behind = context.availability.agents_with_stale_routes(state, index);
         let names = summarize_hostnames(state, behind.iter())?;
         Some(format!("instances cannot stop until {names} has confirmed that it sends them no more requests"))
     });

@@ -107,7 +107,7 @@ fn deployment(event: &DeploymentEvent, at: Timestamp, state: &ClusterState) -> V
         "version": event.version.to_string(),
         "steps": steps.iter().map(|step| step_json(state, step)).collect::<Vec<_>>(),
     });
-    let at_step = |name, step: &Step| {
+    let step_event = |name, step: &Step| {
         MarathonEvent::new(name, at, &[("plan", plan.clone()), ("currentStep", step_json(state, step))])
     };
     let end = |name, id: &DeploymentId| {
@@ -121,25 +121,25 @@ fn deployment(event: &DeploymentEvent, at: Timestamp, state: &ClusterState) -> V
             };
             let fields = [("groupId", json!(group)), ("version", json!(event.version.to_string()))];
             let changed = MarathonEvent::new("group_change_success", at, &fields);
-            let first = steps.first().map(|step| at_step("deployment_info", step));
+            let first = steps.first().map(|step| step_event("deployment_info", step));
             [changed].into_iter().chain(first).collect()
         }
         DeploymentChange::StepFinished(done) => {
-            let mut from_done = steps.iter().skip(usize::try_from(*done).unwrap_or(usize::MAX));
-            let Some(step) = from_done.next() else { return Vec::new() };
+            let mut steps_from_finished = steps.iter().skip(usize::try_from(*done).unwrap_or(usize::MAX));
+            let Some(step) = steps_from_finished.next() else { return Vec::new() };
             let stopped = step.actions.iter().filter(|action| action.kind == ActionKind::Stop);
             let terminated = stopped.map(|action| {
                 MarathonEvent::new("app_terminated_event", at, &[("appId", json!(action.app.as_str()))])
             });
-            let next = from_done.next().map(|step| at_step("deployment_info", step));
-            terminated.chain([at_step("deployment_step_success", step)]).chain(next).collect()
+            let next = steps_from_finished.next().map(|step| step_event("deployment_info", step));
+            terminated.chain([step_event("deployment_step_success", step)]).chain(next).collect()
         }
         DeploymentChange::Finished => vec![end("deployment_success", &event.deployment)],
         DeploymentChange::Cancelled | DeploymentChange::Failed { .. } => {
             let mut ended = state.ended_deployments.iter().map(|(_, ended)| &ended.deployment);
             let row = ended.find(|row| row.id == event.deployment);
             let step = row.and_then(|row| steps.get(usize::try_from(row.steps_done).ok()?));
-            let failure = step.map(|step| at_step("deployment_step_failure", step));
+            let failure = step.map(|step| step_event("deployment_step_failure", step));
             failure.into_iter().chain([end("deployment_failed", &event.deployment)]).collect()
         }
         DeploymentChange::PhaseBegan(_) | DeploymentChange::Paused | DeploymentChange::Resumed => Vec::new(),
@@ -164,7 +164,7 @@ fn condition(state: TaskState) -> &'static str {
 
 fn instance(event: &InstanceEvent, at: Timestamp, state: &ClusterState) -> Vec<MarathonEvent> {
     let changed = |condition| instance_changed(event, at, condition);
-    let both = |status, message: &str, condition| {
+    let task_and_instance_events = |status, message: &str, condition| {
         let status = event.task.as_ref().map(|task| status_update(event, task, at, status, message, state));
         status.into_iter().chain([changed(condition)]).collect()
     };
@@ -173,13 +173,17 @@ fn instance(event: &InstanceEvent, at: Timestamp, state: &ClusterState) -> Vec<M
         InstanceChange::Launched => vec![changed("Provisioned")],
         InstanceChange::StoppingUnhealthy { reason } => {
             let kill = event.task.as_ref().map(|task| unhealthy_kill(event, task, at, reason));
-            let killing: Vec<_> = both("TASK_KILLING", reason, "Killing");
+            let killing: Vec<_> = task_and_instance_events("TASK_KILLING", reason, "Killing");
             kill.into_iter().chain(killing).collect()
         }
-        InstanceChange::State { state, message, .. } => both(state.as_str(), message, condition(*state)),
-        InstanceChange::Stopping { reason } => both("TASK_KILLING", reason, "Killing"),
-        InstanceChange::Unreachable => both("TASK_UNREACHABLE", "", "Unreachable"),
-        InstanceChange::Reachable | InstanceChange::ReturnedToService => both("TASK_RUNNING", "", "Running"),
+        InstanceChange::State { state, message, .. } => {
+            task_and_instance_events(state.as_str(), message, condition(*state))
+        }
+        InstanceChange::Stopping { reason } => task_and_instance_events("TASK_KILLING", reason, "Killing"),
+        InstanceChange::Unreachable => task_and_instance_events("TASK_UNREACHABLE", "", "Unreachable"),
+        InstanceChange::Reachable | InstanceChange::ReturnedToService => {
+            task_and_instance_events("TASK_RUNNING", "", "Running")
+        }
         InstanceChange::Inactive => vec![changed("UnreachableInactive")],
         InstanceChange::Healthy => health_changed(event, at, true),
         InstanceChange::Unhealthy { .. } => health_changed(event, at, false),

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::decode::into_map;
 use crate::domain::{Action, AppVersion, Goal, Timestamp};
-use crate::service::{rollback_target, rollout_progress, share_of_current_version};
+use crate::service::{rollback_target, rollout_progress, traffic_share_of_current_version};
 use crate::state::{
     AppChangeRecord, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment, InstanceRow,
 };
@@ -64,7 +64,7 @@ fn app_json(state: &ClusterState, deployment: &DeploymentRow, action: &Action, n
     let current = state.current(app);
     let before = deployment.changes.iter().find(|change| change.app == *app).and_then(|change| change.before);
     let before = before.and_then(|version| state.versions.get(&(app.clone(), version)));
-    let share = share_of_current_version(state, app);
+    let share = traffic_share_of_current_version(state, app);
     let mut body = into_map(json!({
         "app": app.as_str(),
         "action": action.kind.as_str(),

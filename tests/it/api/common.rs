@@ -110,7 +110,7 @@ async fn master_outside_cluster_is_live_but_not_ready() {
 async fn master_without_leader_serves_only_stale_reads() {
     let api = TestApi::default();
     let why = "This master has no contact with a leader.";
-    *api.fakes.no_leader_contact.lock().unwrap() = Some(why.into());
+    *api.fakes.no_leader_reason.lock().unwrap() = Some(why.into());
     api.get("/ping").await.expect_status(200);
     api.get("/ready").await.expect(503, json!({"ready": false, "message": why}));
     api.get("/v2/apps?stale=true").await.expect_status(200);

@@ -59,7 +59,7 @@ pub struct TestStore {
 pub struct Fakes {
     pub not_ready: Mutex<Option<String>>,
     pub non_member_reason: Mutex<Option<String>>,
-    pub no_leader_contact: Mutex<Option<String>>,
+    pub no_leader_reason: Mutex<Option<String>>,
     pub step_downs: Mutex<u32>,
     pub replaced: Mutex<Vec<(u64, u64)>>,
     pub ineligible_agents: Mutex<IneligibleAgents>,
@@ -137,8 +137,8 @@ impl Members for Fakes {
         self.non_member_reason.lock().unwrap().clone()
     }
 
-    fn no_leader_contact(&self) -> Option<String> {
-        self.no_leader_contact.lock().unwrap().clone()
+    fn no_leader_reason(&self) -> Option<String> {
+        self.no_leader_reason.lock().unwrap().clone()
     }
 }
 
@@ -156,7 +156,7 @@ impl AvailabilitySource for Fakes {
     }
 
     /// The proxies of all agents.
-    fn proxies_behind(&self, state: &ClusterState, _: u64) -> Vec<AgentId> {
+    fn agents_with_stale_routes(&self, state: &ClusterState, _: u64) -> Vec<AgentId> {
         state.agents.values().filter(|row| row.info.has_proxy).map(|row| row.info.id.clone()).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Which events commands create, and what the history keeps of them.
+//! The events that commands emit, and their retention in the history.
 
 use std::sync::Arc;
 
