@@ -39,8 +39,9 @@ pub fn run(image: &TestImage, command: &str, rounds: usize) {
             "container": {"type": "DOCKER", "docker": {"image": image.name()},
                 "portMappings": [{"containerPort": 8080, "hostPort": 0}]},
             "networks": [{"mode": "container/bridge"}],
-            "healthChecks": [{"protocol": "HTTP", "path": "/health", "portIndex": 0, "intervalSeconds": 1,
-                "maxConsecutiveFailures": 1}],
+            // With the protocol HTTP, Marathon's rules would tolerate the first failure.
+            "healthChecks": [{"protocol": "MESOS_HTTP", "path": "/health", "portIndex": 0, "intervalSeconds": 1,
+                "delaySeconds": 0, "maxConsecutiveFailures": 1}],
         });
         let started_at = Instant::now();
         assert!(matches!(put(&cluster.http[0], APP, &app).unwrap().status, 200 | 201));

@@ -16,7 +16,7 @@ use crate::domain::{HealthProtocol, LaunchCheck, TaskId};
 
 /// Concurrent probes of one agent, as in Marathon.
 pub(super) const PROBES_MAX: usize = 256;
-/// Maximum delay before the first scheduled probe of a non-Mesos check (`HTTP`, `HTTPS`, `TCP`).
+/// Longest time for early probes, which delay the first scheduled probe.
 const FIRST_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Interval of the early probes, which precede the scheduled ones and end with the first success.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,8 +59,12 @@ type Outcome = Option<Result<(), Failure>>;
 pub(super) async fn probe_repeatedly(probe: HealthProbe) {
     let check = &probe.launch.check;
     let period = check.interval.max(INTERVAL_MIN);
-    let first_delay = if health_evaluation::is_mesos_check(check.protocol) {
-        if probe.is_new_task { check.delay } else { check.delay.min(period) }
+    if health_evaluation::is_mesos_check(check.protocol) {
+        sleep(if probe.is_new_task { check.delay } else { check.delay.min(period) }).await;
+    }
+    // Commands are too expensive for early probes.
+    let first_delay = if check.protocol == HealthProtocol::Command {
+        Duration::ZERO
     } else {
         probe.probe_until_success(period.min(FIRST_PROBE_DELAY_MAX)).await
     };

@@ -131,6 +131,15 @@ async fn ignores_http_1xx_when_configured() {
 }
 
 #[tokio::test]
+async fn repeats_first_probe_of_mesos_check_without_waiting_for_interval() {
+    let (port, _) = serve("HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
+    let check = HealthCheck { interval: Duration::from_secs(60), ..a_check(HealthProtocol::MesosHttp) };
+    let mut inputs = start(check, Some(port), FakeMachine::new().driver());
+    assert!(next_result(&mut inputs).await.is_early);
+    assert!(next_result(&mut inputs).await.failure.is_some());
+}
+
+#[tokio::test]
 async fn passes_tcp_check_on_successful_connect() {
     assert_eq!(first_failure(HealthProtocol::Tcp, "").await, None);
     let closed = {
