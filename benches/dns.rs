@@ -83,7 +83,8 @@ fn start_nsd(dir: &Path, port: u16) -> Option<Child> {
 }
 
 fn free_ports() -> [u16; 2] {
-    let sockets = [0, 1].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
+    // Both servers also listen on TCP, where ports are more often in use.
+    let sockets = [0, 1].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     sockets.map(|socket| socket.local_addr().unwrap().port())
 }
 

@@ -171,6 +171,9 @@ fn main() {
         at.and_then(|at| arguments.get(at + 1)?.parse().ok()).unwrap_or(default)
     };
     open_files::raise_limit();
+    let watchers = count("--watchers", 10_000);
+    let watchers_max = open_files::client_connections_max() * 5 / 8;
+    assert!(watchers <= watchers_max, "`ulimit -Hn` allows only --watchers {watchers_max}");
     let dir = std::env::temp_dir().join(format!("platformd-keys-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("a temporary directory");
     let cluster = Cluster::start(&dir, 1);
@@ -178,7 +181,7 @@ fn main() {
     let (address, pid) = (&cluster.http[0], cluster.masters[0].0.id());
     put(address, 0);
     measure_reads(address, pid, Duration::from_secs(count("--seconds", 10) as u64));
-    measure_watchers(address, pid, count("--watchers", 10_000), count("--changes", 20));
+    measure_watchers(address, pid, watchers, count("--changes", 20));
     drop(cluster);
     let _ = std::fs::remove_dir_all(dir);
 }

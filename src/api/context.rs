@@ -20,14 +20,16 @@ use crate::store::{Leadership, Master, StateStore, View};
 use crate::telemetry::Registry;
 use crate::transport::Security;
 
-/// Shared by all request handlers. Cheap to clone.
-#[derive(Clone)]
-pub struct Context {
+/// One pointer, because axum clones it many times for each request.
+pub type Context = Arc<ApiState>;
+
+/// Shared by all request handlers.
+pub struct ApiState {
     pub service: Arc<ClusterService>,
     pub clock: Arc<dyn Clock>,
     /// This master, with its advertised addresses.
     pub local_master: Master,
-    /// Decides the response to `/ping`. `/ready` has more conditions, see [`Context::not_ready_reason`].
+    /// Decides the response to `/ping`. `/ready` has more conditions, see [`ApiState::not_ready_reason`].
     pub ready: Arc<dyn Readiness>,
     /// Placement strategy of apps that do not set one.
     pub strategy: Strategy,
@@ -45,7 +47,7 @@ pub struct Context {
     pub security: Security,
 }
 
-impl Context {
+impl ApiState {
     pub fn store(&self) -> &Arc<dyn StateStore> {
         self.service.store()
     }

@@ -6,8 +6,6 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 
 use super::error::ApiError;
 use super::headers::VIA;
@@ -15,13 +13,13 @@ use super::headers::VIA;
 /// Browsers send this header only over HTTPS or to localhost.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-pub(super) async fn reject_writes(request: Request, next: Next) -> Response {
+pub(super) fn check_write(request: &Request) -> Result<(), ApiError> {
     if request.method().is_safe() || is_same_origin(request.headers()) {
-        return next.run(request).await;
+        return Ok(());
     }
     let message = "This request comes from a page of another site. Use the web UI of this master, or a client that is not a \
                    browser. A proxy in front of masters must keep the Host header.";
-    ApiError::new(StatusCode::FORBIDDEN, message).into_response()
+    Err(ApiError::new(StatusCode::FORBIDDEN, message))
 }
 
 /// Whether the request comes from this master's own pages, or not from a browser.

@@ -49,7 +49,7 @@ use crate::service::ServiceError;
 
 pub use consul::BlockingQueries;
 pub use context::{
-    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
+    ApiState, AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
 };
 pub use credentials::{Credentials, CredentialsError, require_credentials, with_default_user};
 pub use error::ApiError;
@@ -63,7 +63,8 @@ pub use v2::AppLists;
 /// Minimum size of responses that are compressed.
 const COMPRESSED_BYTES_MIN: u64 = 2_048;
 
-pub fn router(context: Context) -> Router {
+pub fn router(state: ApiState) -> Router {
+    let context = Context::new(state);
     Router::new()
         .route("/", get(ui::home))
         .route("/ui", get(ui::home))
@@ -115,9 +116,7 @@ pub fn router(context: Context) -> Router {
         .layer(middleware::from_fn(response_memory::limit))
         .layer(middleware::from_fn(within_deadline))
         .layer(middleware::from_fn_with_state(context.clone(), leader_proxy::forward_unless_leader))
-        .layer(middleware::from_fn(write_request::reject_unsupported_dry_run))
-        .layer(middleware::from_fn(reject_large_bodies))
-        .layer(middleware::from_fn(cross_origin::reject_writes))
+        .layer(middleware::from_fn(reject_invalid))
         .layer(compression())
         .layer(CatchPanicLayer::custom(panicked))
         .layer(middleware::from_fn_with_state(context.clone(), headers::add_and_record_metrics))
@@ -198,12 +197,14 @@ async fn method_not_allowed() -> ApiError {
     ApiError::from_status(StatusCode::METHOD_NOT_ALLOWED)
 }
 
-/// Rejects a body by its `Content-Length`, before the request is forwarded.
-async fn reject_large_bodies(request: Request, next: Next) -> Response {
-    match extract::declared_length(request.headers()) {
-        Some(size) if size > BODY_BYTES_MAX as u64 => extract::too_large().into_response(),
-        _ => next.run(request).await,
+/// Rejects requests by their head, before they are forwarded. One layer for all checks, since each layer costs time.
+async fn reject_invalid(request: Request, next: Next) -> Result<Response, ApiError> {
+    cross_origin::check_write(&request)?;
+    if extract::declared_length(request.headers()).is_some_and(|size| size > BODY_BYTES_MAX as u64) {
+        return Err(extract::too_large());
     }
+    write_request::check_dry_run(&request)?;
+    Ok(next.run(request).await)
 }
 
 /// Warns about boolean query parameters such as `force=1`, which count as false.

@@ -6,7 +6,6 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -93,22 +92,22 @@ impl WriteRequest {
 
 /// Rejects `dryRun` on writes that do not support it. `/v2` ignores other unknown parameters, as Marathon does, but
 /// ignoring this one would make a change that the client only wanted to preview.
-pub(super) async fn reject_unsupported_dry_run(query: Query, request: Request, next: Next) -> Response {
+pub(super) fn check_dry_run(request: &Request) -> Result<(), ApiError> {
     let path = request.uri().path();
     let is_write = path.starts_with("/v2/") && !request.method().is_safe();
     let supports_dry_run =
         request.method() == Method::PUT && (path == "/v2/groups" || path.starts_with("/v2/groups/"));
     let is_unsupported =
         |name: &str| name.eq_ignore_ascii_case("dryRun") && !(supports_dry_run && name == "dryRun");
-    if is_write && query.names().any(is_unsupported) {
+    if is_write && Query::of(request.uri()).names().any(is_unsupported) {
         let message = if supports_dry_run {
             "The parameter is spelled 'dryRun'. Nothing was changed."
         } else {
             "This request has no dry run; only PUT /v2/groups supports 'dryRun'. Nothing was changed."
         };
-        return ApiError::new(StatusCode::BAD_REQUEST, message).into_response();
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
     }
-    next.run(request).await
+    Ok(())
 }
 
 /// The idempotency key of a request, if it has one.

@@ -91,7 +91,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         renewals: service.session_renewals(),
         dns_ttl: config.dns_ttl,
     };
-    let context = api::Context {
+    let api_state = api::ApiState {
         service: Arc::clone(&service),
         clock,
         local_master: local_master.clone(),
@@ -108,7 +108,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         blocking_queries: Arc::new(api::BlockingQueries::new(Arc::clone(&catalog))),
         security: security.clone(),
     };
-    let router = api::require_credentials(api::router(context), config.credentials);
+    let router = api::require_credentials(api::router(api_state), config.credentials);
     let router = api::with_default_user(router, config.default_user);
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),

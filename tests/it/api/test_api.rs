@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body_util::BodyExt;
 use platformd::api::{
-    AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown, router,
+    ApiState, AvailabilitySource, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown, router,
 };
 use platformd::domain::{
     AgentId, AgentInfo, AppId, Incarnation, InstanceId, PortRanges, Resources, Scalar, TaskId, TaskState,
@@ -219,7 +219,7 @@ impl TestApi {
             is_deposed: Mutex::default(),
         });
         let fakes = Arc::new(Fakes::default());
-        let context = Context {
+        let state = ApiState {
             service: Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default())),
             clock: clock.clone(),
             local_master,
@@ -236,7 +236,7 @@ impl TestApi {
             blocking_queries: Arc::default(),
             security: Security::off(),
         };
-        Self { router: router(context), store, clock, fakes }
+        Self { router: router(state), store, clock, fakes }
     }
 
     pub fn state(&self) -> View {
