@@ -112,9 +112,7 @@ pub fn router(state: ApiState) -> Router {
         .fallback(unknown_uri)
         .method_not_allowed_fallback(method_not_allowed)
         // Bottom to top: the last layer is the outermost.
-        .layer(middleware::from_fn(warn_invalid_flags))
-        .layer(middleware::from_fn(response_memory::limit))
-        .layer(middleware::from_fn(within_deadline))
+        .layer(middleware::from_fn(handle_locally))
         .layer(middleware::from_fn_with_state(context.clone(), leader_proxy::forward_unless_leader))
         .layer(middleware::from_fn(reject_invalid))
         .layer(compression())
@@ -207,14 +205,16 @@ async fn reject_invalid(request: Request, next: Next) -> Result<Response, ApiErr
     Ok(next.run(request).await)
 }
 
-/// Warns about boolean query parameters such as `force=1`, which count as false.
-async fn warn_invalid_flags(query: extract::Query, request: Request, next: Next) -> Response {
-    if consul::is_consul_path(request.uri().path()) {
-        return next.run(request).await;
-    }
-    let mut response = next.run(request).await;
-    write_request::warn(&mut response, &query.invalid_flags());
-    response
+/// Handles a request within the limits of time and memory. Warns about boolean query parameters such as `force=1`, which
+/// count as false.
+async fn handle_locally(request: Request, next: Next) -> Response {
+    let is_consul = consul::is_consul_path(request.uri().path());
+    let warnings = if is_consul { Vec::new() } else { extract::Query::of(request.uri()).invalid_flags() };
+    let connection = request.extensions().get::<std::sync::Arc<connections::Connection>>().cloned();
+    let is_read = leader_proxy::is_read(&request);
+    let mut response = within_deadline(request, next).await;
+    write_request::warn(&mut response, &warnings);
+    response_memory::limit(response, connection, is_read).await
 }
 
 /// Limits the duration of a request, for example of a write that waits for other writes.

@@ -7,16 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
-use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 
 use super::connections::Connection;
 use super::error::ApiError;
-use super::leader_proxy::is_read;
 
 /// Memory for the responses that clients are reading. A single response may be larger.
 const TOTAL_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -92,12 +89,13 @@ impl Drop for CountedBytes {
     }
 }
 
-/// Middleware that applies the limit to fully buffered responses. Streamed responses are exempt, because they share
+/// Applies the limit to fully buffered responses. Streamed responses are exempt, because they share
 /// their buffers or need little memory.
-pub(super) async fn limit(request: Request, next: Next) -> Response {
-    let connection = request.extensions().get::<Arc<Connection>>().cloned();
-    let is_read = is_read(&request);
-    let response = next.run(request).await;
+pub(super) async fn limit(
+    response: Response,
+    connection: Option<Arc<Connection>>,
+    is_read: bool,
+) -> Response {
     let size = response.body().size_hint().exact().and_then(|size| usize::try_from(size).ok());
     let (Some(connection), Some(size)) = (connection, size.filter(|size| *size > SMALL_BYTES_MAX)) else {
         return response;
