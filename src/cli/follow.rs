@@ -287,7 +287,7 @@ async fn step(
     let explanation = response.into_result(master)?;
     let app = apps::find(master, id).await?;
     if str_at(&app, "version") > change.version.as_str() {
-        // A rollback creates a version, too. It may have begun after the deployment was read.
+        // A rollback creates a version, too. It may have started after the deployment was read.
         check_not_rolled_back(id, &self::deployment(master, &change.deployment).await?, problems, progress)?;
         let text = format!("another change of {id} has replaced this one; 'platformd status {id}' shows it");
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
@@ -481,6 +481,8 @@ fn report_unready(
         return Ok(());
     }
     reason.clone_into(&mut problems.latest);
+    // A note without a cause must not suppress the later one that has it.
+    let kind = if reason.ends_with(" yet.") { "no result" } else { kind };
     if problems.reported_unready == kind {
         return Ok(());
     }
