@@ -13,7 +13,7 @@ use tokio::time::interval;
 use super::commands::ExecFlags;
 use super::http::{MasterClient, encode_segment, upgrade};
 use super::logs::{self, Source};
-use super::ps::{is_live, short_id};
+use super::ps::{is_live, short_id, state};
 use super::{ExitError, apps, exit_code};
 use crate::domain::TaskId;
 use crate::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
@@ -66,8 +66,11 @@ pub(super) async fn find_task(master: &MasterClient, name: &str) -> Result<Strin
         Source::Task(task) => return Ok(task),
         Source::App(app) => app,
     };
-    let tasks = logs::started_tasks(&apps::find(master, &app).await?, is_live);
-    let Some(first) = tasks.first() else {
+    let found = apps::find(master, &app).await?;
+    let tasks = logs::started_tasks(&found, is_live);
+    // Instances that are stopping or unreachable would end the command early.
+    let running = logs::started_tasks(&found, |task| state(task) == "running");
+    let Some(first) = running.first().or(tasks.first()) else {
         let text = format!("no instance of {app} is running; 'platformd status {app}' shows its state");
         return Err(ExitError::new(exit_code::FAILED, text));
     };

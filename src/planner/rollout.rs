@@ -289,7 +289,7 @@ impl StepPlanner<'_> {
 
 /// Whether the upgrade starts a complete second set of instances. A `note` on the rollout means that the set did not
 /// fit, and that the upgrade fell back to batches.
-fn is_blue_green(rollout: &Rollout, app_version: &AppVersion) -> bool {
+pub fn is_blue_green(rollout: &Rollout, app_version: &AppVersion) -> bool {
     app_version.spec.upgrade.is_blue_green() && rollout.note.is_none()
 }
 

@@ -47,7 +47,7 @@ pub fn rollout_progress(
     let unready = || if is_complete { None } else { unready_reason(state, app, now) };
     Some(RolloutProgress {
         phase: rollout.phase,
-        is_blue_green: strategy.is_blue_green() && rollout.note.is_none(),
+        is_blue_green: planner::is_blue_green(rollout, current),
         paused: rollout.paused.clone(),
         waits_for: waits_for(state, rollout, current, wait, now),
         phase_ends_in: wait.map(|wait| {
