@@ -82,13 +82,17 @@ impl Response {
         }
         let (url, status) = (&master.url, self.status);
         if status == StatusCode::UNAUTHORIZED {
-            let text =
-                format!("master {url} requires a user and password; pass --http-credentials FILE with them");
-            return Err(ExitError::new(exit_code::FAILED, text));
+            return Err(credentials_required(master));
         }
         let text = format!("master {url} responded with {status}: {}", error_message(&self.body));
         Err(ExitError::new(exit_code::FAILED, text))
     }
+}
+
+pub(super) fn credentials_required(master: &MasterClient) -> ExitError {
+    let url = &master.url;
+    let text = format!("master {url} requires a user and password; pass --http-credentials FILE with them");
+    ExitError::new(exit_code::FAILED, text)
 }
 
 /// Sends a request with an optional JSON body and returns the JSON of a successful response.

@@ -13,10 +13,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::client::{print, print_bytes};
-use super::http::{MasterClient, RawResponse, encode_segment, send_bytes, send_request};
+use super::http::{
+    MasterClient, RawResponse, credentials_required, encode_segment, send_bytes, send_request,
+};
 use super::logs::print_note;
-use super::table::{rows, str_at};
+use super::table::{number_at, rows, str_at};
 use super::{ExitError, MasterAddress, exit_code};
+use crate::service::FLAGS_PREFIX;
 
 /// Timeout of requests that do not wait for a change.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -158,9 +161,9 @@ pub(super) async fn run(
 }
 
 /// Removes a leading slash from a key or prefix, as Consul's CLI does.
-fn parse_key(text: &str) -> Result<String, String> {
-    if text.contains("//") {
-        return Err("a key must not contain '//'".to_owned());
+pub(super) fn parse_key(text: &str) -> Result<String, String> {
+    if text.contains("//") || text.split('/').any(|part| matches!(part, "." | "..")) {
+        return Err("a key must not contain '//', or '.' or '..' between slashes".to_owned());
     }
     Ok(text.strip_prefix('/').unwrap_or(text).to_owned())
 }
@@ -191,6 +194,9 @@ pub(super) async fn request(
     let response = send_bytes(master, method, path, body.into(), limit).await?;
     if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
         return Ok(response);
+    }
+    if response.status == StatusCode::FORBIDDEN {
+        return Err(credentials_required(master));
     }
     let text = String::from_utf8_lossy(&response.body).into_owned();
     Err(failed(format!("master {} responded with {}: {text}", master.url, response.status)))
@@ -242,7 +248,10 @@ async fn put(master: &MasterClient, key: &str, value: Vec<u8>, cas: Option<u64>)
         }
         return Ok(());
     }
-    Err(failed(format!("key '{key}' was changed by somebody else; nothing was written")))
+    let index = cas.unwrap_or_default();
+    Err(failed(format!(
+        "key '{key}' does not have index {index}; nothing was written; 'platformd kv ls -l {key}' shows its index"
+    )))
 }
 
 /// Prints which apps get the new value of a key as environment variable or file.
@@ -250,7 +259,7 @@ async fn print_affected_apps(master: &MasterClient, key: &str) {
     // Errors are ignored, since the key has already been written.
     let apps = send_request(master, Method::GET, "/v2/apps", None).await.unwrap_or_default();
     for app in rows(&apps, "apps") {
-        if uses_key(app, key) {
+        if uses_key(app, key) && number_at(app, "instances") > 0 {
             let is_signalled = app.pointer("/upgradeStrategy/onKeyChange").is_some_and(|it| it == "signal");
             let what = if is_signalled { "gets SIGHUP" } else { "restarts" };
             print_note(&format!("{} {what}, because it uses key {key}", str_at(app, "id")));
@@ -287,6 +296,12 @@ async fn delete(master: &MasterClient, key: &str, recursive: bool) -> Result<(),
     // Usually the result of an unset variable in a script.
     if recursive && key.trim_matches('/').is_empty() {
         let text = "the prefix is empty; to delete all keys, send DELETE /v1/kv/?recurse";
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    if recursive && key != FLAGS_PREFIX && FLAGS_PREFIX.starts_with(key) {
+        let text = format!(
+            "this would also delete all feature flags, whose keys start with {FLAGS_PREFIX}; use a longer prefix"
+        );
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     let flag = if recursive { "?recurse" } else { "" };

@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::kv::{consul_index, entries, failed, key_path, request};
+use super::kv::{consul_index, entries, failed, key_path, parse_key, request};
 use super::logs::print_note;
 use super::{ExitError, MasterClient, exit_code};
 use crate::settings::parse_duration;
@@ -43,6 +43,7 @@ const PREFIX: &str = "locks/";
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct LockFlags {
     /// Name of the lock; its key is locks/NAME
+    #[arg(value_parser = parse_key)]
     pub name: String,
     /// How long to wait for the lock; 0s tries once [default: forever]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -52,32 +53,75 @@ pub struct LockFlags {
     pub command: Vec<String>,
 }
 
+/// The wait for the lock, which may last for several sessions.
+struct Wait {
+    until: Option<Instant>,
+    /// Whether a master has answered that the lock is taken.
+    has_seen_holder: bool,
+}
+
+impl Wait {
+    fn is_over(&self) -> bool {
+        self.until.is_some_and(|until| Instant::now() >= until)
+    }
+}
+
+enum Attempt {
+    Ran(Result<ExitStatus, ExitError>),
+    NotAcquired(ExitError),
+}
+
 /// If the command exits with a code other than 0, returns an error with that code and no message.
 pub(super) async fn lock(master: &MasterClient, flags: &LockFlags) -> Result<(), ExitError> {
-    let session = create_session(master, &flags.name).await?;
-    let key = format!("{PREFIX}{}", flags.name);
-    let mut lost = Box::pin(renew_until_lost(master, &session));
-    let result = tokio::select! {
-        acquired = acquire(master, &key, &session, flags.wait) => match acquired {
-            Ok(token) => run(flags, &token, async {
-                tokio::select! {
-                    reason = &mut lost => reason,
-                    reason = wait_until_key_lost(master, &key, &session) => reason,
+    let mut wait = Wait { until: flags.wait.map(|wait| Instant::now() + wait), has_seen_holder: false };
+    let mut reported = String::new();
+    let status = loop {
+        match attempt(master, flags, &mut wait).await {
+            Attempt::Ran(result) => break result?,
+            Attempt::NotAcquired(error) if !wait.has_seen_holder || wait.is_over() => return Err(error),
+            // A restart of masters must not drop the commands that wait.
+            Attempt::NotAcquired(error) => {
+                if error.message != reported {
+                    print_note(&format!("still waiting for lock '{}': {error}", flags.name));
+                    reported = error.message;
                 }
-            }).await,
-            Err(error) => Err(error),
-        },
-        reason = &mut lost => Err(failed(format!("cannot wait for lock '{}': {reason}", flags.name))),
+                sleep(RETRY_PAUSE).await;
+            }
+        }
     };
-    drop(lost);
-    // Without an explicit release, the lock would be held until the session expires.
-    let _may_be_gone = send(master, Method::PUT, &format!("{}?release={session}", key_path(&key))).await;
-    let _may_be_gone = send(master, Method::PUT, &format!("/v1/session/destroy/{session}")).await;
-    match result?.code() {
+    match status.code() {
         Some(0) => Ok(()),
         Some(code) => Err(ExitError::new(u8::try_from(code).unwrap_or(exit_code::FAILED), "")),
         None => Err(failed("the command was ended by a signal")),
     }
+}
+
+/// Waits for the lock with a new session, and runs the command.
+async fn attempt(master: &MasterClient, flags: &LockFlags, wait: &mut Wait) -> Attempt {
+    let session = match create_session(master, &flags.name).await {
+        Ok(session) => session,
+        Err(error) => return Attempt::NotAcquired(error),
+    };
+    let key = format!("{PREFIX}{}", flags.name);
+    let mut expired = Box::pin(renew_until_lost(master, &session));
+    let acquired = tokio::select! {
+        acquired = acquire(master, &key, &session, wait) => acquired,
+        reason = &mut expired => Err(failed(format!("cannot wait for lock '{}': {reason}", flags.name))),
+    };
+    let lost = async {
+        tokio::select! {
+            reason = expired => reason,
+            reason = wait_until_key_lost(master, &key, &session) => reason,
+        }
+    };
+    let attempt = match acquired {
+        Ok(token) => Attempt::Ran(run(flags, &token, lost).await),
+        Err(error) => Attempt::NotAcquired(error),
+    };
+    // Without an explicit release, the lock would be held until the session expires.
+    let _may_be_gone = send(master, Method::PUT, &format!("{}?release={session}", key_path(&key))).await;
+    let _may_be_gone = send(master, Method::PUT, &format!("/v1/session/destroy/{session}")).await;
+    attempt
 }
 
 async fn send(
@@ -156,12 +200,10 @@ async fn acquire(
     master: &MasterClient,
     key: &str,
     session: &str,
-    wait: Option<Duration>,
+    wait: &mut Wait,
 ) -> Result<String, ExitError> {
-    let until = wait.map(|wait| Instant::now() + wait);
     let own_name = format!("{} pid {}", host_name(), std::process::id());
     let path = format!("{}?acquire={session}", key_path(key));
-    let mut has_waited = false;
     loop {
         let response = request(master, Method::PUT, &path, own_name.clone(), REQUEST_TIMEOUT).await?;
         if response.body == "true" {
@@ -170,21 +212,19 @@ async fn acquire(
         }
         let (holder, index) = holder(master, key, 0).await?;
         let name = holder.as_ref().map_or("a client whose session has just ended", |(_, name)| name.as_str());
-        if until.is_some_and(|until| Instant::now() >= until) {
+        if wait.is_over() {
             return Err(failed(format!("lock '{}' is held by {name}", key.trim_start_matches(PREFIX))));
         }
-        if !has_waited {
+        if !wait.has_seen_holder {
             print_note(&format!("waiting for lock '{}', held by {name}", key.trim_start_matches(PREFIX)));
-            has_waited = true;
+            wait.has_seen_holder = true;
         }
         let released = async {
-            if holder.is_some() {
-                drop(self::holder(master, key, index).await);
-            } else {
+            if holder.is_none() || self::holder(master, key, index).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        match until {
+        match wait.until {
             Some(until) => drop(tokio::time::timeout_at(until, released).await),
             None => released.await,
         }

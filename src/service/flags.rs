@@ -11,7 +11,7 @@ use crate::domain::{Timestamp, Violation};
 use crate::state::{ClusterState, KvOperation, KvWrite};
 
 /// Prefix of the keys under which flags are stored.
-const PREFIX: &str = "platformd/flags/";
+pub const FLAGS_PREFIX: &str = "platformd/flags/";
 
 const NAME_BYTES_MAX: usize = 128;
 const TEXT_BYTES_MAX: usize = 8 * 1024;
@@ -84,15 +84,15 @@ pub struct FlagUpdate {
 
 /// All flags with their names, without deleted ones. Skips keys whose value is not a valid flag.
 pub fn flags(state: &ClusterState) -> impl Iterator<Item = (&str, Flag)> {
-    state.kv.under(PREFIX).filter_map(|(key, entry)| {
+    state.kv.under(FLAGS_PREFIX).filter_map(|(key, entry)| {
         let flag: Flag = serde_json::from_slice(&entry.value).ok()?;
-        (!flag.value.is_null()).then_some((key.strip_prefix(PREFIX)?, flag))
+        (!flag.value.is_null()).then_some((key.strip_prefix(FLAGS_PREFIX)?, flag))
     })
 }
 
 /// Finds a flag by name, even if it was deleted.
 pub fn find_flag(state: &ClusterState, name: &str) -> Option<Flag> {
-    let entry = state.kv.entries.get(&format!("{PREFIX}{name}"))?;
+    let entry = state.kv.entries.get(&format!("{FLAGS_PREFIX}{name}"))?;
     serde_json::from_slice(&entry.value).ok()
 }
 
@@ -125,7 +125,7 @@ impl ClusterService {
             let view = self.store.consistent_snapshot().await?;
             let flag = changed(find_flag(&view, name), update.as_ref(), change.clone());
             let flag = flag.ok_or_else(|| ServiceError::NotFound(format!("Flag '{name}' does not exist")))?;
-            let key = format!("{PREFIX}{name}");
+            let key = format!("{FLAGS_PREFIX}{name}");
             let index = view.kv.entries.get(&key).map_or(0, |entry| entry.modified);
             let value = serde_json::to_vec(&flag).unwrap_or_default();
             let write = KvOperation::SetIfUnchanged(KvWrite { key, value, flags: 0 }, index);

@@ -31,7 +31,7 @@ use crate::what_if::ResilienceReport;
 use change_queue::ChangeQueue;
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
-pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
+pub use flags::{FLAGS_PREFIX, Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 pub use groups::GroupEdit;
 pub use jobs::{JobError, NewSchedules, ScheduleChange, StartedRun};
 pub use key_status::{KeyStatus, key_status};

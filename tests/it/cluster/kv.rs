@@ -246,6 +246,25 @@ fn lock_runs_one_command_at_a_time_and_stops_it_when_lost() {
 }
 
 #[test]
+fn lock_keeps_waiting_while_master_restarts() {
+    let mut cluster = Cluster::start(1, 0, "process");
+    let api = cluster.http[0].clone();
+    let session = http(&api, "PUT", "/v1/session/create", &[], "").unwrap().json()["ID"].clone();
+    let lock = |verb: &str| {
+        http(&api, "PUT", &format!("/v1/kv/locks/job?{verb}={}", session.as_str().unwrap()), &[], "")
+    };
+    assert_eq!(lock("acquire").unwrap().body, "true");
+    let mut waiter =
+        crate::spawned::Process::start(&["lock", "--url", &api, "job", "--", "sh", "-c", "exit 7"]);
+    waiter.wait_for_text("waiting for lock 'job'");
+    cluster.masters[0].as_mut().unwrap().kill();
+    waiter.wait_for_text("still waiting");
+    cluster.start_master(0);
+    eventually("the lock is released", || lock("release").filter(|it| it.body == "true"));
+    assert_eq!(waiter.wait().code(), Some(7));
+}
+
+#[test]
 fn lock_passes_hangup_to_its_command() {
     let cluster = Cluster::start(1, 0, "process");
     let api = &cluster.http[0];
@@ -290,6 +309,7 @@ fn example_clients_agree_with_the_masters_about_flags() {
         let body = json!({"type": kind, "value": value}).to_string();
         assert_eq!(http(api, "PUT", &format!("/v1/flags/{name}"), &[], &body).unwrap().status, 200);
     }
+    assert_eq!(run(api, &["kv", "delete", "-r", "p"]).0, 2, "this would delete the flags");
     let listed = get(api, "/v1/flags?user=ann").unwrap().json()["flags"].clone();
     let is_on = |flag: &Value| flag.get("isOn").unwrap_or(&flag["value"]) == true;
     let line = |(name, flag): (&String, &Value)| format!("{name} {}\n", is_on(flag));
