@@ -1,4 +1,5 @@
-// Reads feature flags: dotnet run Flags.cs USER [URL]. With .NET 8 or 9, add the file to a project first.
+// Reads feature flags: dotnet run Flags.cs USER [http://[NAME:PASSWORD@]HOST:PORT].
+// With .NET 8 or 9, add the file to a project first.
 using System.Buffers.Binary;
 using System.Security.Cryptography;
 using System.Text;
@@ -11,7 +12,7 @@ foreach (var name in flags.Names.Order(StringComparer.Ordinal))
 /// <summary>All flags, read again every 10 seconds. If no master answers, the last ones stay.</summary>
 class Flags
 {
-    private static readonly HttpClient Client = new() { Timeout = TimeSpan.FromSeconds(5) };
+    private readonly HttpClient client = new() { Timeout = TimeSpan.FromSeconds(5) };
     private volatile Dictionary<string, JsonElement> flags = new();
 
     public IEnumerable<string> Names => flags.Keys;
@@ -19,6 +20,8 @@ class Flags
     public static async Task<Flags> ReadAsync(string url)
     {
         var read = new Flags();
+        var credentials = Encoding.UTF8.GetBytes(Uri.UnescapeDataString(new Uri(url).UserInfo));
+        read.client.DefaultRequestHeaders.Authorization = new("Basic", Convert.ToBase64String(credentials));
         await read.LoadAsync(url);
         _ = Task.Run(async () =>
         {
@@ -34,7 +37,7 @@ class Flags
 
     private async Task LoadAsync(string url)
     {
-        using var body = JsonDocument.Parse(await Client.GetStringAsync(url + "/v1/flags?stale=true"));
+        using var body = JsonDocument.Parse(await client.GetStringAsync(url + "/v1/flags?stale=true"));
         flags = body.RootElement.GetProperty("flags").EnumerateObject().ToDictionary(it => it.Name, it => it.Value.Clone());
     }
 

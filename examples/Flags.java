@@ -5,7 +5,7 @@ import java.security.MessageDigest;
 import java.util.*;
 import java.util.concurrent.*;
 
-/** Reads feature flags: java Flags.java USER [URL]. Only needs Java 17. */
+/** Reads feature flags: java Flags.java USER [http://[NAME:PASSWORD@]HOST:PORT]. Only needs Java 17. */
 public class Flags {
     record Flag(String type, String value) {}
 
@@ -15,7 +15,9 @@ public class Flags {
 
     /** Reads all flags again every 10 seconds. If no master answers, the last ones stay. */
     public Flags(String url) throws Exception {
-        request = HttpRequest.newBuilder(URI.create(url + "/v1/flags?stale=true")).header("Accept", "text/plain").build();
+        var uri = URI.create(url + "/v1/flags?stale=true");
+        var credentials = Base64.getEncoder().encodeToString(Objects.toString(uri.getUserInfo(), "").getBytes("UTF-8"));
+        request = HttpRequest.newBuilder(uri).header("Accept", "text/plain").header("Authorization", "Basic " + credentials).build();
         load();
         var timer = Executors.newSingleThreadScheduledExecutor(task -> { var it = new Thread(task); it.setDaemon(true); return it; });
         timer.scheduleWithFixedDelay(() -> {

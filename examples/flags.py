@@ -1,9 +1,11 @@
-"""Reads feature flags: python3 flags.py USER [URL]. Only needs the standard library."""
+"""Reads feature flags: python3 flags.py USER [http://[NAME:PASSWORD@]HOST:PORT]. Only needs the standard library."""
+import base64
 import hashlib
 import json
 import sys
 import threading
 import time
+import urllib.parse
 import urllib.request
 
 
@@ -11,12 +13,14 @@ class Flags:
     """All flags, read again every few seconds. If no master answers, the last ones stay."""
 
     def __init__(self, url, interval=10):
-        self.url, self.flags = url + "/v1/flags?stale=true", {}
+        credentials = urllib.parse.urlsplit(url).netloc.rpartition("@")[0]
+        self.request = urllib.request.Request(url.replace(credentials + "@", "", 1) + "/v1/flags?stale=true")
+        self.request.add_header("Authorization", b"Basic " + base64.b64encode(urllib.parse.unquote_to_bytes(credentials)))
         self.load()
         threading.Thread(target=self.keep_loading, args=(interval,), daemon=True).start()
 
     def load(self):
-        with urllib.request.urlopen(self.url, timeout=5) as response:
+        with urllib.request.urlopen(self.request, timeout=5) as response:
             self.flags = json.load(response)["flags"]
 
     def keep_loading(self, interval):
