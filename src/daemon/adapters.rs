@@ -1,6 +1,7 @@
 //! Implements traits of `api` with types of `raft` and `controllers`, which `api` must not depend on.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -100,9 +101,14 @@ impl api::Members for Members {
 /// The masters for the service catalog.
 pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
     let membership = raft.membership();
+    // Stays first while there is no leader, as in the copies of agents.
+    let last_leader = AtomicU64::new(0);
     Arc::new(move || {
         let mut members = membership.members();
-        members.sort_by_key(|member| (!member.is_leader, member.node));
+        if let Some(leader) = members.iter().find(|member| member.is_leader) {
+            last_leader.store(leader.node, Ordering::Relaxed);
+        }
+        members.sort_by_key(|member| (member.node != last_leader.load(Ordering::Relaxed), member.node));
         let address = |member: raft::Member| {
             let (host, port) = member.at.cluster_address.rsplit_once(':')?;
             let (_, http_port) = member.at.http.rsplit_once(':')?;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::domain::{NamedPort, PortProtocol};
+use crate::domain::{NamedPort, PortProtocol, dns_label};
 use crate::endpoints::Catalog;
 use crate::env;
 use crate::protocol::{AppEndpoints, DATACENTER, InstanceEndpoint, MasterAddress};
@@ -97,7 +97,7 @@ impl Question<'_> {
             [service, tag, "service"] if service.starts_with('_') && tag.starts_with('_') => {
                 self.service_by_rfc_2782(service, tag)
             }
-            [tag, name, "service"] => self.service(name, Some(tag)),
+            [tag @ .., name, "service"] => self.service(name, Some(&tag.join("."))),
             [service, tag] if service.starts_with('_') && tag.starts_with('_') => {
                 self.service_by_rfc_2782(service, tag)
             }
@@ -119,7 +119,8 @@ impl Question<'_> {
     }
 
     fn service(&self, name: &str, tag: Option<&str>) -> Resolved {
-        let endpoints = self.catalog.service(name).filter(|endpoint| {
+        let name = dns_label(name).unwrap_or_default();
+        let endpoints = self.catalog.service(&name).filter(|endpoint| {
             let has_tag = |tag: &str| endpoint.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
             endpoint.instance.status.is_passing() && tag.is_none_or(has_tag)
         });

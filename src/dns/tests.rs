@@ -33,6 +33,7 @@ fn shop() -> AppBuilder {
         .instances(2)
         .service_ports(&[10_000, 10_001])
         .label("blue", "tag")
+        .label("v1.2", "tag")
         .port_name(1, "admin")
 }
 
@@ -92,6 +93,8 @@ fn resolves_names_of_consul() {
         "shop-web.service.consul.",
         "Shop-Web.Service.dc1.CONSUL.",
         "blue.shop-web.service.consul.",
+        "v1.2.shop-web.service.consul.",
+        "shop_web.service.consul.",
         "shop-web-admin.service.consul.",
         "_shop-web._tcp.service.consul.",
     ] {
