@@ -1,7 +1,7 @@
 //! Clients that wait for a change of a key, and reads of a key from a master's own copy.
 //!
-//! `cargo bench --bench keys -- --watchers 10000 --changes 20 --seconds 10`. So many watchers need a hard limit of 50,000
-//! open files (`ulimit -Hn`).
+//! `cargo bench --bench keys -- --watchers 10000 --changes 20 --seconds 3 --rounds 5`. Needs `wrk`. If `consul` is installed,
+//! a single server of it is measured in the same way.
 
 #![allow(
     clippy::disallowed_methods,
@@ -15,16 +15,16 @@
 #[allow(dead_code, reason = "shared with other benchmarks")]
 mod cluster;
 
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use platformd::env::open_files;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use cluster::{Cluster, cpu_us, http_request, memory_kib, wait_until};
+use cluster::{Cluster, Process, cpu_us, free_addresses, http_request, memory_kib, wait_until};
 
 const KEY: &str = "/v1/kv/bench";
 
@@ -37,7 +37,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Times at which watchers got the latest value.
 static ARRIVALS: Mutex<Vec<Instant>> = Mutex::new(Vec::new());
 
-static READS: AtomicUsize = AtomicUsize::new(0);
+struct Server {
+    name: &'static str,
+    address: String,
+    pid: u32,
+}
 
 struct Client {
     stream: TcpStream,
@@ -90,27 +94,19 @@ async fn watch(address: String) {
     }
 }
 
-/// Reads until the runtime ends.
-async fn read(address: String) {
-    let (mut client, request) = (Client::connect(&address).await, request(""));
-    loop {
-        client.get(&request).await;
-        READS.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
-}
-
 fn put(address: &str, value: usize) {
     let response = http_request(address, "PUT", KEY, &(value % 10).to_string()).expect("a response");
     assert_eq!((response.status, response.body.as_str()), (200, "true"));
 }
 
-fn measure_watchers(address: &str, pid: u32, watchers: usize, changes: usize) {
+fn measure_watchers(server: &Server, watchers: usize, changes: usize) {
+    let (name, address, pid) = (server.name, server.address.as_str(), server.pid);
     let before = memory_kib(pid, "VmRSS");
-    let runtime = runtime();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
     (0..watchers).for_each(|_| drop(runtime.spawn(watch(address.to_owned()))));
     let wait = |what: &str| {
         wait_until(what, Duration::from_secs(120), || ARRIVALS.lock().expect("no panic").len() == watchers);
@@ -119,7 +115,7 @@ fn measure_watchers(address: &str, pid: u32, watchers: usize, changes: usize) {
     };
     wait("all clients wait for a change");
     let each = (memory_kib(pid, "VmRSS") - before) / watchers as f64;
-    println!("{watchers} clients wait for a key: {each:.1} KiB of memory each");
+    println!("{name}: {watchers} clients wait for a key, {each:.1} KiB of memory each");
     let (cpu, mut delays) = (cpu_us(pid), Vec::new());
     for change in 1..=changes {
         let sent_at = Instant::now();
@@ -139,29 +135,57 @@ fn measure_watchers(address: &str, pid: u32, watchers: usize, changes: usize) {
     );
 }
 
-fn measure_reads(address: &str, pid: u32, time: Duration) {
-    let (cpu, started_at) = (cpu_us(pid), Instant::now());
-    let url = format!("http://{address}{KEY}?raw&stale");
-    let seconds = format!("{}s", time.as_secs());
-    let wrk = Command::new("wrk").args(["-t1", &format!("-c{READERS}"), "-d", &seconds, &url]).output();
-    let (client, rate) = match wrk {
-        Ok(output) => {
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            let rate = text.split("Requests/sec:").nth(1).and_then(|rest| rest.split_whitespace().next());
-            assert!(!text.contains("Non-2xx"), "{text}");
-            ("wrk", rate.and_then(|rate| rate.parse().ok()).expect("a rate"))
+/// Reads per second, and the server's CPU time per read in microseconds.
+fn read_with_wrk(server: &Server, query: &str, seconds: usize) -> (f64, f64) {
+    let cpu = cpu_us(server.pid);
+    let url = format!("http://{}{KEY}?{query}", server.address);
+    let wrk =
+        Command::new("wrk").args(["-t1", &format!("-c{READERS}"), &format!("-d{seconds}s"), &url]).output();
+    let text = String::from_utf8(wrk.expect("wrk is installed").stdout).expect("text");
+    assert!(!text.contains("Non-2xx") && !text.contains("Socket errors"), "{text}");
+    let rate = text.split("Requests/sec:").nth(1).and_then(|rest| rest.split_whitespace().next());
+    let rate: f64 = rate.and_then(|rate| rate.parse().ok()).expect("a rate");
+    (rate, (cpu_us(server.pid) - cpu) / rate / seconds as f64)
+}
+
+/// Measures the servers in turn, so that a busy machine affects all of them.
+fn measure_reads(servers: &[Server], query: &str, seconds: usize, rounds: usize) {
+    let mut results = vec![Vec::new(); servers.len()];
+    for _ in 0..rounds {
+        for (server, results) in servers.iter().zip(&mut results) {
+            results.push(read_with_wrk(server, query, seconds));
         }
-        Err(_) => {
-            let runtime = runtime();
-            (0..READERS).for_each(|_| drop(runtime.spawn(read(address.to_owned()))));
-            std::thread::sleep(time);
-            let reads = READS.load(Ordering::Relaxed);
-            runtime.shutdown_background();
-            ("own client", reads as f64 / started_at.elapsed().as_secs_f64())
-        }
-    };
-    let load = (cpu_us(pid) - cpu) / 1e4 / started_at.elapsed().as_secs_f64();
-    println!("stale reads of a key ({client}): {rate:.0} per second with {load:.0}% CPU of the master");
+    }
+    println!("reads of a key with ?{query}, median of {rounds} rounds:");
+    for (server, mut results) in servers.iter().zip(results) {
+        results.sort_by(|one, another| one.0.total_cmp(&another.0));
+        let ((rate, cpu), lowest, highest) = (results[rounds / 2], results[0].0, results[rounds - 1].0);
+        let name = server.name;
+        println!(
+            "  {name}: {rate:.0} per second ({lowest:.0} to {highest:.0}), {cpu:.1} us of CPU time each"
+        );
+    }
+}
+
+/// Returns the process and the address of its API, or `None` if Consul is not installed.
+fn start_consul(dir: &Path) -> Option<(Process, String)> {
+    let addresses = free_addresses(3);
+    let port = |n: usize| addresses[n].rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
+    let config = serde_json::json!({
+        "server": true, "bootstrap": true, "bind_addr": "127.0.0.1", "data_dir": dir.join("consul"),
+        "ports": {"http": port(0), "server": port(1), "serf_lan": port(2), "serf_wan": -1, "dns": -1},
+        "limits": {"http_max_conns_per_client": 0},
+        "disable_update_check": true,
+    });
+    let file = dir.join("consul.json");
+    std::fs::write(&file, config.to_string()).expect("a file");
+    let consul =
+        Command::new("consul").args(["agent", "-config-file"]).arg(file).stdout(Stdio::null()).spawn();
+    let consul = Process(consul.ok()?);
+    wait_until("Consul has a leader", Duration::from_secs(60), || {
+        http_request(&addresses[0], "PUT", KEY, "0").is_ok_and(|response| response.status == 200)
+    });
+    Some((consul, addresses[0].clone()))
 }
 
 fn main() {
@@ -172,16 +196,29 @@ fn main() {
     };
     open_files::raise_limit();
     let watchers = count("--watchers", 10_000);
-    let watchers_max = open_files::client_connections_max() * 5 / 8;
-    assert!(watchers <= watchers_max, "`ulimit -Hn` allows only --watchers {watchers_max}");
+    // Blocking queries may use five eighths of the connections.
+    let connections = (watchers * 8).div_ceil(5).max(open_files::api_connections_default());
+    assert!(connections <= open_files::api_connections_max(), "raise `ulimit -Hn`, or use fewer --watchers");
     let dir = std::env::temp_dir().join(format!("platformd-keys-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("a temporary directory");
-    let cluster = Cluster::start(&dir, 1);
+    let cluster = Cluster::start_with_flags(&dir, 1, vec![format!("--max-connections={connections}")]);
     wait_until("a leader is elected", Duration::from_secs(30), || cluster.leader().is_some());
-    let (address, pid) = (&cluster.http[0], cluster.masters[0].0.id());
-    put(address, 0);
-    measure_reads(address, pid, Duration::from_secs(count("--seconds", 10) as u64));
-    measure_watchers(address, pid, watchers, count("--changes", 20));
-    drop(cluster);
+    put(&cluster.http[0], 0);
+    let mut servers =
+        vec![Server { name: "platformd", address: cluster.http[0].clone(), pid: cluster.masters[0].0.id() }];
+    let consul = start_consul(&dir);
+    match &consul {
+        Some((process, address)) => {
+            servers.push(Server { name: "Consul", address: address.clone(), pid: process.0.id() });
+        }
+        None => println!("NOT RUN: consul is not installed"),
+    }
+    for query in ["stale", "stale&raw"] {
+        measure_reads(&servers, query, count("--seconds", 3), count("--rounds", 5));
+    }
+    for server in &servers {
+        measure_watchers(server, watchers, count("--changes", 20));
+    }
+    drop((cluster, consul));
     let _ = std::fs::remove_dir_all(dir);
 }

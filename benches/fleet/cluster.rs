@@ -19,6 +19,7 @@ impl Drop for Process {
 
 pub struct Cluster {
     dir: PathBuf,
+    flags: Vec<String>,
     pub http: Vec<String>,
     pub cluster: Vec<String>,
     pub masters: Vec<Process>,
@@ -26,8 +27,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start(dir: &Path, masters: usize) -> Self {
+        Self::start_with_flags(dir, masters, Vec::new())
+    }
+
+    pub fn start_with_flags(dir: &Path, masters: usize, flags: Vec<String>) -> Self {
         let (http, cluster) = (free_addresses(masters), free_addresses(masters));
-        let mut started = Self { dir: dir.to_owned(), http, cluster, masters: Vec::new() };
+        let mut started = Self { dir: dir.to_owned(), flags, http, cluster, masters: Vec::new() };
         started.masters = (0..masters).map(|n| started.launch(n)).collect();
         started
     }
@@ -51,7 +56,15 @@ impl Cluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
         let log = log.expect("a log file");
         let log_copy = log.try_clone().expect("a log file");
-        Process(command.args(args).stdout(log).stderr(log_copy).spawn().expect("start a master"))
+        Process(
+            command
+                .args(args)
+                .args(&self.flags)
+                .stdout(log)
+                .stderr(log_copy)
+                .spawn()
+                .expect("start a master"),
+        )
     }
 
     /// Restarts all masters. Returns the time until there is a leader.

@@ -16,10 +16,9 @@ mod session;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, StatusCode, header};
-use axum::middleware::{self, Next};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, put};
+use axum::routing::{MethodRouter, any, get, put};
 
 pub use blocking_queries::BlockingQueries;
 
@@ -29,8 +28,16 @@ use super::context::Context;
 use super::extract::Query;
 
 /// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
-const PREFIXES: [&str; 7] =
-    ["/v1/agent/", "/v1/catalog/", "/v1/health/", "/v1/kv/", "/v1/session/", "/v1/status/", "/v1/txn"];
+const PREFIXES: [&str; 8] = [
+    "/v1/acl/",
+    "/v1/agent/",
+    "/v1/catalog/",
+    "/v1/health/",
+    "/v1/kv/",
+    "/v1/session/",
+    "/v1/status/",
+    "/v1/txn",
+];
 
 pub(super) fn routes() -> Router<Context> {
     let keys = || allow_methods("GET,PUT,DELETE", get(kv::get).put(kv::put).delete(kv::delete));
@@ -44,18 +51,17 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/session/info/{id}", allow_methods("GET", get(session::info)))
         .route("/v1/session/node/{node}", allow_methods("GET", get(session::of_node)))
         .route("/v1/session/list", allow_methods("GET", get(session::list)))
+        .route("/v1/acl/{*rest}", any(acl_disabled))
         .merge(agent::routes())
         .merge(catalog::routes())
-        .layer(middleware::from_fn(check_path))
 }
 
 /// Whether the path belongs to Consul's API.
 pub(super) fn is_consul_path(path: &str) -> bool {
-    PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix)) || path == "/v1/kv"
 }
 
-/// Whether this is a read through Consul's API. Every master answers these itself, and without the usual time limit, because
-/// clients choose how long they wait for a change.
+/// Whether this is a read through Consul's API.
 pub(super) fn is_read(request: &Request) -> bool {
     request.method().is_safe() && is_consul_path(request.uri().path())
 }
@@ -80,6 +86,11 @@ pub(super) fn permission_denied() -> Response {
     ConsulError::new(StatusCode::FORBIDDEN, message).into_response()
 }
 
+/// Tells clients that they need not log in or ask for their permissions.
+async fn acl_disabled() -> ConsulError {
+    ConsulError::new(StatusCode::UNAUTHORIZED, "ACL support disabled")
+}
+
 /// Adds Consul's responses to `OPTIONS` and to methods other than `allowed`, which is a list such as `GET,PUT`.
 fn allow_methods(allowed: &'static str, routes: MethodRouter<Context>) -> MethodRouter<Context> {
     routes.fallback(move |method: Method| async move {
@@ -93,17 +104,15 @@ fn allow_methods(allowed: &'static str, routes: MethodRouter<Context>) -> Method
 }
 
 /// Rejects control characters in the path, and redirects paths with empty or relative parts.
-async fn check_path(request: Request, next: Next) -> Response {
-    let path = request.uri().path();
-    let decoded: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
-    if decoded.iter().any(u8::is_ascii_control) {
-        return StatusCode::BAD_REQUEST.into_response();
+pub(super) fn response_to_invalid_path(uri: &Uri) -> Option<Response> {
+    let decoded = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
+    if decoded.bytes().any(|byte| byte.is_ascii_control()) {
+        return Some(StatusCode::BAD_REQUEST.into_response());
     }
-    let Some(clean) = clean_path(&String::from_utf8_lossy(&decoded)) else { return next.run(request).await };
-    let clean = percent_encoding::utf8_percent_encode(&clean, PATH).to_string();
-    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let clean = percent_encoding::utf8_percent_encode(&clean_path(&decoded)?, PATH).to_string();
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let location = [(header::LOCATION, format!("{clean}{query}"))];
-    (StatusCode::MOVED_PERMANENTLY, location).into_response()
+    Some((StatusCode::MOVED_PERMANENTLY, location).into_response())
 }
 
 /// Everything but unreserved characters and `/` is encoded.
@@ -112,6 +121,9 @@ const PATH: &percent_encoding::AsciiSet =
 
 /// The path without empty and relative parts, or `None` if it has none.
 fn clean_path(path: &str) -> Option<String> {
+    if path == "/v1/kv" {
+        return Some("/v1/kv/".to_owned());
+    }
     let is_clean = !path.contains("//") && !path.split('/').any(|part| matches!(part, "." | ".."));
     if is_clean {
         return None;

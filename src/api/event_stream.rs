@@ -189,8 +189,9 @@ impl Reader {
 /// Address of the client, even if another master has forwarded the request.
 pub(super) fn client_ip(request: &Parts) -> String {
     let forwarded = request.headers.get(FORWARDED_FOR).filter(|_| request.headers.contains_key(VIA));
-    if let Some(first) = forwarded.and_then(|value| value.to_str().ok()?.split(',').next()) {
-        return first.trim().to_owned();
+    // A master appends the address of its client. Earlier ones may be made up.
+    if let Some(last) = forwarded.and_then(|value| value.to_str().ok()?.rsplit(',').next()) {
+        return last.trim().to_owned();
     }
     let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
     peer.map(|ConnectInfo(peer)| peer.ip().to_string()).unwrap_or_default()

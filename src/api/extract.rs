@@ -20,8 +20,8 @@ pub const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Longest time for a body to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Parameters that are read with [`Query::flag`].
-const FLAGS: [&str; 6] = ["dryRun", "force", "partialUpdate", "scale", "stale", "wipe"];
+/// Parameters for which other values than `true` and `false` cause a warning.
+const FLAGS: [&str; 5] = ["force", "partialUpdate", "scale", "stale", "wipe"];
 
 /// Query parameters in order. Names may repeat.
 #[derive(Clone, Debug, Default)]

@@ -1,10 +1,6 @@
-//! Headers of all responses, and request metrics.
+//! Names of headers, and the headers of all responses.
 
-use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use axum::middleware::Next;
-use axum::response::Response;
-use tokio::time::Instant;
 
 use super::context::Context;
 
@@ -26,7 +22,7 @@ pub const FORMER_LEADER: HeaderName = HeaderName::from_static("x-platformd-forme
 /// Deployment that a write started.
 pub const DEPLOYMENT: HeaderName = HeaderName::from_static("marathon-deployment-id");
 
-/// Added to every response that does not set them.
+/// Marathon's headers, for every response that does not set them.
 const FIXED: [(HeaderName, HeaderValue); 5] = [
     (header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-store, must-revalidate")),
     (header::PRAGMA, HeaderValue::from_static("no-cache")),
@@ -35,29 +31,16 @@ const FIXED: [(HeaderName, HeaderValue); 5] = [
     (header::X_XSS_PROTECTION, HeaderValue::from_static("1; mode=block")),
 ];
 
-/// Counts the request and adds headers to the response.
-pub(super) async fn add_and_record_metrics(
-    State(context): State<Context>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let started_at = Instant::now();
-    let metrics = context.metrics.api();
-    let _active = metrics.begin();
-    let method = request.method().clone();
-    let route = request.extensions().get::<MatchedPath>().cloned();
-    let mut response = next.run(request).await;
-    for (name, value) in FIXED {
-        response.headers_mut().entry(name).or_insert(value);
-    }
-    set_leader(&context, response.headers_mut());
-    let route = route.as_ref().map(MatchedPath::as_str);
-    metrics.answered(method.as_str(), route, response.status().as_u16(), started_at.elapsed());
-    response
+/// Adds the headers of all responses of Consul's API.
+pub(super) fn add_for_consul(headers: &mut HeaderMap) {
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 
-/// Does not change a header that the leader set.
-fn set_leader(context: &Context, headers: &mut HeaderMap) {
+/// Adds the headers of all other responses. Does not change those that the handler or the leader has set.
+pub(super) fn add_for_marathon(context: &Context, headers: &mut HeaderMap) {
+    for (name, value) in FIXED {
+        headers.entry(name).or_insert(value);
+    }
     if headers.contains_key(LEADER) {
         return;
     }

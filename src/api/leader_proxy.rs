@@ -5,26 +5,26 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::context::Context;
 use super::error::ApiError;
+use super::event_stream;
 use super::extract::{Query, incomplete};
 use super::headers::{FORMER_LEADER, FORWARDED_FOR, INDEX, VIA};
-use super::{consul, event_stream};
-use crate::env::{self, net::TcpStream};
+use crate::env::{self, injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
 
@@ -62,6 +62,10 @@ const HOP_BY_HOP: [HeaderName; 9] = [
     header::EXPECT,
 ];
 
+/// Limits connections to the leader, so that descriptors remain for the log while the leader is slow.
+static CONNECTIONS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(open_files::leader_connections_max().min(Semaphore::MAX_PERMITS)));
+
 /// A leader in one term. If the same master is elected again, it counts as another leader.
 #[derive(Clone)]
 struct Leader {
@@ -83,25 +87,25 @@ enum ForwardError {
     Final(ApiError),
 }
 
-/// Handles the request on this master if it is the leader or the route is local, and forwards it otherwise.
-pub(super) async fn forward_unless_leader(
-    State(context): State<Context>,
+/// Handles the request `locally` if this master is the leader or the route is local, and forwards it otherwise.
+pub(super) async fn forward_unless_leader<Responding: Future<Output = Response>>(
+    context: &Context,
     request: Request,
-    next: Next,
+    locally: impl Fn(Request) -> Responding,
 ) -> Response {
     if request.uri().path() == "/v1/members"
         && let Some(copy) = copy_if_repeatable(&request)
-        && let Some(response) = try_forward_read(&context, copy).await
+        && let Some(response) = try_forward_read(context, copy).await
     {
         return response;
     }
     if is_local_route(&request) {
-        return next.run(request).await;
+        return locally(request).await;
     }
     if !context.leadership().is_leader && has_forwarded(request.headers(), &context.local_master) {
         return bad_gateway("Detected proxying loop.").into_response();
     }
-    respond(&context, request, next).await.unwrap_or_else(IntoResponse::into_response)
+    respond(context, request, locally).await.unwrap_or_else(IntoResponse::into_response)
 }
 
 /// A copy of the state that includes every write acknowledged before this call. Works on every master: the leader tells
@@ -109,11 +113,17 @@ pub(super) async fn forward_unless_leader(
 ///
 /// # Errors
 /// 502 or 503 if there is no leader that can confirm the state.
-pub(super) async fn latest_view(context: &Context, client: &HeaderMap) -> Result<View, ApiError> {
+pub(super) async fn latest_view(
+    context: &Context,
+    credentials: Option<&HeaderValue>,
+) -> Result<View, ApiError> {
+    if injected_bugs::skips_read_check() {
+        return Ok(context.store().snapshot());
+    }
     if context.leadership().is_leader {
         return Ok(context.store().consistent_snapshot().await?);
     }
-    let index = context.blocking_queries.leader_index(leader_index(context, client)).await?;
+    let index = context.blocking_queries.leader_index(leader_index(context, credentials)).await?;
     let mut applied = context.store().applied_index();
     let catching_up = applied.wait_for(|applied| *applied >= index);
     match tokio::time::timeout(LEADER_WAIT, catching_up).await {
@@ -126,14 +136,14 @@ pub(super) async fn latest_view(context: &Context, client: &HeaderMap) -> Result
 }
 
 /// Asks the leader for the index of a state that includes every acknowledged write, with the client's credentials.
-async fn leader_index(context: &Context, client: &HeaderMap) -> Result<u64, ApiError> {
+async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> Result<u64, ApiError> {
     let (leader, sender) = match find_responder(context, Instant::now() + LEADER_WAIT).await? {
         Responder::Local(_) => return Ok(context.store().consistent_snapshot().await?.index),
         Responder::Remote(leader, sender) => (leader, sender),
     };
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = Uri::from_static("/v1/index");
-    if let Some(credentials) = client.get(header::AUTHORIZATION) {
+    if let Some(credentials) = credentials {
         request.headers_mut().insert(header::AUTHORIZATION, credentials.clone());
     }
     request.headers_mut().insert(header::HOST, HeaderValue::from_static("leader"));
@@ -164,7 +174,11 @@ async fn try_forward_read(context: &Context, request: Request) -> Option<Respons
 
 /// Lets the leader handle a request. Repeats a read if the leader fails and the next one is found within
 /// [`LEADER_WAIT`] of the first failure.
-async fn respond(context: &Context, mut request: Request, next: Next) -> Result<Response, ApiError> {
+async fn respond<Responding: Future<Output = Response>>(
+    context: &Context,
+    mut request: Request,
+    locally: impl Fn(Request) -> Responding,
+) -> Result<Response, ApiError> {
     // Only the master that received the request from the client repeats it.
     let is_forwarded = request.headers().contains_key(VIA);
     let is_read = is_read(&request);
@@ -173,7 +187,7 @@ async fn respond(context: &Context, mut request: Request, next: Next) -> Result<
     loop {
         let repeat = copy_if_repeatable(&request).filter(|_| !is_forwarded);
         let (leader, response) = match find_responder(context, until).await? {
-            Responder::Local(leader) => (leader, Ok(next.clone().run(request).await)),
+            Responder::Local(leader) => (leader, Ok(locally(request).await)),
             Responder::Remote(leader, sender) => {
                 let response = forward(context, &leader, sender, request).await;
                 (leader, response)
@@ -245,7 +259,7 @@ fn is_local_route(request: &Request) -> bool {
         || path == "/v2/openapi.json"
         || path.trim_end_matches('/') == "/v2/events"
         || (path == "/v1/events" && event_stream::accepts_event_stream(request.headers()));
-    is_local || consul::is_read(request) || (is_read(request) && Query::of(request.uri()).is_stale())
+    is_local || (is_read(request) && Query::of(request.uri()).is_stale())
 }
 
 /// This master's entry in the via header.
@@ -393,6 +407,9 @@ fn watch_body(body: Body, has_failed: Arc<AtomicBool>) -> Body {
 }
 
 async fn connect(leader: &Master) -> Result<SendRequest<Body>, ApiError> {
+    let Ok(permit) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
+        return Err(bad_gateway("This master forwards too many requests. Nothing was changed; try again."));
+    };
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(leader.http.as_str())).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -409,6 +426,7 @@ async fn connect(leader: &Master) -> Result<SendRequest<Body>, ApiError> {
     // The task ends with the exchange. Errors also end the response body, where they are handled.
     env::spawn(async move {
         let _ = tokio::time::timeout(EXCHANGE_TIMEOUT, connection).await;
+        drop(permit);
     });
     Ok(sender)
 }

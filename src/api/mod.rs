@@ -1,7 +1,7 @@
 //! The HTTP API: Marathon's under `/v2`, platformd's own under `/v1`, and Metronome's for jobs.
 //!
-//! Handlers decode a request, call `service` or read the state, and encode the response. `wire` defines the
-//! JSON formats.
+//! A request passes `pipeline` on the way to its handler. Handlers decode it, call `service` or read the state, and encode the
+//! response. `wire` defines the JSON formats.
 
 mod accept;
 mod app_path;
@@ -24,6 +24,7 @@ mod jobs;
 mod leader_proxy;
 mod openapi;
 mod ops;
+mod pipeline;
 mod response_memory;
 mod serve;
 mod ui;
@@ -32,20 +33,13 @@ mod v2;
 pub mod wire;
 mod write_request;
 
-use std::any::Any;
-
 use axum::Router;
-use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::middleware;
 use axum::routing::{any, delete, get, post};
 use tower_http::CompressionLevel;
-use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove};
-
-use crate::service::ServiceError;
 
 pub use consul::BlockingQueries;
 pub use context::{
@@ -111,13 +105,8 @@ pub fn router(state: ApiState) -> Router {
         .merge(job_routes())
         .fallback(unknown_uri)
         .method_not_allowed_fallback(method_not_allowed)
-        // Bottom to top: the last layer is the outermost.
-        .layer(middleware::from_fn(handle_locally))
-        .layer(middleware::from_fn_with_state(context.clone(), leader_proxy::forward_unless_leader))
-        .layer(middleware::from_fn(reject_invalid))
-        .layer(compression())
-        .layer(CatchPanicLayer::custom(panicked))
-        .layer(middleware::from_fn_with_state(context.clone(), headers::add_and_record_metrics))
+        // One layer: axum copies all inner layers for each layer that a request passes.
+        .layer((compression(), middleware::from_fn_with_state(context.clone(), pipeline::handle)))
         .with_state(context)
 }
 
@@ -193,57 +182,4 @@ async fn unknown_uri() -> ApiError {
 
 async fn method_not_allowed() -> ApiError {
     ApiError::from_status(StatusCode::METHOD_NOT_ALLOWED)
-}
-
-/// Rejects requests by their head, before they are forwarded. One layer for all checks, since each layer costs time.
-async fn reject_invalid(request: Request, next: Next) -> Result<Response, ApiError> {
-    cross_origin::check_write(&request)?;
-    if extract::declared_length(request.headers()).is_some_and(|size| size > BODY_BYTES_MAX as u64) {
-        return Err(extract::too_large());
-    }
-    write_request::check_dry_run(&request)?;
-    Ok(next.run(request).await)
-}
-
-/// Handles a request within the limits of time and memory. Warns about boolean query parameters such as `force=1`, which
-/// count as false.
-async fn handle_locally(request: Request, next: Next) -> Response {
-    let is_consul = consul::is_consul_path(request.uri().path());
-    let warnings = if is_consul { Vec::new() } else { extract::Query::of(request.uri()).invalid_flags() };
-    let connection = request.extensions().get::<std::sync::Arc<connections::Connection>>().cloned();
-    let is_read = leader_proxy::is_read(&request);
-    let mut response = within_deadline(request, next).await;
-    write_request::warn(&mut response, &warnings);
-    response_memory::limit(response, connection, is_read).await
-}
-
-/// Limits the duration of a request, for example of a write that waits for other writes.
-async fn within_deadline(request: Request, next: Next) -> Response {
-    if consul::is_read(&request) {
-        // The client chooses how long a blocking query waits.
-        return next.run(request).await;
-    }
-    let is_read = leader_proxy::is_read(&request);
-    let limit = leader_proxy::WORK_TIMEOUT;
-    match tokio::time::timeout(limit, next.run(request)).await {
-        Ok(response) => response,
-        Err(_) if is_read => {
-            let waited = format!("no response within {} s; this master is overloaded", limit.as_secs());
-            ApiError::from(ServiceError::Unavailable(waited)).into_response()
-        }
-        Err(_) => {
-            let waited = format!("no response within {} s", limit.as_secs());
-            ApiError::from(ServiceError::OutcomeUnknown(waited)).into_response()
-        }
-    }
-}
-
-/// Responds with 500. Other requests are not affected.
-#[expect(clippy::needless_pass_by_value, reason = "the layer's signature")]
-fn panicked(cause: Box<dyn Any + Send>) -> Response {
-    let message = cause.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    let message = message.or_else(|| cause.downcast_ref::<String>().cloned()).unwrap_or_default();
-    tracing::error!(panic = message, "a request handler panicked; please report this");
-    let message = "Internal error. Please report it with the master's log.";
-    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response()
 }

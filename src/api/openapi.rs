@@ -288,6 +288,14 @@ const OPERATIONS: &[Operation] = &[
         "ConsulJson",
     ),
     operation(
+        "GET /v1/catalog/node-services/{node}",
+        "Show the services on a node as a list",
+        BLOCKING_PARAMETERS,
+        "",
+        200,
+        "ConsulJson",
+    ),
+    operation(
         "GET /v1/health/service/{service}",
         "List instances with their checks",
         "passing tag node-meta index wait stale",
@@ -322,6 +330,7 @@ const OPERATIONS: &[Operation] = &[
     operation("GET /v1/agent/self", "Show the master that answers", "", "", 200, "ConsulJson"),
     operation("GET /v1/agent/members", "List machines", "", "", 200, "ConsulJson"),
     operation("GET /v1/agent/services", "List instances of all services", "node", "", 200, "ConsulJson"),
+    operation("GET /v1/agent/service/{id}", "Show an instance", "", "", 200, "ConsulJson"),
     operation("GET /v1/agent/checks", "List checks of all instances", "node", "", 200, "ConsulJson"),
     operation(
         "GET /v1/agent/health/service/name/{service}",

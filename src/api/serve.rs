@@ -28,11 +28,7 @@ use super::headers::VIA;
 use crate::env::{
     self,
     net::{TcpListener, TcpStream, peek_byte},
-    open_files,
 };
-
-/// Maximum number of open connections, unless the limit of open files is lower. Bounds the memory for idle ones.
-const CONNECTIONS_MAX: usize = 16_384;
 
 /// Longest time to receive the headers of a request, and longest time a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,8 +43,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `router` until `shutdown` is cancelled, then waits for running requests.
-pub async fn serve(listener: TcpListener, router: Router, shutdown: CancellationToken) {
-    let connections = Connections::new(CONNECTIONS_MAX.min(open_files::client_connections_max()));
+pub async fn serve(
+    listener: TcpListener,
+    router: Router,
+    max_connections: usize,
+    shutdown: CancellationToken,
+) {
+    let connections = Connections::new(max_connections);
     let mut serving = JoinSet::new();
     loop {
         let accepting = async {
@@ -61,7 +62,9 @@ pub async fn serve(listener: TcpListener, router: Router, shutdown: Cancellation
             Some(_) = serving.join_next() => {}
             accepted = accepting => match accepted {
                 Ok((stream, peer)) => {
-                    let serving_one = serve_one(stream, peer, router.clone(), connections.add(), shutdown.clone());
+                    // Its own token, since each use takes a lock.
+                    let shutdown = shutdown.child_token();
+                    let serving_one = serve_one(stream, peer, router.clone(), connections.add(), shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
                 }
                 Err(error) => {

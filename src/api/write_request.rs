@@ -97,17 +97,25 @@ pub(super) fn check_dry_run(request: &Request) -> Result<(), ApiError> {
     let is_write = path.starts_with("/v2/") && !request.method().is_safe();
     let supports_dry_run =
         request.method() == Method::PUT && (path == "/v2/groups" || path.starts_with("/v2/groups/"));
-    let is_unsupported =
-        |name: &str| name.eq_ignore_ascii_case("dryRun") && !(supports_dry_run && name == "dryRun");
-    if is_write && Query::of(request.uri()).names().any(is_unsupported) {
-        let message = if supports_dry_run {
-            "The parameter is spelled 'dryRun'. Nothing was changed."
-        } else {
-            "This request has no dry run; only PUT /v2/groups supports 'dryRun'. Nothing was changed."
-        };
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
+    if !is_write {
+        return Ok(());
     }
-    Ok(())
+    let query = Query::of(request.uri());
+    let names = || query.names().filter(|name| name.eq_ignore_ascii_case("dryRun"));
+    if names().next().is_none() {
+        return Ok(());
+    }
+    let is_boolean = |value: &str| value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false");
+    let problem = if !supports_dry_run {
+        "This request has no dry run; only PUT /v2/groups supports 'dryRun'."
+    } else if names().any(|name| name != "dryRun") {
+        "The parameter is spelled 'dryRun'."
+    } else if !query.all("dryRun").all(is_boolean) {
+        "The parameter 'dryRun' must be true or false."
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(StatusCode::BAD_REQUEST, format!("{problem} Nothing was changed.")))
 }
 
 /// The idempotency key of a request, if it has one.

@@ -54,8 +54,8 @@ pub(super) struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    pub(super) fn new() -> Self {
-        let all = open_files::agent_connections_max().min(Semaphore::MAX_PERMITS);
+    pub(super) fn new(api_connections: usize) -> Self {
+        let all = open_files::agent_connections_max(api_connections).min(Semaphore::MAX_PERMITS);
         let silent = (all / SILENT_SHARE_DIVISOR).clamp(1, SILENT_MAX);
         Self {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
@@ -121,7 +121,7 @@ impl ClusterServer {
                 Ok((connection, Purpose::Masters)) => self.serve_master(connection).await,
                 Ok((connection, Purpose::Agent)) => {
                     let Ok(_permit) = self.limits.agents.try_acquire() else {
-                        let why = "too many agents for the limit of open files; raise it (ulimit -Hn)";
+                        let why = "too many agents for the limit of open files; raise it (ulimit -Hn), or lower --max-connections";
                         let _ = rejections.try_send((peer, io::Error::other(why)));
                         return;
                     };

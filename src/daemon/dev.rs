@@ -220,6 +220,7 @@ async fn start_masters(
         let config = MasterConfig {
             raft,
             http: http.listener,
+            max_connections: crate::env::open_files::api_connections_default(),
             cluster: cluster.listener,
             strategy: Default::default(),
             dns_ttl: Duration::ZERO,

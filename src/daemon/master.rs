@@ -31,6 +31,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct MasterConfig {
     pub raft: RaftSettings,
     pub http: TcpListener,
+    /// Maximum number of connections to `http`.
+    pub max_connections: usize,
     pub cluster: TcpListener,
     pub liveness: LivenessLimits,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
@@ -113,7 +115,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
         dispatcher.start(shutdown.clone()),
-        env::spawn(api::serve(config.http, router, shutdown.clone())),
+        env::spawn(api::serve(config.http, router, config.max_connections, shutdown.clone())),
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {
@@ -122,7 +124,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         raft_runtime: raft_runtime.clone(),
         dispatcher,
         shutdown: shutdown.clone(),
-        limits: ConnectionLimits::new(),
+        limits: ConnectionLimits::new(config.max_connections),
     };
     let accepting = env::spawn(server.accept(config.cluster));
     Ok(RunningMaster {

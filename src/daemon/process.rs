@@ -202,6 +202,8 @@ impl api::Readiness for AlwaysReady {
 async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
     let security = secrets::for_master(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
+    let max_connections = settings.checked_max_connections(open_files::api_connections_max())?;
+    let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
     let http = bind("--http", &settings.http).await?;
     let cluster = bind("--cluster", &settings.cluster).await?;
     let dns_ttl = settings.dns.as_ref().map_or(Duration::ZERO, |dns| dns.ttl);
@@ -223,6 +225,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     let config = MasterConfig {
         raft,
         http: http.listener,
+        max_connections,
         cluster: cluster.listener,
         strategy: settings.placement_strategy,
         dns_ttl,

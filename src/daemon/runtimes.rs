@@ -262,7 +262,13 @@ pub(super) fn serve(
     let (view, driver, proxy) =
         (Arc::clone(&running.view), Arc::clone(&running.driver), running.proxy.clone());
     let router = crate::agent::router(view, metrics, tasks_dir(data_dir), driver, proxy, exec);
-    crate::env::spawn(api::serve(listener, api::require_credentials(router, credentials), shutdown))
+    let router = api::require_credentials(router, credentials);
+    crate::env::spawn(api::serve(
+        listener,
+        router,
+        crate::env::open_files::api_connections_default(),
+        shutdown,
+    ))
 }
 
 #[cfg(test)]

@@ -17,6 +17,15 @@ pub static SKIP_TERM_CHECK: AtomicBool = AtomicBool::new(false);
 #[cfg(feature = "sim")]
 pub static SKIP_ROUTE_CHECK: AtomicBool = AtomicBool::new(false);
 
+/// Reads keys from a master's own copy without asking whether it is up to date.
+#[cfg(feature = "sim")]
+pub static SKIP_READ_CHECK: AtomicBool = AtomicBool::new(false);
+
+#[cfg(feature = "sim")]
+pub(crate) fn skips_read_check() -> bool {
+    SKIP_READ_CHECK.load(Ordering::Relaxed)
+}
+
 #[cfg(feature = "sim")]
 pub(crate) fn skips_route_check() -> bool {
     SKIP_ROUTE_CHECK.load(Ordering::Relaxed)
@@ -44,5 +53,10 @@ pub(crate) const fn skips_term_check() -> bool {
 
 #[cfg(not(feature = "sim"))]
 pub(crate) const fn skips_route_check() -> bool {
+    false
+}
+
+#[cfg(not(feature = "sim"))]
+pub(crate) const fn skips_read_check() -> bool {
     false
 }

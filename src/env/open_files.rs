@@ -8,6 +8,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// A master that cannot open its log has to stop.
 const RESERVED: usize = 256;
 
+/// Default limit of connections to an API, if there are enough descriptors. Bounds the memory for idle ones.
+const API_CONNECTIONS_DEFAULT: usize = 16_384;
+
 /// The soft limit before [`raise_limit`].
 static INHERITED: OnceLock<Option<u64>> = OnceLock::new();
 
@@ -25,14 +28,30 @@ pub fn limit_for_tasks() -> Option<u64> {
     INHERITED.get().copied().flatten()
 }
 
-/// Maximum number of connections of HTTP clients: a third of the descriptors that are not reserved.
+/// A third of the descriptors that are not reserved: the limit for clients of a proxy, and by default for those of an API.
 pub fn client_connections_max() -> usize {
     unreserved(limit()) / 3
 }
 
-/// Maximum number of agents that can connect to a master.
-pub fn agent_connections_max() -> usize {
-    unreserved(limit()) / 3 * 2
+/// Maximum number of connections to the API of a master or agent, unless the operator sets it.
+pub fn api_connections_default() -> usize {
+    client_connections_max().min(API_CONNECTIONS_DEFAULT)
+}
+
+/// The highest limit that the operator may set. The remaining eighth is for agents on a leader, and for forwarded
+/// requests on a standby.
+pub fn api_connections_max() -> usize {
+    unreserved(limit()) / 8 * 7
+}
+
+/// Maximum number of connections through which a standby forwards requests.
+pub fn leader_connections_max() -> usize {
+    unreserved(limit()) / 8
+}
+
+/// Maximum number of agents that can connect to a master: the descriptors that its API leaves.
+pub fn agent_connections_max(api_connections: usize) -> usize {
+    unreserved(limit()).saturating_sub(api_connections)
 }
 
 fn limit() -> usize {

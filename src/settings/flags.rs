@@ -45,6 +45,9 @@ pub struct MasterFlags {
     #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
+    /// Maximum number of connections to the API [default: 16384, at most a third of 'ulimit -Hn']
+    #[arg(long, env = "PLATFORMD_MAX_CONNECTIONS", value_name = "NUMBER")]
+    pub max_connections: Option<usize>,
     /// Time without a message after which an agent is unreachable [default: 10s]
     #[arg(long, env = "PLATFORMD_AGENT_TIMEOUT", value_name = "DURATION")]
     pub agent_timeout: Option<String>,
@@ -73,7 +76,7 @@ impl MasterFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
-              cluster_secret_file, http_credentials, insecure, agent_timeout, agent_restart_grace,
+              cluster_secret_file, http_credentials, insecure, max_connections, agent_timeout, agent_restart_grace,
               dns, dns_ttl, placement_strategy, log, log_format);
         self
     }

@@ -22,6 +22,8 @@ pub struct MasterSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with API users; without it the API needs no password.
     pub http_credentials: Option<PathBuf>,
+    /// Unchecked, since the limit of open files is raised later; see [`Self::checked_max_connections`].
+    max_connections: Option<usize>,
     /// Time without a message after which an agent is unreachable.
     pub agent_timeout: Duration,
     /// Time that an agent may take to reconnect after its connection was closed.
@@ -33,6 +35,8 @@ pub struct MasterSettings {
     pub log: LogSettings,
 }
 
+/// With fewer, a single browser would use all connections.
+const CONNECTIONS_MIN: usize = 16;
 const DAY: Duration = Duration::from_secs(86_400);
 /// Three heartbeats of an agent.
 const AGENT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
@@ -75,6 +79,7 @@ impl MasterSettings {
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            max_connections: flags.max_connections,
             agent_timeout: values::duration(
                 "--agent-timeout",
                 flags.agent_timeout,
@@ -91,6 +96,19 @@ impl MasterSettings {
             placement_strategy: strategy(flags.placement_strategy.as_deref())?,
             log: values::log(flags.log, flags.log_format.as_deref())?,
         })
+    }
+
+    /// The limit of connections to the API, if it is set. `possible` follows from the limit of open files.
+    pub fn checked_max_connections(&self, possible: usize) -> Result<Option<usize>, BadSetting> {
+        match self.max_connections {
+            Some(max) if !(CONNECTIONS_MIN..=possible).contains(&max) => {
+                let problem = format!(
+                    "expected {CONNECTIONS_MIN} to {possible}; for more, raise the limit of open files (ulimit -Hn)"
+                );
+                Err(BadSetting::new("--max-connections", max.to_string(), problem))
+            }
+            max => Ok(max),
+        }
     }
 }
 

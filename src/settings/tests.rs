@@ -129,6 +129,19 @@ fn serves_dns_on_loopback_by_default() {
 }
 
 #[test]
+fn limits_connections_to_what_open_files_allow() {
+    let check = |given| {
+        master(|flags| flags.max_connections = given)
+            .unwrap()
+            .checked_max_connections(1_000)
+            .map_err(|bad| bad.to_string())
+    };
+    assert_eq!((check(None), check(Some(1_000))), (Ok(None), Ok(Some(1_000))));
+    check_error(check(Some(1_001)), &["--max-connections", "16 to 1000", "ulimit -Hn"]);
+    check_error(check(Some(0)), &["16 to 1000"]);
+}
+
+#[test]
 fn limits_dns_ttl_to_five_seconds() {
     let ttl = |given: Option<&str>| {
         let settings = master(|flags| flags.dns_ttl = given.map(Into::into));

@@ -13,9 +13,13 @@ use super::spawned::{Process, eventually, get, put};
 
 /// Starts one master with these limits of open files, and waits until it leads.
 fn master(dir: &tempfile::TempDir, soft: u32, hard: u32) -> (Process, String) {
+    master_after(dir, &format!("ulimit -Sn {soft}; ulimit -Hn {hard}"))
+}
+
+fn master_after(dir: &tempfile::TempDir, shell_commands: &str) -> (Process, String) {
     let any = ["--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--data-dir"];
     let arguments = [&["master"], any.as_slice(), &[dir.path().to_str().unwrap()]].concat();
-    let mut master = Process::start_after(&format!("ulimit -Sn {soft}; ulimit -Hn {hard}"), &arguments);
+    let mut master = Process::start_after(shell_commands, &arguments);
     let http = master.word_after("http=").trim_matches('"').to_owned();
     eventually("the master becomes leader", || {
         get(&http, "/v2/leader").filter(|answer| answer.status == 200)
@@ -40,6 +44,29 @@ fn master_serves_others_while_idle_clients_exceed_open_files() {
     // Idle connections end by themselves after a minute.
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     drop(idle);
+    assert_eq!(master.stop(Signal::TERM), Some(0));
+}
+
+#[test]
+fn max_connections_decides_how_many_blocking_queries_are_held() {
+    let dir = tempfile::tempdir().unwrap();
+    // Without the setting, these open files would allow 53 blocking queries.
+    let (master, http) = master_after(&dir, "ulimit -n 512; export PLATFORMD_MAX_CONNECTIONS=160");
+    let watch = |_| {
+        let mut stream = TcpStream::connect(&http).unwrap();
+        let request = "GET /v1/kv/a?stale&index=1 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream
+    };
+    let watchers: Vec<TcpStream> = (0..110).map(watch).collect();
+    eventually("ten clients are refused", || {
+        let refused = r#"route="/v1/kv/{*key}",code="429"} 10"#;
+        get(&http, "/metrics").filter(|metrics| metrics.body.lines().any(|line| line.ends_with(refused)))
+    });
+    assert_eq!(super::spawned::http(&http, "PUT", "/v1/kv/a", &[], "x").unwrap().status, 200);
+    let responses = watchers.into_iter().map(|stream| std::io::read_to_string(stream).unwrap());
+    assert_eq!(responses.filter(|response| response.starts_with("HTTP/1.1 200")).count(), 100);
     assert_eq!(master.stop(Signal::TERM), Some(0));
 }
 

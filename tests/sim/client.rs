@@ -82,6 +82,16 @@ pub async fn ask_until(
     }
 }
 
+pub fn random_master(masters: &[String]) -> &str {
+    let at = usize::try_from(env::random_u64()).unwrap_or(0) % masters.len();
+    masters.get(at).expect("a master")
+}
+
+/// Waits for a random time of at least one step.
+pub async fn pause(millis_max: u64) {
+    tokio::time::sleep(Duration::from_millis(1 + env::random_u64() % millis_max)).await;
+}
+
 /// The app that is created once and never changed.
 pub const STEADY: &str = "/steady";
 pub const STEADY_INSTANCES: u64 = 3;
@@ -167,9 +177,7 @@ pub async fn write_randomly(masters: &[String], oracle: &Oracle, drains_agents: 
         // Retries use the same idempotency key, as the documentation recommends.
         let mut answer = None;
         for _ in 0..4 {
-            let at = usize::try_from(env::random_u64()).unwrap_or(0) % masters.len();
-            let host = masters.get(at).expect("a master");
-            answer = send(host, app, &write, &key).await;
+            answer = send(random_master(masters), app, &write, &key).await;
             if answer.is_some_and(|status| status < 500) {
                 break;
             }
@@ -181,7 +189,7 @@ pub async fn write_randomly(masters: &[String], oracle: &Oracle, drains_agents: 
             let answer = ask(host, "POST", &path, None, None).await.map(|answer| answer.status);
             oracle.note(&format!("{app} restart -> {answer:?}"));
         }
-        tokio::time::sleep(Duration::from_millis(env::random_u64() % PAUSE_MAX_MILLIS)).await;
+        pause(PAUSE_MAX_MILLIS).await;
     }
     activate(masters, drained).await;
 }

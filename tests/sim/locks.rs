@@ -1,134 +1,203 @@
-//! Clients that count with compare-and-set and compete for a lock through random masters, while these fail.
+//! Clients that compete for a lock through random masters, while these fail. Their sessions expire or are destroyed.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use platformd::env;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::client::{Response, ask, ask_until};
+use crate::client::{Response, ask, ask_until, pause, random_master};
+use crate::linearizability::{Call, History, Model};
 use crate::oracle::Oracle;
 
-const COUNTER: &str = "/v1/kv/counter";
+const KEY: &str = "/v1/kv/lock";
 
-/// Longest time for which a client holds the lock.
-const HOLD_MAX_MILLIS: u64 = 2_000;
+const TTL: Duration = Duration::from_secs(10);
+
+const LOCK_DELAY: Duration = Duration::from_secs(1);
 
 const PAUSE_MAX_MILLIS: u64 = 300;
 
-/// What all clients know together.
-#[derive(Default)]
-struct Known {
-    /// Acknowledged values of the counter.
-    counted: BTreeSet<u64>,
-    /// Writes of the counter without an answer. Each may have happened.
-    unanswered: u64,
-    /// The greatest fencing token, and the session that got it.
+/// A client destroys its session after this many requests on average, unless it expires first.
+const REQUESTS_PER_SESSION: u64 = 40;
+
+/// It also does so after this many requests without an answer, since the check tries all their combinations.
+const UNANSWERED_MAX: usize = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lock {
+    holder: Option<String>,
+    /// The greatest fencing token that a client has received.
     token: u64,
-    holder: String,
+    /// Whether `token` is the holder's. It is not if the request that took the lock had no answer.
+    is_holders_token: bool,
+    /// Set from the end of a holder's session until the lock has a holder again.
+    delayed_until: Option<Duration>,
+    ended_sessions: BTreeSet<String>,
 }
 
-#[derive(Clone, Default)]
-pub struct Contenders(Arc<Mutex<Known>>);
+#[derive(Debug)]
+pub struct Operation {
+    session: String,
+    kind: Kind,
+}
 
-impl Contenders {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// A request and its response.
+#[derive(Clone, Debug)]
+enum Kind {
+    Acquired {
+        token: u64,
+        answered_at: Duration,
+    },
+    AcquireRefused,
+    AcquireUnanswered,
+    Released,
+    ReleaseRefused,
+    ReleaseUnanswered,
+    /// A master has answered that the session does not exist.
+    UnknownSession,
+    Read {
+        holder: Option<String>,
+    },
+    /// The session expires or is destroyed.
+    End {
+        not_before: Duration,
+    },
+}
 
-    fn counted(&self) -> u64 {
-        self.known().counted.last().copied().unwrap_or(0)
-    }
+impl Model for Lock {
+    type Operation = Operation;
 
-    /// Counts, and takes and releases the lock, until `is_done`.
-    pub async fn run(&self, masters: &[String], oracle: &Oracle, is_done: impl Fn() -> bool) {
-        let mut session = None;
-        while !is_done() {
-            self.count(random_master(masters), oracle).await;
-            session = self.hold_lock(random_master(masters), session, oracle).await;
-            tokio::time::sleep(Duration::from_millis(env::random_u64() % PAUSE_MAX_MILLIS)).await;
-        }
-    }
-
-    /// Adds 1 to the counter, unless another client does so at the same time.
-    async fn count(&self, host: &str, oracle: &Oracle) {
-        let before = self.counted();
-        let Some((value, index)) = ask(host, "GET", COUNTER, None, None).await.as_ref().and_then(counter)
-        else {
-            return;
-        };
-        if value < before {
-            oracle.fail(format!("{host} has read {value} after {before} was acknowledged"));
-        }
-        let path = format!("{COUNTER}?cas={index}");
-        let answer = ask(host, "PUT", &path, None, Some(&json!(value + 1))).await;
-        let written = answer.as_ref().filter(|answer| answer.status == 200).map(|answer| &answer.body);
-        oracle.note(&format!("counter {value} + 1 -> {written:?}"));
-        match written {
-            Some(Value::Bool(true)) if !self.known().counted.insert(value + 1) => {
-                oracle.fail(format!("two clients have counted to {}", value + 1));
+    fn apply(&self, Operation { session, kind }: &Operation) -> Option<Self> {
+        let has_ended = self.ended_sessions.contains(session);
+        let is_holder = self.holder.as_ref() == Some(session);
+        let is_free = self.holder.is_none();
+        let unchanged_if = |condition: bool| condition.then(|| self.clone());
+        let taken = || Self { holder: Some(session.clone()), delayed_until: None, ..self.clone() };
+        let released = || Self { holder: None, is_holders_token: false, ..self.clone() };
+        match kind {
+            Kind::Acquired { token, answered_at } => {
+                let is_delayed = self.delayed_until.is_some_and(|until| *answered_at < until);
+                let may_acquire = is_holder || (is_free && !has_ended && !is_delayed);
+                let is_valid = if self.is_holders_token { *token == self.token } else { *token > self.token };
+                (may_acquire && is_valid).then(|| Self { token: *token, is_holders_token: true, ..taken() })
             }
-            Some(_) => {}
-            None => self.known().unanswered += 1,
-        }
-    }
-
-    /// Takes the lock if it is free. Returns the session for the next attempt.
-    async fn hold_lock(&self, host: &str, session: Option<String>, oracle: &Oracle) -> Option<String> {
-        let Some(session) = session else {
-            let body = json!({"TTL": "10s", "LockDelay": "1s"});
-            let created = ask(host, "PUT", "/v1/session/create", None, Some(&body)).await?;
-            return created.body["ID"].as_str().map(str::to_owned);
-        };
-        let before = self.known().token;
-        let taken = ask(host, "PUT", &format!("/v1/kv/lock?acquire={session}"), None, None).await;
-        match taken {
-            Some(Response { status: 200, body: Value::Bool(true), token }) => {
-                oracle.note(&format!("lock taken with token {token} after {before}"));
-                if token < before || (token == before && self.known().holder != session) {
-                    oracle.fail(format!("fencing token {token} was given out after {before}"));
-                }
-                let mut known = self.known();
-                if token > known.token {
-                    (known.token, known.holder) = (token, session.clone());
-                }
-                drop(known);
-                tokio::time::sleep(Duration::from_millis(env::random_u64() % HOLD_MAX_MILLIS)).await;
-                let _may_fail = ask(host, "PUT", &format!("/v1/kv/lock?release={session}"), None, None).await;
+            Kind::AcquireRefused => unchanged_if(!is_holder && (!is_free || self.delayed_until.is_some())),
+            Kind::AcquireUnanswered => (is_free && !has_ended).then(taken),
+            Kind::Released | Kind::ReleaseUnanswered => is_holder.then(released),
+            Kind::ReleaseRefused => unchanged_if(!is_holder),
+            Kind::UnknownSession => unchanged_if(has_ended),
+            Kind::Read { holder } => unchanged_if(*holder == self.holder),
+            Kind::End { not_before } => {
+                let delayed = || Self { delayed_until: Some(*not_before + LOCK_DELAY), ..released() };
+                let mut after = if is_holder { delayed() } else { self.clone() };
+                after.ended_sessions.insert(session.clone());
+                Some(after)
             }
-            Some(Response { status: 400, .. }) => return None, // The session has ended.
-            _ => {}
         }
-        Some(session)
-    }
-
-    /// All acknowledged increments are in the counter, and no others than those without an answer.
-    pub async fn check(&self, masters: &[String], oracle: &Oracle) -> Result<(), String> {
-        let answer = ask_until(masters, "GET", COUNTER, None, None, |answer| counter(answer).is_some()).await;
-        let (value, _) = counter(&answer).unwrap_or_default();
-        let (counted, unanswered) = (self.counted(), self.known().unanswered);
-        oracle.note(&format!("counter is {value}, token {}", self.known().token));
-        if (counted..=counted + unanswered).contains(&value) {
-            return Ok(());
-        }
-        Err(format!("the counter is {value}, acknowledged was {counted}, and {unanswered} had no answer"))
     }
 }
 
-fn random_master(masters: &[String]) -> &str {
-    let at = usize::try_from(env::random_u64()).unwrap_or(0) % masters.len();
-    masters.get(at).expect("a master")
+/// Uses one session after another, until it has taken the lock after the last fault.
+pub async fn run(masters: &[String], history: &History<Lock>, oracle: &Oracle, is_healed: impl Fn() -> bool) {
+    let body = json!({"TTL": format!("{TTL:?}"), "LockDelay": format!("{LOCK_DELAY:?}")});
+    let mut is_done = false;
+    while !is_done {
+        let expires_from = oracle.now() + TTL;
+        let is_created = |response: &Response| response.status == 200;
+        let created = ask_until(masters, "PUT", "/v1/session/create", None, Some(&body), is_created).await;
+        let id = created.body["ID"].as_str().expect("an id").to_owned();
+        let mut session =
+            Session { id, masters, history, oracle, existed_at: Duration::ZERO, unanswered: Vec::new() };
+        while !is_done
+            && session.unanswered.len() < UNANSWERED_MAX
+            && !env::random_u64().is_multiple_of(REQUESTS_PER_SESSION)
+        {
+            pause(PAUSE_MAX_MILLIS).await;
+            match session.send_random_request().await {
+                Some(Kind::UnknownSession) => break,
+                Some(Kind::Acquired { .. }) => is_done = is_healed(),
+                _ => {}
+            }
+        }
+        session.destroy(expires_from).await;
+    }
 }
 
-/// Value and index of the counter. `None` after an error.
-fn counter(answer: &Response) -> Option<(u64, u64)> {
-    if answer.status == 404 {
-        return Some((0, 0));
+struct Session<'a> {
+    id: String,
+    masters: &'a [String],
+    history: &'a History<Lock>,
+    oracle: &'a Oracle,
+    /// The session ends after this time.
+    existed_at: Duration,
+    /// Requests that may take effect until the session has ended, with the times of their calls.
+    unanswered: Vec<(Kind, Duration)>,
+}
+
+impl Session<'_> {
+    fn record(&self, kind: Kind, called_at: Duration, is_answered: bool) {
+        let operation = Operation { session: self.id.clone(), kind };
+        self.oracle.note(&format!("{operation:?}"));
+        self.history.record(Call { operation, called_at, returned_at: self.oracle.now(), is_answered });
     }
-    let entry = answer.body.get(0).filter(|_| answer.status == 200)?;
-    let value = BASE64.decode(entry["Value"].as_str()?).ok()?;
-    Some((String::from_utf8(value).ok()?.parse().ok()?, entry["ModifyIndex"].as_u64()?))
+
+    /// Returns `None` for a read without an answer.
+    async fn send_random_request(&mut self) -> Option<Kind> {
+        let called_at = self.oracle.now();
+        let kind = match env::random_u64() % 5 {
+            0 | 1 => self.acquire().await,
+            2 => self.release().await,
+            _ => self.read().await?,
+        };
+        if matches!(kind, Kind::Acquired { .. } | Kind::Released) {
+            self.existed_at = called_at;
+        }
+        if matches!(kind, Kind::AcquireUnanswered | Kind::ReleaseUnanswered) {
+            self.unanswered.push((kind.clone(), called_at));
+        } else {
+            self.record(kind.clone(), called_at, true);
+        }
+        Some(kind)
+    }
+
+    async fn put(&self, parameter: &str) -> Option<Response> {
+        ask(random_master(self.masters), "PUT", &format!("{KEY}?{parameter}={}", self.id), None, None).await
+    }
+
+    async fn acquire(&self) -> Kind {
+        match self.put("acquire").await {
+            Some(Response { status: 200, body, token }) if body == true => {
+                Kind::Acquired { token, answered_at: self.oracle.now() }
+            }
+            Some(Response { status: 200, .. }) => Kind::AcquireRefused,
+            Some(Response { status: 400, .. }) => Kind::UnknownSession,
+            _ => Kind::AcquireUnanswered,
+        }
+    }
+
+    async fn release(&self) -> Kind {
+        match self.put("release").await {
+            Some(Response { status: 200, body, .. }) if body == true => Kind::Released,
+            Some(Response { status: 200, .. }) => Kind::ReleaseRefused,
+            _ => Kind::ReleaseUnanswered,
+        }
+    }
+
+    async fn read(&self) -> Option<Kind> {
+        let response = ask(random_master(self.masters), "GET", KEY, None, None).await?;
+        let holder = response.body[0]["Session"].as_str().map(str::to_owned);
+        matches!(response.status, 200 | 404).then_some(Kind::Read { holder })
+    }
+
+    /// The session may have ended by itself at any time after `expires_from`.
+    async fn destroy(mut self, expires_from: Duration) {
+        let not_before = expires_from.max(self.existed_at).min(self.oracle.now());
+        let path = format!("/v1/session/destroy/{}", self.id);
+        ask_until(self.masters, "PUT", &path, None, None, |response| response.status == 200).await;
+        self.record(Kind::End { not_before }, not_before, true);
+        for (kind, called_at) in std::mem::take(&mut self.unanswered) {
+            self.record(kind, called_at, false);
+        }
+    }
 }

@@ -4,17 +4,19 @@
 //!
 //! * `--seeds 1000..2000` runs other seeds.
 //! * `--seed 7` runs one seed, and also prints its history if `HISTORY=1` is set.
-//! * `--mutant no-fsync` or `--mutant no-term-check` enables a deliberate bug. The command then succeeds if a
-//!   seed detects it.
+//! * `--mutant no-fsync` enables a deliberate bug; `simulation::enable_mutant` lists them. The command then succeeds
+//!   if a seed detects it.
 //!
 //! Each seed runs in its own process, because the runtime has random state that is global to a process.
 
 mod client;
 mod faults;
 mod host_proxy;
+mod linearizability;
 mod locks;
 mod nights;
 mod oracle;
+mod register;
 mod simulation;
 
 use std::collections::VecDeque;

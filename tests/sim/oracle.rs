@@ -102,6 +102,11 @@ impl Oracle {
         self.lock().now = now;
     }
 
+    /// The same for all hosts during one step.
+    pub fn now(&self) -> Duration {
+        self.lock().now
+    }
+
     /// Adds a line to the history.
     pub fn note(&self, what: &str) {
         let mut inner = self.lock();

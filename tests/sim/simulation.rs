@@ -16,21 +16,23 @@ use platformd::daemon::master::MasterConfig;
 use platformd::daemon::{agent, master};
 use platformd::domain::{Attributes, PortRanges, Resources, Scalar, TaskId};
 use platformd::env::net::TcpListener;
-use platformd::env::{Clock, SystemClock, injected_bugs};
+use platformd::env::{Clock, SystemClock, injected_bugs, open_files};
 use platformd::raft::RaftSettings;
 use platformd::transport::Security;
 
 use crate::client;
 use crate::faults::{Faults, Step};
 use crate::host_proxy::SimulatedProxy;
-use crate::locks::Contenders;
+use crate::linearizability::History;
+use crate::locks::{self, Lock};
 use crate::nights;
 use crate::oracle::Oracle;
+use crate::register::{self, Register};
 
 const AGENTS: usize = 3;
 
-/// Clients that compete for a lock.
-const CONTENDERS: u64 = 2;
+/// Hosts whose clients compete for a lock and for a key.
+const CONTENDERS: u64 = 3;
 
 /// Minimum duration of the phase with faults.
 const FAULTS_MIN: Step = 25_000;
@@ -53,7 +55,10 @@ pub fn enable_mutant(mutant: Option<&str>) {
         Some("no-fsync") => injected_bugs::SKIP_FSYNC.store(true, Ordering::Relaxed),
         Some("no-term-check") => injected_bugs::SKIP_TERM_CHECK.store(true, Ordering::Relaxed),
         Some("no-route-check") => injected_bugs::SKIP_ROUTE_CHECK.store(true, Ordering::Relaxed),
-        Some(other) => panic!("--mutant takes no-fsync, no-term-check or no-route-check, not {other}"),
+        Some("no-read-check") => injected_bugs::SKIP_READ_CHECK.store(true, Ordering::Relaxed),
+        Some(other) => {
+            panic!("--mutant takes no-fsync, no-term-check, no-route-check or no-read-check, not {other}")
+        }
     }
 }
 
@@ -120,9 +125,9 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
     }
     let phase = Arc::new(Phase::default());
     add_client(&mut sim, seed, &masters, oracle, &phase, replaces_tasks);
-    let contenders = Contenders::default();
+    let histories = Arc::new(Histories::default());
     for n in 0..CONTENDERS {
-        add_contender(&mut sim, seed, n, &masters, oracle, &phase, &contenders);
+        add_contender(&mut sim, seed, n, &masters, oracle, &phase, &histories);
     }
 
     let mut faults = Faults::new(seed, masters.clone(), agents.clone(), outage);
@@ -168,12 +173,22 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
         }
     }
     check_steady(&machines, replaces_tasks)?;
+    let (register, lock) = match (histories.register.check(), histories.lock.check()) {
+        (Ok(register), Ok(lock)) => (register, lock),
+        (register, lock) => return Err(format!("key: {register:?}; lock: {lock:?}")),
+    };
     Ok(format!(
-        "seed {seed}: {}, {} crashes, {} partitions",
+        "seed {seed}: {}, {} crashes, {} partitions; key: {register}; lock: {lock}",
         oracle.summary(),
         faults.crashes,
         faults.partitions
     ))
+}
+
+#[derive(Default)]
+struct Histories {
+    register: History<Register>,
+    lock: History<Lock>,
 }
 
 #[derive(Default)]
@@ -233,6 +248,7 @@ pub fn add_master(
                 liveness: LivenessLimits::default(),
                 raft_runtime: None,
                 credentials: None,
+                max_connections: open_files::api_connections_default(),
                 default_user: None,
                 ready: Arc::new(AlwaysReady),
             };
@@ -355,16 +371,17 @@ fn add_contender(
     masters: &[String],
     oracle: &Oracle,
     phase: &Arc<Phase>,
-    contenders: &Contenders,
+    histories: &Arc<Histories>,
 ) {
     let (masters, oracle, phase) = (masters.to_vec(), oracle.clone(), Arc::clone(phase));
-    let contenders = contenders.clone();
+    let histories = Arc::clone(histories);
     let client = async move {
-        contenders.run(&masters, &oracle, || phase.has_written.load(Ordering::Relaxed)).await;
-        while !phase.is_healed.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        Ok(contenders.check(&masters, &oracle).await?)
+        let is_healed = || phase.is_healed.load(Ordering::Relaxed);
+        tokio::join!(
+            register::run(&masters, &histories.register, &oracle, is_healed),
+            locks::run(&masters, &histories.lock, &oracle, is_healed),
+        );
+        Ok(())
     };
     let rng = host_seed(seed, 910 + n, &AtomicU64::new(0));
     sim.client(format!("contender{n}"), SeededRng::scope(rng, client));

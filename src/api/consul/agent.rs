@@ -38,6 +38,7 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/agent/self", read(get(agent_self)))
         .route("/v1/agent/members", read(get(members)))
         .route("/v1/agent/services", read(get(services)))
+        .route("/v1/agent/service/{id}", read(get(service)))
         .route("/v1/agent/checks", read(get(checks)))
         .route("/v1/agent/health/service/name/{name}", read(get(service_health)))
         .route("/v1/agent/health/service/id/{id}", read(get(instance_health)))
@@ -45,6 +46,8 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/agent/service/deregister/{id}", write(put(deregister)))
         .route("/v1/agent/check/register", write(put(refuse)))
         .route("/v1/agent/check/{action}/{id}", write(put(update_check)))
+        .route("/v1/agent/maintenance", write(put(refuse_maintenance)))
+        .route("/v1/agent/service/maintenance/{id}", write(put(refuse_maintenance)))
         .route("/v1/catalog/register", write(put(refuse)))
         .route("/v1/catalog/deregister", write(put(refuse)))
         .route("/v1/status/leader", read(get(leader)))
@@ -61,10 +64,7 @@ async fn read(context: &Context, query: &Query) -> Result<(std::sync::Arc<Catalo
 /// `GET /v1/agent/self`
 pub(super) async fn agent_self(State(context): State<Context>, query: Query) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
-    let masters = records::service(records::CONSUL, &catalog, &view);
-    let id = context.local_master.node;
-    let own = masters.into_iter().find(|master| master.id == records::master_service_id(id));
-    let node = own.map(|own| own.node);
+    let node = records::master_node(context.local_master.node, &catalog, &view);
     let config = json!({
         "Datacenter": DATACENTER,
         "NodeName": node.as_ref().map_or(context.local_master.http.as_str(), |node| node.name.as_str()),
@@ -83,7 +83,13 @@ fn member_json(node: &NodeRecord, is_master: bool) -> Value {
         "Name": node.name,
         "Addr": node.address,
         "Port": MEMBER_PORT,
-        "Tags": { "dc": DATACENTER, "id": node.id, "role": if is_master { "consul" } else { "node" } },
+        "Tags": {
+            "dc": DATACENTER,
+            "id": node.id,
+            "role": if is_master { "consul" } else { "node" },
+            "build": CONSUL_VERSION,
+            "vsn": "2",
+        },
         // 1 is alive, 4 is failed.
         "Status": if node.status().is_passing() { 1 } else { 4 },
         "ProtocolMin": 1,
@@ -122,6 +128,17 @@ pub(super) async fn services(State(context): State<Context>, query: Query) -> Co
     Ok(json_response(&query, &services))
 }
 
+/// `GET /v1/agent/service/ID`
+pub(super) async fn service(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    query: Query,
+) -> ConsulResult {
+    let (catalog, view) = read(&context, &query).await?;
+    let unknown = || ConsulError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
+    Ok(json_response(&query, &find_instance(&id, &catalog, &view).ok_or_else(unknown)?.service_json()))
+}
+
 /// `GET /v1/agent/checks`
 pub(super) async fn checks(State(context): State<Context>, query: Query) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
@@ -138,7 +155,11 @@ pub(super) async fn service_health(
     query: Query,
 ) -> ConsulResult {
     let (catalog, view) = read(&context, &query).await?;
-    Ok(health_response(&query, records::service(&name.to_ascii_lowercase(), &catalog, &view), Value::Array))
+    Ok(health_response(
+        &query,
+        records::service(&records::service_name(&name), &catalog, &view),
+        Value::Array,
+    ))
 }
 
 /// `GET /v1/agent/health/service/id/ID`: as [`service_health`] for one instance.
@@ -238,6 +259,12 @@ pub(super) async fn update_check() -> Response {
 /// `PUT /v1/catalog/register` and `deregister`, and checks that clients define.
 pub(super) async fn refuse() -> ConsulError {
     blocked()
+}
+
+/// `PUT /v1/agent/maintenance`, also for a service.
+pub(super) async fn refuse_maintenance() -> ConsulError {
+    let message = "Endpoint is blocked by agent configuration: use 'platformd agents drain' for maintenance";
+    ConsulError::new(StatusCode::FORBIDDEN, message)
 }
 
 fn accepted() -> Response {

@@ -41,6 +41,16 @@ impl Object {
         found.filter(|value| !value.is_null())
     }
 
+    /// # Errors
+    /// 400 if there are other fields than `names`.
+    pub(super) fn allow_only(&self, names: &[&str]) -> Result<(), ConsulError> {
+        let is_known = |field: &str| names.iter().any(|name| name.eq_ignore_ascii_case(field));
+        let Some(unknown) = self.0.keys().find(|field| !is_known(field)) else { return Ok(()) };
+        let message =
+            format!("Failed to parse body: unknown field {unknown:?}; expected {}", names.join(", "));
+        Err(ConsulError::bad_request(message))
+    }
+
     /// A string, which is empty if the field is missing.
     pub(super) fn text(&self, name: &str) -> Result<&str, ConsulError> {
         match self.get(name) {

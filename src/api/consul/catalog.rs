@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::allow_methods;
 use super::blocking_queries::Topic;
@@ -28,6 +28,7 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/catalog/service/{name}", read(get(service)))
         .route("/v1/catalog/nodes", read(get(nodes)))
         .route("/v1/catalog/node/{name}", read(get(node)))
+        .route("/v1/catalog/node-services/{name}", read(get(node_services)))
         .route("/v1/health/service/{name}", read(get(health)))
         .route("/v1/health/checks/{name}", read(get(service_checks)))
         .route("/v1/health/node/{name}", read(get(node_checks)))
@@ -108,24 +109,41 @@ pub(super) async fn nodes(State(context): State<Context>, query: ReadQuery) -> C
     answer(&context, &query, Topic::Catalog, Catalog::nodes_changed_at, content).await
 }
 
-/// `GET /v1/catalog/node/NAME`: a node with its services, or null.
-pub(super) async fn node(
+/// `GET /v1/catalog/node/NAME`: a node with its services by id, or null.
+pub(super) async fn node(context: State<Context>, name: Path<String>, query: ReadQuery) -> ConsulResult {
+    let by_id = |services: &[ServiceRecord]| {
+        Value::Object(services.iter().map(|record| (record.id.clone(), record.service_json())).collect())
+    };
+    answer_with_node(context, name, query, by_id).await
+}
+
+/// `GET /v1/catalog/node-services/NAME`: a node with a list of its services, or null.
+pub(super) async fn node_services(
+    context: State<Context>,
+    name: Path<String>,
+    query: ReadQuery,
+) -> ConsulResult {
+    let list = |services: &[ServiceRecord]| services.iter().map(ServiceRecord::service_json).collect();
+    answer_with_node(context, name, query, list).await
+}
+
+async fn answer_with_node(
     State(context): State<Context>,
     Path(name): Path<String>,
     query: ReadQuery,
+    to_json: impl Fn(&[ServiceRecord]) -> Value + Send,
 ) -> ConsulResult {
-    let content = |catalog: &Catalog, state: &ClusterState| {
+    let content = move |catalog: &Catalog, state: &ClusterState| {
         let Some(node) = find_node(&name, catalog, state) else { return Value::Null };
-        let services = records::services_on(&name, catalog, state).into_iter();
-        let services: Map<String, Value> =
-            services.map(|record| (record.id.clone(), record.service_json())).collect();
+        let services = to_json(&records::services_on(&node.name, catalog, state));
         json!({ "Node": node.json(catalog.nodes_changed_at()), "Services": services })
     };
     answer(&context, &query, Topic::Catalog, Catalog::changed_at, content).await
 }
 
-fn find_node(name: &str, catalog: &Catalog, state: &ClusterState) -> Option<NodeRecord> {
-    records::nodes(catalog, state).into_iter().find(|node| node.name.eq_ignore_ascii_case(name))
+fn find_node(name_or_id: &str, catalog: &Catalog, state: &ClusterState) -> Option<NodeRecord> {
+    let matches = |node: &NodeRecord| node.name.eq_ignore_ascii_case(name_or_id) || node.id == name_or_id;
+    records::nodes(catalog, state).into_iter().find(matches)
 }
 
 /// Instances of a service that match the parameters `tag` and `node-meta`.
@@ -157,7 +175,7 @@ async fn answer_with_instances(
     query: ReadQuery,
     to_json: impl Fn(&ServiceRecord) -> Value + Send,
 ) -> ConsulResult {
-    let name = name.to_ascii_lowercase();
+    let name = records::service_name(&name);
     let content = |catalog: &Catalog, state: &ClusterState| {
         matching(&name, &query, catalog, state).iter().map(to_json).collect()
     };
@@ -170,7 +188,7 @@ pub(super) async fn health(
     Path(name): Path<String>,
     query: ReadQuery,
 ) -> ConsulResult {
-    let name = name.to_ascii_lowercase();
+    let name = records::service_name(&name);
     // Source: Go's ParseBool.
     let only_passing = match query.parameters.get("passing") {
         Some("" | "1" | "t" | "T" | "TRUE" | "true" | "True") => true,
@@ -194,9 +212,10 @@ pub(super) async fn node_checks(
     query: ReadQuery,
 ) -> ConsulResult {
     let content = |catalog: &Catalog, state: &ClusterState| {
-        let node = find_node(&name, catalog, state).map(|node| node.check_json(catalog.nodes_changed_at()));
-        let services = records::services_on(&name, catalog, state);
-        node.into_iter().chain(services.iter().map(ServiceRecord::check_json)).collect()
+        let Some(node) = find_node(&name, catalog, state) else { return json!([]) };
+        let services = records::services_on(&node.name, catalog, state);
+        let own = node.check_json(catalog.nodes_changed_at());
+        std::iter::once(own).chain(services.iter().map(ServiceRecord::check_json)).collect()
     };
     answer(&context, &query, Topic::Catalog, Catalog::changed_at, content).await
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use percent_encoding::percent_decode_str;
@@ -140,7 +140,14 @@ pub(super) async fn put(State(context): State<Context>, request: Request) -> Con
     };
     let outcome = context.service.change_keys(vec![operation]).await?;
     let token = outcome.as_ref().ok().and_then(|results| Some(results.first()?.first()?.1.fencing_token));
-    let mut response = success_response(&outcome)?;
+    // A release by a session that has ended is no error: the client cleans up after a lost lock.
+    if let Err(failures) = &outcome
+        && let Some((_, refusal @ KvRefusal::UnknownSession(_))) = failures.first()
+        && is_lock
+    {
+        return Err(ConsulError::bad_request(refusal.to_string()));
+    }
+    let mut response = success_response(&outcome);
     if let Some(token) = token.filter(|_| is_lock) {
         response.headers_mut().insert(FENCING_TOKEN, HeaderValue::from(token));
     }
@@ -161,7 +168,7 @@ pub(super) async fn delete(State(context): State<Context>, uri: Uri) -> ConsulRe
         (false, Some(index)) => KvOperation::DeleteIfUnchanged(key, index),
         (false, None) => KvOperation::Delete(key),
     };
-    success_response(&context.service.change_keys(vec![operation]).await?)
+    Ok(success_response(&context.service.change_keys(vec![operation]).await?))
 }
 
 /// Under which condition a value is written.
@@ -200,17 +207,8 @@ fn parse_number(query: &Query, name: &str) -> Result<Option<u64>, ConsulError> {
 }
 
 /// `true`, or `false` if the condition does not hold.
-fn success_response(outcome: &KvOutcome) -> ConsulResult {
-    let text = match outcome {
-        Ok(_) => "true",
-        Err(failures) => match failures.first() {
-            Some((_, refusal @ KvRefusal::UnknownSession(_))) => {
-                return Err(ConsulError::bad_request(refusal.to_string()));
-            }
-            _ => "false",
-        },
-    };
-    Ok(([(header::CONTENT_TYPE, JSON)], text).into_response())
+fn success_response(outcome: &KvOutcome) -> Response {
+    ([(header::CONTENT_TYPE, JSON)], if outcome.is_ok() { "true" } else { "false" }).into_response()
 }
 
 /// `PUT /v1/txn`: several operations, all or none.
@@ -288,6 +286,8 @@ fn operation(item: Value) -> Result<KvOperation, ConsulError> {
         return Err(ConsulError::bad_request("Transactions support only operations of the kind \"KV\""));
     };
     let fields = Object::of(kv.clone())?;
+    // With a misspelt `Key`, `delete-tree` would delete all keys.
+    fields.allow_only(&["Verb", "Key", "Value", "Flags", "Index", "Session", "Namespace", "Partition"])?;
     let key = fields.text("Key")?.to_owned();
     check_key(&key)?;
     let verb = fields.text("Verb")?;
@@ -300,7 +300,7 @@ fn operation(item: Value) -> Result<KvOperation, ConsulError> {
         session => Ok(session.to_owned()),
     };
     let write = || {
-        let value = BASE64.decode(fields.text("Value")?).map_err(|error| {
+        let value = BASE64.decode(fields.text("Value")?.replace(['\r', '\n'], "")).map_err(|error| {
             ConsulError::bad_request(format!(
                 "Failed to parse body: Value of \"{key}\" is not base64: {error}"
             ))

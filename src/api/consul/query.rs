@@ -70,7 +70,8 @@ pub(super) struct ReadQuery {
     wait: Duration,
     consistency: Consistency,
     is_pretty: bool,
-    headers: HeaderMap,
+    /// For asking the leader.
+    credentials: Option<HeaderValue>,
     connection: Option<Arc<Connection>>,
     shutdown: CancellationToken,
 }
@@ -115,7 +116,7 @@ impl ReadQuery {
             parameters,
             index,
             wait: if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) },
-            headers: parts.headers.clone(),
+            credentials: parts.headers.get(header::AUTHORIZATION).cloned(),
             connection: parts.extensions.get::<Arc<Connection>>().cloned(),
             shutdown: parts.extensions.get::<CancellationToken>().cloned().unwrap_or_default(),
         })
@@ -164,19 +165,22 @@ impl ReadQuery {
         }
         let reading = async {
             loop {
-                if let Ok(view) = leader_proxy::latest_view(context, &self.headers).await {
+                if let Ok(view) = leader_proxy::latest_view(context, self.credentials.as_ref()).await {
                     return view;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        timeout(limit, reading).await.map_err(|_| ConsulError::no_leader())
+        // Boxed, since this future is large, and a blocking query would hold its memory while it waits.
+        Box::pin(timeout(limit, reading)).await.map_err(|_| ConsulError::no_leader())
     }
 
     fn allows_stale_read(&self, context: &Context) -> bool {
         match self.consistency {
             Consistency::Leader | Consistency::Consistent => false,
-            Consistency::Stale { age_max } => age_max.is_none_or(|max| last_contact(context) <= max),
+            Consistency::Stale { age_max } => {
+                age_max.is_none_or(|max| leaderless_for(context).unwrap_or_default() <= max)
+            }
         }
     }
 
@@ -184,7 +188,7 @@ impl ReadQuery {
     fn begin_blocking_query(&self) -> Result<Option<BlockingQueryGuard>, ConsulError> {
         let Some(connection) = &self.connection else { return Ok(None) };
         connection.begin_blocking_query().map(Some).ok_or_else(|| {
-            let message = "This master holds too many blocking queries; use another master";
+            let message = "This master holds too many blocking queries; use another master, or raise its --max-connections";
             ConsulError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })
     }
@@ -227,8 +231,9 @@ impl ReadQuery {
             Consistency::Consistent => "consistent",
             Consistency::Stale { .. } => "stale",
         };
-        let has_leader = context.leadership().leader.is_some();
-        let last_contact = u64::try_from(last_contact(context).as_millis()).unwrap_or(u64::MAX);
+        let leaderless_for = leaderless_for(context);
+        let has_leader = leaderless_for.is_none();
+        let last_contact = u64::try_from(leaderless_for.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
         // Never 0: a client that sends index 0 back would not block.
         headers.insert(INDEX, HeaderValue::from(index.max(1)));
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(if has_leader { "true" } else { "false" }));
@@ -271,12 +276,10 @@ fn leader_and_term(leadership: &Leadership) -> Option<(u64, u64)> {
     leadership.leader.as_ref().map(|leader| (leader.node, leadership.term))
 }
 
-/// How far this master's copy may lag behind: zero with a leader, otherwise the age of the latest log entry.
-fn last_contact(context: &Context) -> Duration {
-    if context.leadership().leader.is_some() {
-        return Duration::ZERO;
-    }
-    context.now().since(context.store().snapshot().now)
+/// Without a leader, how far this master's copy may lag behind: the age of the latest log entry.
+fn leaderless_for(context: &Context) -> Option<Duration> {
+    let is_leaderless = context.leadership_watch().borrow().leader.is_none();
+    is_leaderless.then(|| context.now().since(context.store().snapshot().now))
 }
 
 pub(super) fn json_response(query: &Query, value: &impl Serialize) -> Response {
@@ -300,11 +303,13 @@ fn encode(value: &impl Serialize, is_pretty: bool) -> Vec<u8> {
 impl IntoResponse for Content {
     fn into_response(self) -> Response {
         match self {
-            Self::Json(text) => ([(header::CONTENT_TYPE, JSON)], text).into_response(),
+            Self::Json(text) => {
+                ([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))], Body::from(text)).into_response()
+            }
             Self::Raw(bytes) => {
                 let headers = [
-                    (header::CONTENT_TYPE, "application/octet-stream"),
-                    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+                    (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
+                    (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
                 ];
                 (headers, Body::from(bytes)).into_response()
             }

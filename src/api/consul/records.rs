@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::domain::AgentId;
+use crate::domain::{AgentId, dns_label};
 use crate::endpoints::{Catalog, ServiceEndpoint};
 use crate::protocol::{AppEndpoints, DATACENTER, EndpointStatus, MasterAddress, Node};
 use crate::state::ClusterState;
@@ -248,8 +248,19 @@ impl ServiceRecord {
     }
 }
 
+/// The name of a service in the catalog. Clients may still ask for `my_db`, which is listed as `my-db`.
+pub(super) fn service_name(requested: &str) -> String {
+    dns_label(requested).unwrap_or_default()
+}
+
+/// The node of the master with this id.
+pub(super) fn master_node(id: u64, catalog: &Catalog, state: &ClusterState) -> Option<NodeRecord> {
+    let master = catalog.masters().iter().find(|master| master.node == id)?;
+    Some(NodeRecord::of_master(master, catalog, state))
+}
+
 /// Id of a master in the service [`CONSUL`].
-pub(super) fn master_service_id(node: u64) -> String {
+fn master_service_id(node: u64) -> String {
     format!("{CONSUL}-{node}")
 }
 

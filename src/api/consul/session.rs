@@ -12,7 +12,7 @@ use super::body::{Object, parse_body};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
 use super::query::{ReadQuery, check_datacenter, json_response};
-use super::records::NODE_CHECK;
+use super::records::{self, NODE_CHECK};
 use crate::api::context::Context;
 use crate::api::extract::{Query, read_body};
 use crate::domain::AgentId;
@@ -71,14 +71,26 @@ pub(super) async fn create(State(context): State<Context>, request: Request) -> 
     let body = read_body(request.into_body()).await?;
     let fields = Object::of(parse_body(&body)?.unwrap_or_default())?;
     let view = context.read(/* stale */ false).await?;
-    let session = new_session(&view, &fields, &context.local_master.http)?;
+    let master = &context.local_master;
+    let host = master.http.rsplit_once(':').map_or(master.http.as_str(), |(host, _)| host);
+    let catalog = context.catalog.at(&view);
+    let node_name = |id: u64| records::master_node(id, &catalog, &view).map(|node| node.name);
+    let own_node = node_name(master.node).unwrap_or_else(|| host.to_owned());
+    let master_nodes: Vec<String> =
+        catalog.masters().iter().filter_map(|master| node_name(master.node)).collect();
+    let session = new_session(&view, &fields, &own_node, &master_nodes)?;
     let id = json!({ "ID": session.id });
     context.service.create_session(session).await?;
     Ok(json_response(&query, &id))
 }
 
-/// `master` is the address of the master that answers.
-fn new_session(state: &ClusterState, fields: &Object, master: &str) -> Result<Session, ConsulError> {
+/// `own_node` is the default. Nodes of masters are valid also without an agent.
+fn new_session(
+    state: &ClusterState,
+    fields: &Object,
+    own_node: &str,
+    master_nodes: &[String],
+) -> Result<Session, ConsulError> {
     let name = fields.text("Name")?;
     if name.len() > NAME_BYTES_MAX {
         return Err(ConsulError::bad_request(format!("Session name exceeds {NAME_BYTES_MAX} byte limit")));
@@ -89,13 +101,14 @@ fn new_session(state: &ClusterState, fields: &Object, master: &str) -> Result<Se
         other => return Err(ConsulError::bad_request(format!("Invalid Behavior setting '{other}'"))),
     };
     let ttl_text = fields.text("TTL")?;
-    let host = master.rsplit_once(':').map_or(master, |(host, _)| host);
     let node = Some(fields.text("Node")?).filter(|node| !node.is_empty());
+    let is_only_master =
+        |node: &str| master_nodes.iter().any(|it| it == node) && find_agent(state, node).is_err();
     let session = Session::new(env::random_uuid().hyphenated().to_string());
     Ok(Session {
         name: name.to_owned(),
-        agent: watched_agent(state, fields, node.filter(|node| *node != host))?,
-        node: node.unwrap_or(host).to_owned(),
+        agent: watched_agent(state, fields, node.filter(|node| !is_only_master(node)))?,
+        node: node.unwrap_or(own_node).to_owned(),
         lock_delay: fields.duration("LockDelay")?.unwrap_or(session.lock_delay).min(LOCK_DELAY_MAX),
         behavior,
         ttl: parse_ttl(ttl_text)?,
@@ -219,7 +232,7 @@ mod tests {
 
     fn create(body: &serde_json::Value) -> Result<Session, ConsulError> {
         let cluster = TestCluster::with_agents(1);
-        new_session(&cluster.state, &Object::of(body.clone()).unwrap(), "m1:8080")
+        new_session(&cluster.state, &Object::of(body.clone()).unwrap(), "m1", &["m1".into(), "m2".into()])
     }
 
     #[test]
@@ -227,7 +240,7 @@ mod tests {
         let session = create(&json!({})).unwrap();
         assert_eq!((session.node.as_str(), &session.agent, session.ttl), ("m1", &None, None));
         assert_eq!(session.lock_delay, Duration::from_secs(15));
-        assert!(create(&json!({ "Node": "m1" })).unwrap().agent.is_none());
+        assert!(create(&json!({ "Node": "m2" })).unwrap().agent.is_none());
         assert!(create(&json!({ "Node": "a1" })).unwrap().agent.is_some());
         assert!(create(&json!({ "Node": "a1", "Checks": [] })).unwrap().agent.is_none());
     }

@@ -47,6 +47,7 @@ async fn lists_instances_with_their_checks() {
     set_ready(&api, &tasks[0], true);
     assert_eq!(json_of(&api, "/v1/catalog/services").await, json!({"consul": [], "shop-web": ["blue"]}));
 
+    assert_eq!(ids(&api, "/v1/health/service/Shop_Web").await.len(), 2);
     let entry = json_of(&api, "/v1/health/service/shop-web?passing&tag=blue").await;
     assert_eq!(entry.as_array().unwrap().len(), 1);
     let (node, service, checks) = (&entry[0]["Node"], &entry[0]["Service"], &entry[0]["Checks"]);
@@ -133,6 +134,7 @@ async fn accepts_only_registrations_of_running_tasks() {
     assert_eq!(put(&format!("/v1/agent/service/deregister/{}_0", tasks[0])).await, 403);
     assert_eq!(put("/v1/agent/check/pass/service:web").await, 200);
     assert_eq!(put("/v1/catalog/register").await, 403);
+    assert_eq!(put("/v1/agent/maintenance?enable=true").await, 403);
 }
 
 #[tokio::test]
@@ -145,6 +147,8 @@ async fn answers_as_local_agent() {
     assert_eq!(json_of(&api, "/v1/agent/members").await[0]["Name"], "a1");
     assert_eq!(json_of(&api, "/v1/agent/services?node=a1").await.as_object().unwrap().len(), 2);
     assert_eq!(json_of(&api, "/v1/agent/services?node=a2").await, json!({}));
+    assert_eq!(json_of(&api, &format!("/v1/agent/service/{}_0", tasks[0])).await["Service"], "shop-web");
+    assert_eq!(json_of(&api, "/v1/catalog/node-services/a1").await["Services"][1]["Service"], "shop-web");
     assert_eq!(json_of(&api, "/v1/agent/checks").await.as_object().unwrap().len(), 2);
     assert_eq!(json_of(&api, "/v1/status/leader").await, "127.0.0.1:5050");
     assert_eq!(json_of(&api, "/v1/catalog/datacenters").await, json!(["dc1"]));

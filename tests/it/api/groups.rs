@@ -52,6 +52,7 @@ async fn rejects_unsupported_or_misspelt_dry_run() {
     let api = api_with_shop().await;
     api.settle();
     let index = api.state().index;
+    api.put("/v2/groups/shop?dryRun=1", json!({"apps": []})).await.expect_status(400);
     api.delete("/v2/groups/shop?dryRun=true").await.expect_status(400);
     api.delete("/v2/apps/shop/db?DRYRUN").await.expect_status(400);
     api.post("/v2/groups?dryRun=true", json!({"id": "/new"})).await.expect_status(400);

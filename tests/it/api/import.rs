@@ -48,7 +48,7 @@ async fn imports_recorded_marathon() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let from = format!("http://{}/service/marathon", listener.local_addr().unwrap());
     let stop = CancellationToken::new();
-    platformd::env::spawn(platformd::api::serve(listener, marathon, stop.clone()));
+    platformd::env::spawn(platformd::api::serve(listener, marathon, 256, stop.clone()));
     let here = leader().await;
 
     let (code, output) = import(&here, &from, &["--dry-run"]).await;

@@ -66,6 +66,7 @@ async fn reports_errors_as_plain_text() {
     let large = "x".repeat(512 * 1024 + 1);
     for (method, uri, body, status, text) in [
         ("PUT", "/v1/kv/", "", 400, "Missing key name"),
+        ("GET", "/v1/acl/token/self", "", 401, "ACL support disabled"),
         ("GET", "/v1/kv/a?index=x", "", 400, "Invalid index"),
         ("PUT", "/v1/kv/a?cas=1&acquire=z", "", 400, "Conflicting flags: acquire=z&cas=1"),
         ("PUT", "/v1/kv/a?acquire=z", "", 400, "invalid session \"z\""),
@@ -74,6 +75,7 @@ async fn reports_errors_as_plain_text() {
         ("POST", "/v1/kv/a", "", 405, "method POST not allowed"),
         ("GET", "/v1/kv/a%0A", "", 400, ""),
         ("GET", "/v1/kv//a", "", 301, ""),
+        ("GET", "/v1/kv?keys", "", 301, ""),
         ("PUT", "/v1/session/renew/z", "", 404, "Session id 'z' not found"),
         ("PUT", "/v1/txn", "{}", 400, "Failed to parse body: expected a list of operations"),
     ] {
@@ -188,6 +190,7 @@ async fn lock_has_one_holder_with_growing_token() {
     // The end of the session delays the next lock by 15 s, also in the eyes of a new leader.
     assert_eq!(put(&api, &format!("/v1/session/destroy/{first}"), "").await, "true");
     assert_eq!(api.get("/v1/kv/l").await.json()[0].get("Session"), None);
+    assert_eq!(put(&api, &format!("/v1/kv/l?release={first}"), "").await, "false");
     assert_eq!(acquire(&second).await.0, "false");
     api.clock.advance(Duration::from_secs(16));
     let (text, next) = acquire(&second).await;
@@ -205,7 +208,7 @@ async fn lock_has_one_holder_with_growing_token() {
 async fn transaction_succeeds_completely_or_not_at_all() {
     let api = TestApi::default();
     let operations = json!([
-        {"KV": {"Verb": "set", "Key": "t1", "Value": "YQ==", "Flags": 3}},
+        {"KV": {"Verb": "set", "Key": "t1", "Value": "YQ\n==\n", "Flags": 3}},
         {"KV": {"verb": "get", "key": "t1"}},
         {"KV": {"Verb": "delete", "Key": "t2"}},
     ]);
@@ -224,6 +227,8 @@ async fn transaction_succeeds_completely_or_not_at_all() {
         {"OpIndex": 2, "What": "key \"none\" doesn't exist"},
     ]);
     api.put("/v1/txn", failing).await.expect(409, json!({"Results": null, "Errors": errors}));
+    let misspelt = json!([{"KV": {"Verb": "delete-tree", "Prefix": "tmp/"}}]);
+    assert!(api.put("/v1/txn", misspelt).await.expect_status(400).text.contains("unknown field \"Prefix\""));
     api.get("/v1/kv/t1?raw").await.expect_status(200);
     let many = Value::Array(vec![json!({"KV": {"Verb": "get", "Key": "t1"}}); 65]);
     api.put("/v1/txn", many).await.expect_status(413);

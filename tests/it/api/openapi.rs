@@ -23,7 +23,10 @@ const UNDOCUMENTED: &[&str] = &[
     "/ui/docs/",
     "/ui/docs/{*path}",
     "/ui/{*path}",
+    "/v1/acl/{*rest}",
     "/v1/agent/check/register",
+    "/v1/agent/maintenance",
+    "/v1/agent/service/maintenance/{}",
     "/v1/catalog/deregister",
     "/v1/catalog/register",
     // `/v1/kv/{key}` with an empty key.

@@ -33,7 +33,7 @@ async fn served(node: u64, leadership: impl FnOnce(&str) -> Leadership) -> Serve
     let address = listener.local_addr().unwrap().to_string();
     let api = TestApi::with(master(node, &address), leadership(&address));
     let stop = CancellationToken::new();
-    platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
+    platformd::env::spawn(serve(listener, api.router.clone(), 256, stop.clone()));
     Served { api, address, stop }
 }
 
@@ -79,6 +79,18 @@ async fn leader_socket() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
+}
+
+#[tokio::test]
+async fn client_of_standby_cannot_choose_its_recorded_address() {
+    let leader = leader().await;
+    let standby = standby_of(&leader.address).await;
+    let mut request = post("/v1/flags/a", &json!({"type": "bool", "value": true}));
+    *request.method_mut() = "PUT".parse().unwrap();
+    request.headers_mut().insert("x-forwarded-for", "6.6.6.6".parse().unwrap());
+    ask(&standby.address, request).await.expect_status(200);
+    let history = ask(&standby.address, get("/v1/flags/a")).await.text;
+    assert!(history.contains(r#""clientIp":"127.0.0.1""#), "{history}");
 }
 
 #[tokio::test]

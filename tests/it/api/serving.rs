@@ -29,7 +29,7 @@ async fn closes_idle_connections_on_shutdown() {
     let address = listener.local_addr().unwrap();
     let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), 256, stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     for _ in 0..3 {
         stream.write_all(b"GET /ping HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
@@ -49,7 +49,7 @@ async fn rejects_oversized_body_before_100_continue() {
     let address = listener.local_addr().unwrap();
     let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), 256, stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = "POST /v2/apps HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n\
                 content-length: 99000000\r\nexpect: 100-continue\r\n\r\n";
@@ -68,7 +68,7 @@ async fn rejects_non_http_input() {
     let address = listener.local_addr().unwrap();
     let api = TestApi::default();
     let stop = CancellationToken::new();
-    let serving = platformd::env::spawn(serve(listener, api.router.clone(), stop.clone()));
+    let serving = platformd::env::spawn(serve(listener, api.router.clone(), 256, stop.clone()));
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"\x16\x03\x01 what is this\r\n\r\n").await.unwrap();
     let mut answer = String::new();
