@@ -30,3 +30,9 @@ wait_for() { # wait_for SECONDS WHAT COMMAND...
         sleep 0.1
     done
 }
+
+# Installs a package of conda-forge for this script only, and puts its programs first in PATH.
+install_from_conda_forge() {
+    command -v micromamba >/dev/null && micromamba create -y -q -p "$dir/$1" -c conda-forge "$1" >"$dir/$1.out" 2>&1 &&
+        PATH=$dir/$1/bin:$PATH
+}

@@ -53,7 +53,7 @@ YAML
 # Debian builds Prometheus without its Consul client.
 echo 'scrape_configs: [{ job_name: a, consul_sd_configs: [{ server: a }] }]' >"$dir/probe.yml"
 has_consul=true
-promtool check config "$dir/probe.yml" >/dev/null 2>&1 || has_consul=false
+promtool check config "$dir/probe.yml" >/dev/null 2>&1 || install_from_conda_forge prometheus || has_consul=false
 $has_consul && cat >>"$dir/prometheus.yml" <<YAML
   - job_name: services
     consul_sd_configs: [{ server: "127.0.0.1:$http", tags: [metrics], refresh_interval: 1s }]
@@ -72,7 +72,7 @@ wait_for 30 "scrape of both" has_value 'sum(up{job="platformd"})' 2
 wait_for 10 "leader in Prometheus" has_value 'platformd_leader' 1
 wait_for 10 "requests in Prometheus" has_value 'count(platformd_api_requests_total{route="/v2/apps",code="200"})' 1
 wait_for 10 "connected agent in Prometheus" has_value 'platformd_agent_connected' 1
-echo "Prometheus $(prometheus --version 2>&1 | head -n 1 | cut -d' ' -f3) scraped master and agent"
+echo "Prometheus scraped master and agent"
 
 # Masters, as an app that has metrics.
 app=$(printf '{"id": "/monitored", "cpus": 0.1, "mem": 64, "instances": 2, "ports": [0, 0],
