@@ -61,9 +61,8 @@ impl Query {
 
     /// Warnings about flags that are neither `true` nor `false`.
     pub fn invalid_flags(&self) -> Vec<String> {
-        let is_valid = |value: &str| ["true", "false"].iter().any(|valid| value.eq_ignore_ascii_case(valid));
         let invalid =
-            self.0.iter().filter(|(name, value)| FLAGS.contains(&name.as_str()) && !is_valid(value));
+            self.0.iter().filter(|(name, value)| FLAGS.contains(&name.as_str()) && !is_boolean(value));
         invalid.map(|(name, value)| format!("'{name}={value}' counts as false; use true or false")).collect()
     }
 
@@ -79,6 +78,11 @@ impl<S: Sync> FromRequestParts<S> for Query {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         Ok(Self::of(&parts.uri))
     }
+}
+
+/// Whether the value of a parameter is `true` or `false`, in any letter case.
+pub(super) fn is_boolean(value: &str) -> bool {
+    value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false")
 }
 
 /// The part of the path after `prefix`, percent-decoded; empty if the path has another prefix.

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::context::Context;
 use super::error::ApiError;
 use super::event_stream::client_ip;
-use super::extract::{JSON, Query, is_json, read_body};
+use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX};
 use crate::service::{StartedDeployment, WriteOptions, current_user};
 use crate::state::{Origin, RequestKey};
@@ -105,7 +105,6 @@ pub(super) fn check_dry_run(request: &Request) -> Result<(), ApiError> {
     if names().next().is_none() {
         return Ok(());
     }
-    let is_boolean = |value: &str| value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false");
     let problem = if !supports_dry_run {
         "This request has no dry run; only PUT /v2/groups supports 'dryRun'."
     } else if names().any(|name| name != "dryRun") {

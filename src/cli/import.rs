@@ -147,7 +147,7 @@ impl Plan {
     }
 
     /// Adds notes about service ports that other apps or pods of this cluster keep after the import. `ours` is the root
-    /// group, which lacks the service ports of pods; `endpoints` lacks those that the proxies do not serve.
+    /// group, which omits the service ports of pods; `endpoints` omits those that the proxies do not serve.
     fn note_used_ports(&mut self, ours: &Value, endpoints: &Value) {
         let mut owners = BTreeMap::<u64, BTreeSet<&str>>::new();
         for (id, app) in Content::of(ours).apps {

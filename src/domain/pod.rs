@@ -129,7 +129,7 @@ impl RunSpec {
 }
 
 impl ContainerSpec {
-    /// The container's definition with the volumes that it mounts. Omits mounts of volumes that the pod lacks.
+    /// The container's definition with the volumes that it mounts. Omits mounts of volumes that the pod does not have.
     pub(super) fn with_volumes(&self, pod: &PodSpec) -> RunSpec {
         let mounted = |mount: &VolumeMount| {
             pod.volumes.iter().find(|volume| volume.name == mount.volume).map(|volume| volume.mounted(mount))

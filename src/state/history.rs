@@ -1,7 +1,7 @@
 //! The latest events, numbered by log index and position.
 //!
 //! Readers keep an [`EventId`] as their cursor, on any master: the same log gives the same events and ids. Snapshots contain
-//! the notable events only. A master that starts from a snapshot lacks the earlier routine events.
+//! the notable events only. A master that starts from a snapshot does not have the earlier routine events.
 
 use std::fmt;
 use std::iter::Peekable;

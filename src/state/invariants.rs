@@ -99,7 +99,7 @@ fn check_references(state: &ClusterState, broken: &mut Vec<String>) {
     for ((app, version), app_version) in state.versions.iter() {
         let mut files = app_version.spec.file_keys().map(|(_, file)| file);
         if let Some(file) = files.find(|file| state.kv.file(file).is_none()) {
-            broken.push(format!("{app} lacks the value of key {} in version {version}", file.key));
+            broken.push(format!("{app} has no value for key {} in version {version}", file.key));
         }
     }
     for (agent, _) in state.drains.iter() {

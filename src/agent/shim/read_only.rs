@@ -8,7 +8,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change,
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 /// Makes `paths` read-only for this process and its children, in a mount namespace of their own. Does nothing if the agent
-/// lacks the permission. Must be called before the process has other threads.
+/// has no permission. Must be called before the process has other threads.
 #[expect(unsafe_code, reason = "mount namespaces have no safe interface")]
 pub(super) fn make_read_only(paths: &[PathBuf]) -> io::Result<()> {
     if paths.is_empty() {
