@@ -1,5 +1,7 @@
 //! platformd runs containers and processes on a cluster of machines. `docs/architecture.md` describes the
 //! modules; each depends only on those above it in this file.
+//!
+//! This library serves only the tests and benchmarks of platformd. Any release may change it.
 
 // Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`; code outside
 // tests is checked in the build without `test`.

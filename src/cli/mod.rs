@@ -121,7 +121,7 @@ pub enum Command {
 #[derive(Debug, Parser)]
 #[command(
     name = "platformd",
-    version,
+    version = env!("VERSION_WITH_COMMIT"),
     about = "Run containers and processes on a cluster of your own machines",
     after_help = "Start with 'platformd dev': a whole cluster on this machine.\n\
                   Every master serves the documentation, for example at http://localhost:8080/ui/docs/.",
