@@ -10,6 +10,8 @@ use super::upstream::Upstream;
 
 /// Multiples of this number, modulo 2^64, are spread evenly. Source: the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
+/// How often an instance is chosen by weight and turn, before any usable one is taken.
+const DRAWS_MAX: usize = 8;
 
 #[derive(Default)]
 pub struct Balancer {
@@ -45,9 +47,11 @@ impl Balancer {
     /// Returns `None` if there are no instances besides those in `tried`.
     pub fn choose(&self, tried: &[Arc<Upstream>]) -> Option<&Arc<Upstream>> {
         let is_untried = |upstream: &Arc<Upstream>| !tried.iter().any(|it| Arc::ptr_eq(it, upstream));
-        let preferred = self.choose_group().and_then(Group::choose);
-        if preferred.is_some_and(|it| is_untried(it) && !it.is_avoided()) {
-            return preferred;
+        for _ in 0..DRAWS_MAX {
+            let preferred = self.choose_group().and_then(Group::choose);
+            if preferred.is_some_and(|it| is_untried(it) && !it.is_avoided()) {
+                return preferred;
+            }
         }
         let weighted = self.groups.iter().flat_map(|group| &group.upstreams).map(|it| (false, it));
         let all = weighted.chain(self.backups.iter().map(|it| (true, it)));

@@ -17,12 +17,26 @@ static HOP_BY_HOP: [HeaderName; 6] = [
     header::UPGRADE,
 ];
 
+/// The body has a transfer coding other than `chunked`. Forwarding would lose the header that names it.
+#[derive(Debug)]
+pub struct UnsupportedCoding;
+
 /// Removes hop-by-hop headers, including those that `Connection` names. Returns the protocol if the message
 /// requests or confirms an upgrade.
-pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Result<Option<HeaderValue>, UnsupportedCoding> {
     // Many messages have none, and one pass over the names is faster than a lookup of each.
     if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
-        return None;
+        return Ok(None);
+    }
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        let is_plain = |coding: &[u8]| {
+            coding.eq_ignore_ascii_case(b"chunked") || coding.eq_ignore_ascii_case(b"identity")
+        };
+        if !tokens(headers, header::TRANSFER_ENCODING).all(is_plain) {
+            return Err(UnsupportedCoding);
+        }
+        // The length does not apply, and would cut the body. Source: RFC 9112, section 6.3.
+        headers.remove(header::CONTENT_LENGTH);
     }
     let protocol = upgrade_protocol(headers);
     if let header::Entry::Occupied(connection) = headers.entry(header::CONNECTION) {
@@ -35,15 +49,22 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     for name in &HOP_BY_HOP {
         headers.remove(name);
     }
-    protocol
+    Ok(protocol)
+}
+
+/// The elements of a header that is a list.
+fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    let values = headers.get_all(name).into_iter();
+    let tokens = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    tokens.map(<[u8]>::trim_ascii).filter(|token| !token.is_empty())
 }
 
 fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
-    let names = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let has_upgrade =
-        names.flat_map(|value| value.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"));
-    has_upgrade.then(|| protocol.clone())
+    let has = |name, wanted: &[u8]| tokens(headers, name).any(|token| token.eq_ignore_ascii_case(wanted));
+    // The offer of HTTP/2 is declined: it is invalid without `HTTP2-Settings`, and all later requests of the connection
+    // would go to one instance.
+    (has(header::CONNECTION, b"upgrade") && !has(header::UPGRADE, b"h2c")).then(|| protocol.clone())
 }
 
 pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
@@ -54,23 +75,19 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 /// Adds the client's address to `X-Forwarded-For`. Sets `X-Forwarded-Proto` and `X-Forwarded-Host` unless a proxy in
 /// front has set them.
 pub fn add_forwarded(headers: &mut HeaderMap, client: &HeaderValue) {
-    let addresses = match headers.get(FORWARDED_FOR) {
-        None => client.clone(),
-        Some(_) => append(headers, client),
-    };
-    headers.insert(FORWARDED_FOR, addresses);
+    match headers.entry(FORWARDED_FOR) {
+        header::Entry::Vacant(entry) => drop(entry.insert(client.clone())),
+        header::Entry::Occupied(mut entry) => drop(entry.insert(append(entry.iter(), client))),
+    }
     headers.entry(FORWARDED_PROTO).or_insert_with(|| HeaderValue::from_static("http"));
-    if !headers.contains_key(FORWARDED_HOST)
-        && let Some(host) = headers.get(header::HOST).cloned()
-    {
-        headers.insert(FORWARDED_HOST, host);
+    if let Some(host) = headers.get(header::HOST).cloned() {
+        headers.entry(FORWARDED_HOST).or_insert(host);
     }
 }
 
 /// Joins all `X-Forwarded-For` values and `client` into one value, because many apps read only the first header.
-fn append(headers: &HeaderMap, client: &HeaderValue) -> HeaderValue {
-    let earlier = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
-    let all: Vec<&[u8]> = earlier.chain([client.as_bytes()]).collect();
+fn append(earlier: header::ValueIter<'_, HeaderValue>, client: &HeaderValue) -> HeaderValue {
+    let all: Vec<&[u8]> = earlier.map(HeaderValue::as_bytes).chain([client.as_bytes()]).collect();
     HeaderValue::from_bytes(&all.join(b", ".as_slice())).unwrap_or_else(|_| client.clone())
 }
 
@@ -92,7 +109,7 @@ mod tests {
             ("upgrade", "websocket"),
             ("accept", "*/*"),
         ]);
-        assert_eq!(remove_hop_by_hop(&mut map).unwrap(), "websocket");
+        assert_eq!(remove_hop_by_hop(&mut map).unwrap().unwrap(), "websocket");
         assert_eq!(map, headers(&[("accept", "*/*")]));
         assert!(upgrade_protocol(&headers(&[("upgrade", "h2c")])).is_none());
     }

@@ -9,14 +9,18 @@
 mod activity;
 mod balancer;
 mod control;
+mod failure;
 mod handover;
 mod headers;
 mod http;
+mod instance_stream;
 mod response_body;
 mod service;
 mod statistics;
 mod table;
+mod tcp_info;
 mod tunnel;
+mod upload;
 mod upstream;
 mod workers;
 
@@ -38,13 +42,11 @@ use self::workers::Workers;
 use crate::env;
 use crate::protocol::{ProxyReport, Routes};
 
-/// Idle time after which the kernel checks whether the peer of a connection still exists.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of client connections. Further connections wait until others end.
 const CONNECTIONS_MAX: usize = 100_000;
 /// Maximum number of routing tables that wait to be applied.
 const QUEUED_ROUTES_MAX: usize = 16;
-/// How often expired idle connections are closed.
+/// How often expired idle connections are closed, and avoided instances are probed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long connections may last after another proxy has taken over.
@@ -131,7 +133,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
                 }
             }
             _ = cleanup.tick() => {
-                table.close_expired_connections();
+                table.check_upstreams();
                 match &successor {
                     // The successor has ended, so no more routing tables arrive.
                     Some(successor) if successor.connection.is_finished() => break,

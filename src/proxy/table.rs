@@ -201,9 +201,12 @@ impl RoutingTable {
         Traffic { services: services.collect(), durations }
     }
 
-    pub fn close_expired_connections(&self) {
-        let upstreams = self.ports.values().flat_map(|port| port.upstreams.values());
-        upstreams.for_each(|upstream| upstream.close_expired());
+    /// Closes expired idle connections, and probes instances that are avoided.
+    pub fn check_upstreams(&self) {
+        for upstream in self.ports.values().flat_map(|port| port.upstreams.values()) {
+            upstream.close_expired();
+            upstream.probe_if_avoided();
+        }
     }
 
     /// Takes over the listeners and the table of the previous proxy.

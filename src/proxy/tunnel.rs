@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::activity::{Activity, Monitored, StallDetector};
 use super::service::Service;
@@ -16,6 +17,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A connection with one closed direction ends after an hour without data. Others may be idle forever; keep-alive
 /// probes of the kernel detect lost peers.
 const HALF_CLOSED_CHECKS_MAX: u32 = 60;
+/// Time for a client to take the last data of an instance that has stopped reading.
+const LAST_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects a client to an instance. If no instance accepts, closes the client's connection.
 pub async fn forward_connection(client: TcpStream, service: &Service) {
@@ -45,13 +48,18 @@ pub async fn copy(
 ) {
     let activity = Arc::<Activity>::default();
     let (mut client, mut upstream) = (Monitored::new(client, &activity), Monitored::new(upstream, &activity));
-    let mut copy =
-        pin!(copy_bidirectional_with_sizes(&mut client, &mut upstream, BUFFER_BYTES, BUFFER_BYTES));
+    let mut copy = pin!(async {
+        // Errors are ignored, since both connections are closed in any case.
+        let _ = copy_bidirectional_with_sizes(&mut client, &mut upstream, BUFFER_BYTES, BUFFER_BYTES).await;
+        if upstream.has_failed_write() {
+            // The instance may have said why it closed the connection.
+            let _ = timeout(LAST_DATA_TIMEOUT, tokio::io::copy(&mut upstream, &mut client)).await;
+        }
+    });
     let mut stall = StallDetector::default();
     loop {
         tokio::select! {
-            // Errors are ignored, since both connections are closed in any case.
-            _ = &mut copy => return,
+            () = &mut copy => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {
                 let checks = stall.check(activity.transfers());
                 if activity.is_half_closed() && checks >= HALF_CLOSED_CHECKS_MAX {

@@ -3,28 +3,23 @@
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{Either, Empty};
-use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::KEEPALIVE_TIME;
+use super::instance_stream::InstanceStream;
+use super::upload::RequestBody;
+use crate::env;
 use crate::protocol::Endpoint;
 
-pub type RequestBody = Either<Incoming, Empty<Bytes>>;
 pub type RequestSender = SendRequest<RequestBody>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a failed connect, other instances are preferred for this time.
-const AVOID_TIME: Duration = Duration::from_secs(2);
 /// Common servers close idle connections after 2 s or more. The proxy closes them earlier, because a request that
 /// is sent while the server closes the connection may be lost.
 const IDLE_TIME_MAX: Duration = Duration::from_millis(1500);
@@ -33,17 +28,15 @@ const IDLE_CONNECTIONS_MAX: usize = 1_000;
 /// How long the resolved addresses of a host name are cached.
 const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
 
-/// Times are stored in atomics as milliseconds since this instant.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-
 pub struct Upstream {
     pub service_port: u16,
     pub endpoint: Endpoint,
     /// Number of open requests, or of connections in TCP mode.
     open: AtomicUsize,
     is_draining: AtomicBool,
-    /// Other instances are preferred until this time, in milliseconds since [`START`]. 0 after a successful connect.
-    avoid_until: AtomicU64,
+    /// Set from a failed connect or the loss of the host until a connect succeeds. Other instances are preferred meanwhile.
+    is_avoided: Arc<AtomicBool>,
+    is_probing: AtomicBool,
     /// One pool per worker, so that workers do not wait for each other.
     idle: Vec<Mutex<Vec<IdleConnection>>>,
     resolved: Mutex<Option<Resolved>>,
@@ -69,7 +62,8 @@ impl Upstream {
             endpoint,
             open: AtomicUsize::new(0),
             is_draining: AtomicBool::new(false),
-            avoid_until: AtomicU64::new(0),
+            is_avoided: Arc::default(),
+            is_probing: AtomicBool::new(false),
             idle: (0..workers).map(|_| Mutex::default()).collect(),
             resolved: Mutex::default(),
             drained,
@@ -100,8 +94,18 @@ impl Upstream {
     }
 
     pub fn is_avoided(&self) -> bool {
-        let until = self.avoid_until.load(Ordering::Relaxed);
-        until != 0 && millis_since_start() < until
+        self.is_avoided.load(Ordering::Relaxed)
+    }
+
+    /// Tries to connect in the background, so that no request has to wait for an instance that may still be away.
+    pub fn probe_if_avoided(self: &Arc<Self>) {
+        if self.is_avoided() && !self.is_probing.swap(true, Ordering::Relaxed) {
+            let upstream = Arc::clone(self);
+            env::spawn(async move {
+                let _closed_at_once = upstream.connect().await;
+                upstream.is_probing.store(false, Ordering::Relaxed);
+            });
+        }
     }
 
     /// Takes a connection that is ready for a request.
@@ -136,23 +140,16 @@ impl Upstream {
         }
     }
 
-    pub async fn connect(&self) -> io::Result<TcpStream> {
+    pub async fn connect(&self) -> io::Result<InstanceStream> {
         let connect = async {
             let addresses = self.resolve().await?;
             let stream = TcpStream::connect(addresses.as_ref()).await?;
-            stream.set_nodelay(true)?;
-            sockopt::set_socket_keepalive(&stream, true)?;
-            sockopt::set_tcp_keepidle(&stream, KEEPALIVE_TIME)?;
-            Ok(stream)
+            InstanceStream::new(stream, Arc::clone(&self.is_avoided))
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let avoid_until = match &connected {
-            Ok(_) => 0,
-            Err(_) => millis_since_start() + millis(AVOID_TIME),
-        };
-        if self.avoid_until.load(Ordering::Relaxed) != avoid_until {
-            self.avoid_until.store(avoid_until, Ordering::Relaxed);
+        if self.is_avoided() != connected.is_err() {
+            self.is_avoided.store(connected.is_err(), Ordering::Relaxed);
         }
         connected
     }
@@ -194,15 +191,6 @@ impl Drop for OpenRequest {
             self.0.drained.notify_one();
         }
     }
-}
-
-fn millis_since_start() -> u64 {
-    // Never 0, which means "not avoided" in `avoid_until`.
-    millis(START.elapsed()) + 1
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The data behind these locks is valid after any panic.

@@ -17,12 +17,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::service::Service;
-use super::{KEEPALIVE_TIME, http, tunnel};
+use super::{http, tunnel};
 use crate::env;
 use crate::protocol::TrafficMode;
 
 /// More threads would not help: one serves tens of thousands of requests per second, and each needs a socket per port.
 const WORKERS_MAX: usize = 16;
+/// Idle time after which the kernel checks whether a client still exists.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Connections that the kernel holds per listener until they are accepted.
 const BACKLOG: u32 = 4096;
 /// Pause after a failed `accept`, for example because of too many open files.

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use platformd::domain::{AppId, ClusterId, TaskId};
-use platformd::protocol::{Endpoint, Fence, ProxyReport, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
+use platformd::protocol::{
+    Endpoint, Fence, ProxyReport, Routes, RoutesApplied, ServiceRoutes, ServiceTraffic, TrafficMode,
+};
 use platformd::transport::Connection;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -76,6 +78,21 @@ impl Agent {
         let received = timeout(DEADLINE, self.connection.receive::<ProxyReport>()).await;
         let received = received.expect("the proxy reports").unwrap();
         received.expect("the proxy keeps the connection open").routes
+    }
+
+    /// Waits for statistics of a port that include this many requests.
+    pub async fn traffic_after(&mut self, port: u16, requests: u64) -> ServiceTraffic {
+        loop {
+            // Makes the proxy report even if nothing has changed.
+            self.send(Routes { fence: fence(self.index), full: false, services: vec![], removed: vec![] })
+                .await;
+            let report = self.connection.receive::<ProxyReport>().await.unwrap().unwrap();
+            let traffic = report.traffic.services.into_iter().find(|service| service.service_port == port);
+            match traffic.filter(|it| it.results.iter().map(|(_, count)| count).sum::<u64>() >= requests) {
+                Some(traffic) => return traffic,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
     }
 
     /// Waits for a report that meets the condition.
