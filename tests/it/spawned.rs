@@ -1,29 +1,48 @@
 //! Starts the binary as separate processes, and sends HTTP requests to them.
 
+// Benchmarks include this file by its path.
+#[path = "ports.rs"]
+mod ports;
+
+use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
-use std::path::Path;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use serde_json::Value;
 
+pub use ports::{free_addresses, task_ports};
+
 /// Enough for debug builds on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Repeats `check` until it returns a value. Panics after [`DEADLINE`].
+/// Lines of a daemon's output that a failed test prints.
+const OUTPUT_LINES_MAX: usize = 60;
+
+/// Longest wait for the end of the output after an exit. A task or a proxy may keep the pipe open.
+const OUTPUT_END_TIMEOUT: Duration = Duration::from_secs(5);
+
+thread_local! {
+    /// The latest request of this test, and its outcome.
+    static LAST_EXCHANGE: RefCell<String> = RefCell::default();
+}
+
+/// Repeats `check` until it returns a value. Panics after [`DEADLINE`], with the last response that `check` got.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + DEADLINE;
+    LAST_EXCHANGE.take();
     loop {
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < until, "timed out: {what}");
+        assert!(Instant::now() < until, "timed out: {what}\n{}", LAST_EXCHANGE.take());
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -53,9 +72,22 @@ pub fn http(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<Response> {
-    let to: SocketAddr = address.to_socket_addrs().ok()?.find(SocketAddr::is_ipv4)?;
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(20))).ok()?;
+    let text = exchange(address, method, path, headers, body);
+    let outcome = text.as_ref().map_or_else(ToString::to_string, |text| text.chars().take(4_000).collect());
+    LAST_EXCHANGE.set(format!("last request: {method} {address}{path}\n{outcome}"));
+    parse_response(&text.ok()?)
+}
+
+fn exchange(
+    address: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> std::io::Result<String> {
+    let to = address.to_socket_addrs()?.find(SocketAddr::is_ipv4).ok_or(std::io::ErrorKind::NotFound)?;
+    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
+    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
     let mut head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n",
         body.len()
@@ -66,9 +98,13 @@ pub fn http(
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
-    write!(stream, "{head}\r\n{body}").ok()?;
+    write!(stream, "{head}\r\n{body}")?;
     let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
+    stream.read_to_string(&mut text)?;
+    Ok(text)
+}
+
+fn parse_response(text: &str) -> Option<Response> {
     let (head, body) = text.split_once("\r\n\r\n")?;
     let mut lines = head.lines();
     let status = lines.next()?.split(' ').nth(1)?.parse().ok()?;
@@ -112,9 +148,14 @@ pub fn apply(address: &str, app: &str, body: &Value) -> Response {
     answer
 }
 
+/// The binary under test. `PLATFORMD_TEST_BINARY` names another one, to show that a test fails with an earlier release.
+pub fn binary() -> PathBuf {
+    std::env::var_os("PLATFORMD_TEST_BINARY").map_or(env!("CARGO_BIN_EXE_platformd").into(), PathBuf::from)
+}
+
 /// The binary with these arguments and without `PLATFORMD_*` variables.
 pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
+    let mut command = Command::new(binary());
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PLATFORMD_")) {
         command.env_remove(name);
@@ -122,16 +163,22 @@ pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
     command
 }
 
-/// A running platformd and its output. Killed when dropped.
+/// A running platformd and its output. Killed when dropped; if the test has failed, its last output is printed.
 pub struct Process {
     child: Child,
+    command_line: String,
     output: Arc<Mutex<Vec<String>>>,
+    readers: [JoinHandle<()>; 2],
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if let Some(lines) = self.output.lock().ok().filter(|_| std::thread::panicking()) {
+            let last = lines[lines.len().saturating_sub(OUTPUT_LINES_MAX)..].join("\n");
+            eprintln!("--- last output of {}\n{last}", self.command_line);
+        }
     }
 }
 
@@ -161,9 +208,9 @@ impl Process {
         let mut child = command.spawn().unwrap();
         let output: Arc<Mutex<Vec<String>>> = Arc::default();
         let (out, err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
-        collect(out, Arc::clone(&output));
-        collect(err, Arc::clone(&output));
-        Self { child, output }
+        let readers = [collect(out, Arc::clone(&output)), collect(err, Arc::clone(&output))];
+        let args: Vec<_> = command.get_args().map(OsStr::to_string_lossy).collect();
+        Self { child, command_line: args.join(" "), output, readers }
     }
 
     pub fn pid(&self) -> Pid {
@@ -203,8 +250,14 @@ impl Process {
         self.child.wait().unwrap();
     }
 
+    /// Waits for the exit and for the rest of the output.
     pub fn wait(&mut self) -> ExitStatus {
-        eventually("the process exits", || self.child.try_wait().unwrap())
+        let status = eventually("the process exits", || self.child.try_wait().unwrap());
+        let until = Instant::now() + OUTPUT_END_TIMEOUT;
+        while !self.readers.iter().all(JoinHandle::is_finished) && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        status
     }
 
     /// Everything that the process has printed.
@@ -212,7 +265,7 @@ impl Process {
         self.output.lock().unwrap().join("\n")
     }
 
-    /// Waits until the output contains `part`. The last lines may arrive after the process has exited.
+    /// Waits until the output contains `part`.
     #[track_caller]
     pub fn wait_for_text(&self, part: &str) {
         let until = Instant::now() + DEADLINE;
@@ -236,12 +289,12 @@ impl Process {
     }
 }
 
-fn collect(stream: impl Read + Send + 'static, output: Arc<Mutex<Vec<String>>>) {
+fn collect(stream: impl Read + Send + 'static, output: Arc<Mutex<Vec<String>>>) -> JoinHandle<()> {
     std::thread::spawn(move || {
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
             output.lock().unwrap().push(line);
         }
-    });
+    })
 }
 
 /// Writes the example app to `dir`, with a service port of its own: parallel tests cannot share one.
@@ -251,14 +304,4 @@ pub fn hello_app(dir: &Path) -> String {
     let file = dir.join("hello.json");
     std::fs::write(&file, example.replace("\"port\": 0", &port)).unwrap();
     file.to_string_lossy().into_owned()
-}
-
-/// Free loopback addresses, each returned once. The ports are below the ephemeral range and those of tasks,
-/// so they stay free while a process restarts.
-pub fn free_addresses(count: usize) -> Vec<String> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let start = std::process::id();
-    let next = || 12_000 + (start + NEXT.fetch_add(1, Ordering::SeqCst)) % 8_000;
-    let addresses = std::iter::repeat_with(next).map(|port| format!("127.0.0.1:{port}"));
-    addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
 }

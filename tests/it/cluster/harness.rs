@@ -7,16 +7,8 @@ use platformd::testkit::image::docker;
 use serde_json::Value;
 
 use crate::spawned::free_addresses;
+pub use crate::spawned::task_ports;
 pub use crate::spawned::{DEADLINE, Process, Response, apply, eventually, get, http, put};
-
-/// A port range for the tasks of one agent. It overlaps neither the ephemeral ports nor those of other tests.
-pub fn task_ports() -> String {
-    static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
-    let from = 20_000
-        + 100 * (NEXT.fetch_add(1, std::sync::atomic::Ordering::SeqCst) % 90)
-        + u16::try_from(std::process::id() % 3).unwrap() * 3;
-    format!("ports:[{from}-{}]", from + 60)
-}
 
 pub struct Cluster {
     pub dir: tempfile::TempDir,
@@ -252,6 +244,10 @@ pub fn running(masters: &[String], app: &str, instances: u64) -> Vec<Value> {
 impl Drop for Cluster {
     /// Tasks keep running when their agent stops, so they are killed separately.
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.dir.disable_cleanup(true);
+            eprintln!("--- the data directories are kept in {}", self.dir.path().display());
+        }
         self.agents.iter_mut().for_each(|agent| drop(agent.take()));
         self.masters.iter_mut().for_each(|master| drop(master.take()));
         kill_tasks_below(self.dir.path());
