@@ -214,6 +214,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         reserved: Default::default(),
         attributes: Attributes::new(),
         has_docker: false,
+        refuses_processes: false,
         version: "test".to_owned(),
         boot_id: setup.boot_id.to_owned(),
         stop_tasks_on_shutdown: setup.stop_tasks_on_shutdown,

@@ -12,6 +12,7 @@ use super::effect_batch::EffectBatch;
 use super::fence_guard::{FenceCheck, FenceGuard};
 use super::record::TaskRecord;
 use super::task::Task;
+use super::task_start::CONTAINERS_ONLY;
 use crate::domain::{
     AgentConditions, AgentInfo, Evidence, InstanceId, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
     Timestamp, condition_message,
@@ -397,6 +398,8 @@ impl AgentCore {
         let final_status = self.removed_tasks.iter().find(|(removed, _)| *removed == id);
         if let Some((_, status)) = final_status {
             batch.send_update(task.record.queue_update(status.clone()));
+        } else if self.info.refuses_processes && !is_orphan && task.record.launch.has_process() {
+            task.finish(TaskState::Failed, CONTAINERS_ONLY, None, batch);
         } else if !task.may_exist
             && let Some(reason) = &self.conditions.disk_pressure
         {

@@ -41,6 +41,8 @@ pub(super) fn an_agent(boot: &str) -> AgentInfo {
         has_docker: false,
         has_proxy: false,
         version: String::new(),
+        level: crate::domain::Level::LATEST,
+        refuses_processes: false,
     }
 }
 

@@ -102,6 +102,8 @@ pub struct AgentSettings {
     pub attributes: Attributes,
     /// Whether the agent can run containers.
     pub has_docker: bool,
+    /// Whether the agent refuses tasks without an image.
+    pub refuses_processes: bool,
     /// Version of platformd.
     pub version: String,
     /// The kernel's id of the current boot.
@@ -214,6 +216,8 @@ impl Agent {
             has_docker: settings.has_docker,
             has_proxy: proxy_report.is_some(),
             version: settings.version,
+            level: crate::domain::Level::LATEST,
+            refuses_processes: settings.refuses_processes,
         };
         if let Some(validation_error) = info.validation_error() {
             return Err(AgentError::Info(validation_error));

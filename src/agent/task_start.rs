@@ -15,6 +15,9 @@ const SLOW_START_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of attempts while the runtime is unavailable. They span 7.5 s; Docker restarts within about 2 s.
 const START_ATTEMPTS_MAX: u32 = 5;
 
+pub(super) const CONTAINERS_ONLY: &str =
+    "this agent runs containers only; give the app an image, or start the agent with --runtime auto";
+
 impl Task {
     /// `check_ports`: whether to fail if the task's host ports are in use. Must be false if the task may already use them.
     pub(super) fn start(&mut self, check_ports: bool, batch: &mut EffectBatch) {

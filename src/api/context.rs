@@ -10,7 +10,7 @@ use super::consul::BlockingQueries;
 use super::error::ApiError;
 use super::event_feed::EventFeed;
 use super::v2::{AppLists, EncodedApps};
-use crate::domain::{AgentId, Strategy, Timestamp};
+use crate::domain::{AgentId, Level, Strategy, Timestamp};
 use crate::endpoints::{ClosedPort, SharedCatalog};
 use crate::env::Clock;
 use crate::scheduler::{IneligibleAgents, draining_agents};
@@ -143,6 +143,8 @@ pub struct Member {
     pub is_reachable: bool,
     /// Number of log entries that it has not received yet. `None` unless this master is the leader.
     pub entries_behind: Option<u64>,
+    /// The version and level that it reported last. `None` if it has not reported to this master.
+    pub release: Option<(String, Level)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

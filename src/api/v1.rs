@@ -125,6 +125,8 @@ fn agent_json(
         "hasDocker": row.info.has_docker,
         "conditions": row.conditions.messages().map(Into::into).chain(blocked).collect::<Vec<String>>(),
         "version": row.info.version,
+        "level": row.info.level,
+        "runsProcesses": !row.info.refuses_processes,
         "firstRegisteredAt": row.registered_at.to_string(),
         "startedAt": row.info.incarnation.started.to_string(),
     })
@@ -168,10 +170,13 @@ pub(super) async fn members(State(context): State<Context>, query: Query) -> Res
                 "isLeader": member.is_reachable && Some(member.master.node) == leader,
                 "isReachable": member.is_reachable,
                 "entriesBehind": member.entries_behind,
+                "version": member.release.as_ref().map(|(version, _)| version),
+                "level": member.release.as_ref().map(|(_, level)| level),
             })
         })
         .collect();
-    Ok(Json(json!({ "term": leadership.term, "members": members })).into_response())
+    let level = context.store().snapshot().level();
+    Ok(Json(json!({ "term": leadership.term, "level": level, "members": members })).into_response())
 }
 
 const REPLACE_USAGE: &str = "send {\"old\": id, \"new\": id} with ids from 'platformd members list'";

@@ -45,6 +45,7 @@ const MEMBER_COLUMNS: &[Column] = &[
     column("STATUS", Width::Status, |member, _| member_status(member).to_owned()),
     column("CLUSTER", Width::Shrinks, |member, _| text(member, "/cluster")),
     column("HTTP", Width::Shrinks, |member, _| text(member, "/http")),
+    column("VERSION", Width::WideOnly, |member, _| text(member, "/version")),
 ];
 
 /// Formats the response of `GET /v1/agents`. Conditions, such as a full disk, follow the table.
@@ -61,13 +62,18 @@ pub(super) fn format_agents(
                 output.push_str(&format!("{}: {}\n", text(agent, "/hostname"), text(condition, "")));
             }
         }
+        output.push_str(&super::versions::differences(rows(response, "agents"), "hostname"));
     }
     output
 }
 
 /// Formats the response of `GET /v1/members`.
 pub(super) fn format_members(response: &Value, format: OutputFormat, screen: &Screen) -> String {
-    format_list(response, "members", MEMBER_COLUMNS, Timestamp::default(), format, screen)
+    let mut output = format_list(response, "members", MEMBER_COLUMNS, Timestamp::default(), format, screen);
+    if format != OutputFormat::Json {
+        output.push_str(&super::versions::differences(rows(response, "members"), "cluster"));
+    }
+    output
 }
 
 /// Why the masters in the response of `GET /v1/members` cannot handle requests; `None` if they can.

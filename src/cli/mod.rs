@@ -31,6 +31,7 @@ mod table;
 mod task_flags;
 mod top;
 mod update;
+mod versions;
 mod what_if_output;
 
 use std::ffi::OsString;

@@ -127,6 +127,9 @@ fn format_cluster(members: &Value, status: &Value) -> String {
         let gib = |pointer: &str| (of(pointer) / 102.4).round() / 10.0;
         lines.push(format!("Memory:       {} of {} GiB in use", gib("/used/mem"), gib("/totals/mem")));
     }
+    lines.extend(
+        super::versions::summary(members, status).map(|versions| format!("Versions:     {versions}")),
+    );
     problems.extend(rows(status, "problems").map(|problem| {
         let agent = problem.get("agent").and_then(Value::as_str).map(|name| format!("agent {name}"));
         (agent.unwrap_or_else(|| str_at(problem, "app").to_owned()), str_at(problem, "message").to_owned())

@@ -16,12 +16,13 @@ use super::drains::Drains;
 use super::garbage_collector::GarbageCollector;
 use super::instances::Instances;
 use super::jobs::Jobs;
+use super::level::{LevelRaiser, MemberLevels};
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
 use super::sessions::Sessions;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::dispatcher::Proxies;
-use crate::domain::{ClusterId, Strategy};
+use crate::domain::{ClusterId, Level, Strategy};
 use crate::env::{Clock, inherit_rng, random_uuid};
 use crate::state::Command;
 use crate::store::{Leadership, SessionRenewals, StateStore};
@@ -38,6 +39,7 @@ pub struct ControllerManager {
     pub store: Arc<dyn StateStore>,
     pub clock: Arc<dyn Clock>,
     pub connections: Arc<dyn AgentConnections>,
+    pub members: Arc<dyn MemberLevels>,
     pub proxies: Arc<Proxies>,
     pub limits: LivenessLimits,
     pub stats: Arc<LeaderStats>,
@@ -92,7 +94,10 @@ impl ControllerManager {
         let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
         let master = self.store.leadership().borrow().leader.as_ref().map(|leader| leader.http.clone());
         vec![
-            ControllerSlot::new(store(), |store| ClusterInitializer::new(store, master, term)),
+            ControllerSlot::new(store(), |store| {
+                ClusterInitializer::new(store, master, term, self.members.common_level())
+            }),
+            ControllerSlot::new(store(), |store| LevelRaiser::new(store, Arc::clone(&self.members))),
             ControllerSlot::new(store(), |store| {
                 AgentLiveness::new(store, connections(), self.limits, stats())
             }),
@@ -152,16 +157,21 @@ fn propagate_panic(finished: Option<Result<(), JoinError>>) {
     }
 }
 
-/// Records the start of a term, and gives a new cluster its identity.
+/// Records the start of a term, and gives a new cluster its identity and level.
 struct ClusterInitializer {
     store: LeaderStore,
     /// `None` once it is recorded.
     record_leader: Option<Command>,
+    common_level: Option<Level>,
 }
 
 impl ClusterInitializer {
-    fn new(store: LeaderStore, master: Option<String>, term: u64) -> Self {
-        Self { store, record_leader: master.map(|master| Command::RecordLeader { master, term }) }
+    fn new(store: LeaderStore, master: Option<String>, term: u64, common_level: Option<Level>) -> Self {
+        Self {
+            store,
+            record_leader: master.map(|master| Command::RecordLeader { master, term }),
+            common_level,
+        }
     }
 
     async fn initialize(&mut self) -> Result<(), ControllerError> {
@@ -170,6 +180,8 @@ impl ClusterInitializer {
         if view.cluster.is_none() {
             let cluster = ClusterId::new(random_uuid().hyphenated().to_string());
             commands.push(Command::InitializeCluster { cluster, epoch: FIRST_EPOCH });
+            let level = self.common_level.filter(|level| !level.is_initial());
+            commands.extend(level.map(|level| Command::RaiseLevel { level }));
         }
         commands.extend(self.record_leader.clone());
         if !commands.is_empty() {

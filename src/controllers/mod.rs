@@ -12,6 +12,7 @@ mod garbage_collector;
 mod instances;
 mod jobs;
 mod leader_store;
+mod level;
 mod manager;
 mod run_controller;
 mod scheduling;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 pub use agent_eligibility::AgentEligibility;
 pub use agent_liveness::{AgentConnections, LivenessLimits};
 pub use leader_store::{ControllerError, LeaderStore};
+pub use level::MemberLevels;
 pub use manager::ControllerManager;
 pub use stats::LeaderStats;
 

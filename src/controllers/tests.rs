@@ -1,6 +1,7 @@
 //! All controllers together, with an in-memory store, simulated agents and a manual clock.
 
 mod drains;
+mod level;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -99,6 +100,7 @@ impl Cluster {
             store: Arc::clone(&store) as Arc<dyn StateStore>,
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             connections: Arc::clone(&connections) as Arc<dyn AgentConnections>,
+            members: Arc::new(level::Members::latest()),
             proxies: Arc::clone(&proxies),
             limits: LivenessLimits::default(),
             stats: Arc::clone(&stats),

@@ -1,5 +1,7 @@
 //! Implements traits of `api` with types of `raft` and `controllers`, which `api` must not depend on.
 
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,9 +10,9 @@ use tokio::runtime::Handle;
 
 use crate::agent::HostDns;
 use crate::api::{self, ReplaceError, ReplaceOutcome};
-use crate::controllers::AgentEligibility;
+use crate::controllers::{AgentEligibility, MemberLevels};
 use crate::dispatcher::{MasterAddresses, Proxies};
-use crate::domain::AgentId;
+use crate::domain::{AgentId, Level};
 use crate::endpoints::{ClosedPort, SharedCatalog};
 use crate::env;
 use crate::protocol::{CatalogChanges, MasterAddress};
@@ -40,6 +42,7 @@ impl api::Members for Members {
                     is_voter,
                     is_reachable: reachable.contains(&node),
                     entries_behind,
+                    release: self.0.release(node).map(|release| (release.version, release.level)),
                 };
             all.into_iter().map(member).collect()
         })
@@ -58,6 +61,7 @@ impl api::Members for Members {
                     | MembershipError::UnknownMaster(_)
                     | MembershipError::Unreachable { .. }
                     | MembershipError::OtherCluster(_)
+                    | MembershipError::TooOld { .. }
                     | MembershipError::IsLeader(_)
                     | MembershipError::LastMember
                     | MembershipError::Refused(_) => ReplaceError::Conflict(message),
@@ -95,6 +99,16 @@ impl api::Members for Members {
              reach it; stale=true reads the state on this master's disk."
                 .to_owned()
         })
+    }
+}
+
+impl MemberLevels for RaftHandle {
+    fn common_level(&self) -> Option<Level> {
+        self.membership().common_level()
+    }
+
+    fn keep_state_before(&self, level: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
+        Box::pin(Self::keep_state_before(self, level))
     }
 }
 

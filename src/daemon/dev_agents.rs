@@ -65,6 +65,7 @@ async fn start_agent(
         ip_address: Some(publish_on.to_string()),
         attributes: settings.attributes.clone(),
         has_docker,
+        refuses_processes: settings.runtime == crate::settings::Runtime::Docker,
         stop_tasks_on_shutdown: true,
         probe_host: publish_on.to_string(),
         // All agents share one proxy.

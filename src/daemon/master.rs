@@ -85,6 +85,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
         connections: dispatcher.sessions(),
+        members: Arc::new(raft.clone()),
         proxies: dispatcher.proxies(),
         limits: config.liveness,
         stats: leader_stats,
@@ -176,6 +177,11 @@ impl RunningMaster {
     /// Holds a reason once Raft has failed.
     pub fn failed(&self) -> watch::Receiver<Option<String>> {
         self.raft.failed()
+    }
+
+    /// Set if Raft has failed because it met data of a newer release.
+    pub fn too_new(&self) -> Option<raft::TooNew> {
+        self.raft.too_new()
     }
 
     /// Transfers leadership, then stops.

@@ -141,7 +141,10 @@ pub(super) async fn failed(master: &RunningMaster) -> ExitError {
         Ok(reason) => reason.clone().unwrap_or_default(),
         Err(_) => "Raft stopped".to_owned(),
     };
-    fatal_error(&master.data_dir, &reason)
+    match master.too_new() {
+        Some(too_new) => StartError::TooNew(too_new).into(),
+        None => fatal_error(&master.data_dir, &reason),
+    }
 }
 
 fn fatal_error(data_dir: &Path, reason: &str) -> ExitError {
@@ -157,6 +160,7 @@ impl From<StartError> for ExitError {
             | StartError::DataDir { .. }
             | StartError::Identity { .. }
             | StartError::Log(_)
+            | StartError::TooNew(_)
             | StartError::Snapshot { .. } => exit_code::DATA,
             StartError::Timing(_) => exit_code::USAGE,
             StartError::Raft(_) => exit_code::FAILED,
@@ -296,6 +300,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         ip_address: own_address(&settings).await.map(|address| address.to_string()),
         attributes: settings.attributes.clone(),
         has_docker: runtimes.has_docker,
+        refuses_processes: settings.runtime == settings::Runtime::Docker,
         probe_host: probe_host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string(),
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };

@@ -1,4 +1,4 @@
-//! Task runtimes of an agent: processes always, Docker containers if an engine is available.
+//! Task runtimes of an agent: processes, and Docker containers if an engine is available.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -216,6 +216,7 @@ pub(super) fn settings(
         reserved,
         attributes: crate::domain::Attributes::new(),
         has_docker: false,
+        refuses_processes: false,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id,
         stop_tasks_on_shutdown: false,

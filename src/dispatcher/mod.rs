@@ -4,6 +4,7 @@
 //! Status updates are acknowledged after they are committed. Agents with a traffic proxy also get its routing table.
 //! Agents that answer DNS queries also get the service catalog.
 
+mod admission;
 mod assignments;
 mod catalog;
 mod launch;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::ConnectionStatus;
-use crate::domain::agent_limits;
+use crate::domain::{AgentInfo, agent_limits};
 use crate::protocol::{IdentityToken, PROTOCOL_VERSION, Register};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, Command};
 
@@ -37,7 +37,7 @@ pub(super) fn admit(
     now: Instant,
 ) -> RegistrationDecision {
     let refuse = RegistrationDecision::Refused;
-    let info = &register.agent;
+    let info = &register.agent.at_level(state.level());
     if register.protocol == 0 {
         return refuse(format!("unsupported protocol version 0; this master has version {PROTOCOL_VERSION}"));
     }
@@ -54,7 +54,7 @@ pub(super) fn admit(
         return refuse(format!("agent {error}"));
     }
     let identity_token = digest(&register.identity_token);
-    let Some(row) = state.agents.get(&info.id) else { return record(register, identity_token) };
+    let Some(row) = state.agents.get(&info.id) else { return record(info, register, identity_token) };
     if row.identity_token.is_some() && row.identity_token != identity_token {
         return refuse(format!(
             "agent id {} belongs to another agent: the identity token does not match; start this one with an empty \
@@ -71,12 +71,12 @@ pub(super) fn admit(
         && row.availability == AgentAvailability::Registered
         && row.held_ports == register.held_ports
         && row.identity_token == identity_token;
-    if is_unchanged { RegistrationDecision::Unchanged } else { record(register, identity_token) }
+    if is_unchanged { RegistrationDecision::Unchanged } else { record(info, register, identity_token) }
 }
 
-fn record(register: &Register, identity_token: Option<String>) -> RegistrationDecision {
+fn record(info: &AgentInfo, register: &Register, identity_token: Option<String>) -> RegistrationDecision {
     RegistrationDecision::Record(Command::RegisterAgent {
-        info: Box::new(register.agent.clone()),
+        info: Box::new(info.clone()),
         held_ports: register.held_ports.clone(),
         identity_token,
     })

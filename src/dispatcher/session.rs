@@ -11,19 +11,19 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::admission::{AdmittedSession, admit_session};
 use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, missing_tasks,
     split_into_messages,
 };
 use super::catalog::SentCatalog;
 use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
-use super::registration::{ContactTimes, RegistrationDecision, admit};
 use super::reports::PendingReport;
 use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
-use super::{Dispatcher, HEARTBEAT, Proxies, Sessions, fence};
-use crate::domain::{AgentId, Incarnation, TaskId, TaskStatus, UpdateId, agent_limits};
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, PROTOCOL_VERSION, Register};
+use super::{Dispatcher, Proxies, fence};
+use crate::domain::{AgentId, Incarnation, Level, TaskId, TaskStatus, UpdateId, agent_limits};
+use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, Register};
 use crate::state::Command;
 use crate::store::{Leadership, ProposeError, StateStore, View};
 use crate::transport::Connection;
@@ -63,7 +63,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
         return;
     };
     match admit_session(store, sessions, &mut connection, &register).await {
-        Ok(Some(AdmittedSession { entry, term })) => {
+        Ok(Some(AdmittedSession { entry, term, level })) => {
             let agent = register.agent.id.clone();
             let generation = entry.generation;
             let mut session = Session {
@@ -78,6 +78,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 last_contact: Instant::now(),
                 incarnation_checked_at: None,
                 term,
+                level,
                 sent_assignments: SentAssignments::new(),
                 published_routes: routes.subscribe(),
                 sent_routes: None,
@@ -101,67 +102,6 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
     }
 }
 
-struct AdmittedSession {
-    entry: SessionEntry,
-    term: u64,
-}
-
-async fn admit_session(
-    store: &Arc<dyn StateStore>,
-    sessions: &Sessions,
-    connection: &mut Connection,
-    register: &Register,
-) -> io::Result<Option<AdmittedSession>> {
-    let leadership = store.leadership().borrow().clone();
-    if !leadership.is_leader {
-        let leader = leadership.leader.map(|master| master.cluster);
-        connection.send(&FromMaster::Redirect { leader }).await?;
-        return Ok(None);
-    }
-    let agent = &register.agent.id;
-    let contact = ContactTimes {
-        listening_since: sessions.listening_since(leadership.term),
-        status: sessions.connection_status(agent),
-    };
-    match admit(&store.snapshot(), register, contact, Instant::now()) {
-        RegistrationDecision::Unchanged => {}
-        RegistrationDecision::Refused(reason) => return refuse(connection, agent, reason).await,
-        RegistrationDecision::Record(command) => {
-            sessions.expect_agent(agent);
-            match store.propose(vec![command], Some(leadership.term)).await {
-                Ok(applied) => {
-                    if let Some(refusal) = applied.refusal() {
-                        return refuse(connection, agent, refusal.to_string()).await;
-                    }
-                }
-                Err(error) => return Err(io::Error::other(error)),
-            }
-        }
-    }
-    let view = store.snapshot();
-    let Some(fence) = fence(&view, leadership.term) else {
-        connection.send(&FromMaster::Redirect { leader: None }).await?;
-        return Ok(None);
-    };
-    let heartbeat_millis = u64::try_from(HEARTBEAT.as_millis()).unwrap_or(u64::MAX);
-    let protocol = register.protocol.min(PROTOCOL_VERSION);
-    connection.send(&FromMaster::Welcome { protocol, fence, heartbeat_millis }).await?;
-    tracing::info!(%agent, hostname = register.agent.hostname, "agent registered");
-    // Use the state's copy of the id, so that both share memory and comparing them is cheap.
-    let agent = view.agents.key(agent).unwrap_or(agent);
-    Ok(Some(AdmittedSession { entry: sessions.open(agent), term: leadership.term }))
-}
-
-async fn refuse(
-    connection: &mut Connection,
-    agent: &AgentId,
-    reason: String,
-) -> io::Result<Option<AdmittedSession>> {
-    tracing::warn!(%agent, reason, "agent refused");
-    connection.send(&FromMaster::Refuse { reason }).await?;
-    Ok(None)
-}
-
 struct Session {
     agent: AgentId,
     /// The session ends once another incarnation of the agent is recorded.
@@ -177,6 +117,8 @@ struct Session {
     /// Index of the latest state that was found to contain `incarnation`.
     incarnation_checked_at: Option<u64>,
     term: u64,
+    /// The session ends when the level of the cluster rises, so that the agent registers with the fields of that level.
+    level: Level,
     sent_assignments: SentAssignments,
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
@@ -364,7 +306,7 @@ impl Session {
             let leadership = self.leadership.borrow();
             leadership.is_leader && leadership.term == self.term
         };
-        if !is_leader || !self.is_current_incarnation(view) {
+        if !is_leader || view.level() > self.level || !self.is_current_incarnation(view) {
             return Err(ClosedBy::Master);
         }
         fence(view, self.term).ok_or(ClosedBy::Master)

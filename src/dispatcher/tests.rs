@@ -141,6 +141,8 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         has_docker: false,
         has_proxy: false,
         version: String::new(),
+        level: crate::domain::Level::INITIAL,
+        refuses_processes: false,
     }
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::attribute::Attributes;
 use super::resources::Resources;
 use super::role::Reserved;
-use super::{AgentId, Timestamp};
+use super::{AgentId, Level, Timestamp};
 
 /// What an agent reports when it registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,22 @@ pub struct AgentInfo {
     /// Version of platformd.
     #[serde(default)]
     pub version: String,
+    #[serde(default, skip_serializing_if = "Level::is_initial")]
+    pub level: Level,
+    /// Whether the agent refuses tasks without an image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_processes: bool,
+}
+
+impl AgentInfo {
+    /// Without the fields that masters of a cluster at this level may not know.
+    #[must_use]
+    pub fn at_level(&self, cluster: Level) -> Self {
+        if cluster >= Level::V0_2 {
+            return self.clone();
+        }
+        Self { level: Level::INITIAL, refuses_processes: false, ..self.clone() }
+    }
 }
 
 /// One run of the agent process. Tasks survive a restart of the process, but not a reboot of the machine.

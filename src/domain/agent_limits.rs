@@ -165,6 +165,8 @@ mod tests {
             has_docker: false,
             has_proxy: false,
             version: String::new(),
+            level: crate::domain::Level::LATEST,
+            refuses_processes: false,
         }
     }
 

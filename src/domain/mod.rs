@@ -7,6 +7,7 @@ pub mod agent_conditions;
 pub mod agent_limits;
 pub mod artifact;
 pub mod attribute;
+pub mod capabilities;
 pub mod constraint;
 pub mod container;
 pub mod deployment;
@@ -20,6 +21,7 @@ pub mod id;
 pub mod instance;
 pub mod job;
 pub mod launch;
+pub mod level;
 pub mod offer;
 pub mod pattern;
 pub mod pod;
@@ -43,6 +45,7 @@ pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes};
+pub use capabilities::Capabilities;
 pub use constraint::{Constraint, HOSTNAME, Operator, attribute_value, is_hostname, shadowed_by};
 pub use container::{
     Container, ContainerKind, DockerImage, FileKey, Network, PortDefinition, PortMapping, PortProtocol,
@@ -61,6 +64,7 @@ pub use launch::{
     HostMount, LaunchCheck, LaunchContainer, LaunchReadinessCheck, LaunchVolume, PodContainer, PortBinding,
     Process, TaskLaunch, VolumeSource,
 };
+pub use level::Level;
 pub use offer::Offer;
 pub use pattern::{Pattern, PatternError};
 pub use pod::{ContainerSpec, PodSpec, PodVolume, PodVolumeSource, VolumeMount};

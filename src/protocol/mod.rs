@@ -20,8 +20,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, InstanceId, PortRanges, TaskId, TaskLaunch,
-    TaskStatus, UpdateId,
+    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, InstanceId, Level, PortRanges, TaskId,
+    TaskLaunch, TaskStatus, UpdateId,
 };
 
 pub use catalog::{
@@ -32,8 +32,14 @@ pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
 pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic, Traffic};
 
-/// A connection uses the lower of the master's and the agent's versions.
-pub const PROTOCOL_VERSION: u16 = 1;
+/// A connection uses the lower of the cluster's and the agent's versions, which [`FromMaster::Welcome`] names.
+pub const PROTOCOL_VERSION: u16 = protocol_version(Level::LATEST);
+
+/// The version that has the messages of this level.
+#[expect(clippy::cast_possible_truncation, reason = "there is one level per release")]
+pub const fn protocol_version(level: Level) -> u16 {
+    level.0 as u16 + 1
+}
 
 /// Identifies a leader and the state that a message is based on. A higher (epoch, term) takes precedence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

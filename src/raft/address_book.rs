@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::level::Release;
 use super::messages::PeerInfo;
 use super::types::MasterNode;
 
@@ -31,6 +32,7 @@ pub(crate) struct AddressBook {
 struct KnownPeer {
     addresses: MasterNode,
     members: ReportedMembers,
+    release: Release,
     last_seen: Instant,
 }
 
@@ -48,12 +50,13 @@ impl AddressBook {
     }
 
     pub(crate) fn record(&self, peer_info: &PeerInfo) {
-        let PeerInfo { node, addresses, membership_version, members, .. } = peer_info;
+        let PeerInfo { node, addresses, membership_version, members, release, .. } = peer_info;
+        let release = release.clone();
         let members = ReportedMembers { version: *membership_version, nodes: members.clone() };
         let last_seen = Instant::now();
         let mut peers = self.peers();
         if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == *addresses) {
-            (known.last_seen, known.members) = (last_seen, members);
+            (known.last_seen, known.members, known.release) = (last_seen, members, release);
             return;
         }
         if peers.len() >= MASTERS_MAX && !peers.contains_key(node) {
@@ -61,7 +64,7 @@ impl AddressBook {
         }
         // An address belongs to the master that reported it last.
         peers.retain(|_, known| known.addresses.cluster_address != addresses.cluster_address);
-        peers.insert(*node, KnownPeer { addresses: addresses.clone(), members, last_seen });
+        peers.insert(*node, KnownPeer { addresses: addresses.clone(), members, release, last_seen });
         drop(peers);
         self.notify.notify_waiters();
     }
@@ -73,6 +76,11 @@ impl AddressBook {
 
     pub(crate) fn get(&self, node: u64) -> Option<MasterNode> {
         self.peers().get(&node).map(|peer| peer.addresses.clone())
+    }
+
+    /// The release that a master reported last, however long ago.
+    pub(crate) fn release(&self, node: u64) -> Option<Release> {
+        self.peers().get(&node).map(|peer| peer.release.clone())
     }
 
     /// The latest membership that any running master has reported.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::address_book::AddressBook;
 use super::data_dir;
 use super::leader_contact::LeaderContact;
 use super::leadership::LeadershipWatcher;
+use super::level::TooNew;
 use super::local_node::LocalNode;
 use super::log_store::LogStore;
 use super::membership::Membership;
@@ -28,6 +30,8 @@ use super::state_machine::{PublishedState, StateMachine};
 use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
+use super::way_back;
+use crate::domain::Level;
 use crate::env::{self, Clock};
 use crate::store::{Leadership, StateStore};
 use crate::transport::Connection;
@@ -46,6 +50,8 @@ pub struct RaftHandle {
 struct Running {
     store: Arc<RaftStateStore>,
     server: Server,
+    data_dir: PathBuf,
+    published: Arc<PublishedState>,
     counters: Arc<Counters>,
     /// Held during a membership change.
     membership_lock: Arc<tokio::sync::Mutex<()>>,
@@ -65,7 +71,10 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let dir = data_dir::open(&settings.data_dir)?;
     let counters = Arc::new(Counters::default());
 
-    let snapshot_error = |source| StartError::Snapshot { dir: dir.snapshots.clone(), source };
+    let snapshot_error = |source: io::Error| match source.downcast::<TooNew>() {
+        Ok(too_new) => StartError::TooNew(too_new),
+        Err(source) => StartError::Snapshot { dir: dir.snapshots.clone(), source },
+    };
     let snapshots = Snapshots::open(&dir.snapshots, Arc::clone(&counters)).map_err(snapshot_error)?;
     let published = Arc::new(PublishedState::default());
     let state_machine =
@@ -79,7 +88,9 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let clients =
         ClientFactory { address_book: Arc::clone(&address_book), security: settings.security.clone() };
     let raft = Raft::new(dir.node, config, clients, log, state_machine).await;
-    let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+    let raft = raft.map_err(|error| {
+        published.too_new().map_or_else(|| StartError::Raft(error.to_string()), StartError::TooNew)
+    })?;
 
     let (set_membership_status, membership_status) = watch::channel(MembershipStatus::default());
     let (set_leadership, leadership) = watch::channel(Leadership::default());
@@ -121,7 +132,9 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     };
     info!(node = dir.node, cluster = %local_node.addresses.cluster_address, "master started");
     let running = Running {
-        store: Arc::new(RaftStateStore::new(raft, clock, published, leadership)),
+        store: Arc::new(RaftStateStore::new(raft, clock, Arc::clone(&published), leadership)),
+        data_dir: settings.data_dir,
+        published,
         server: Server { local_node, address_book, leader_contact, snapshots, security: settings.security },
         counters,
         membership_lock: Arc::default(),
@@ -173,6 +186,7 @@ impl RaftHandle {
             local_node: server.local_node.clone(),
             address_book: Arc::clone(&server.address_book),
             security: server.security.clone(),
+            published: Arc::clone(&self.running.published),
             lock: Arc::clone(&self.running.membership_lock),
         }
     }
@@ -181,6 +195,19 @@ impl RaftHandle {
     /// it runs. Raft cannot be restarted within the process.
     pub fn failed(&self) -> watch::Receiver<Option<String>> {
         self.running.failed.clone()
+    }
+
+    /// Set if Raft has stopped because it met data of a newer release.
+    pub fn too_new(&self) -> Option<TooNew> {
+        self.running.published.too_new()
+    }
+
+    /// Keeps the current state as the way back from `level`. Returns the directory of the copy.
+    ///
+    /// # Errors
+    /// The snapshot or its copy cannot be written.
+    pub async fn keep_state_before(&self, level: Level) -> io::Result<PathBuf> {
+        way_back::keep(self.raft(), &self.running.server.snapshots, &self.running.data_dir, level).await
     }
 
     pub fn stats(&self) -> RaftStats {

@@ -3,6 +3,7 @@
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
+use super::level::Release;
 use super::membership_status::MembershipStatus;
 use super::messages::{LeaderRecord, PeerInfo};
 use super::types::{LogId, MasterNode, Raft};
@@ -34,6 +35,7 @@ impl LocalNode {
             members: membership.nodes().map(|(node, addresses)| (*node, addresses.clone())).collect(),
             membership_version: entries_up_to(membership.log_id().as_ref()),
             leader: self.leader(),
+            release: Release::own(),
             is_ready: *self.membership_status.borrow() == MembershipStatus::Member,
         }
     }

@@ -18,6 +18,7 @@ use super::address_book::AddressBook;
 use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
+use super::state_machine::PublishedState;
 use super::types::{MasterNode, TypeConfig};
 use crate::transport::Security;
 
@@ -64,6 +65,8 @@ pub enum MembershipError {
     Unreachable { node: u64, address: String, why: String },
     #[error("master {0} belongs to another cluster; start it with an empty data directory")]
     OtherCluster(u64),
+    #[error("master {node} runs {version}, which is too old for this cluster; upgrade it, then retry")]
+    TooOld { node: u64, version: String },
     #[error("master {0} is the leader; transfer leadership with DELETE /v2/leader, then retry")]
     IsLeader(u64),
     #[error("cannot remove the last master")]
@@ -79,6 +82,7 @@ pub struct Membership {
     pub(super) local_node: LocalNode,
     pub(super) address_book: Arc<AddressBook>,
     pub(super) security: Security,
+    pub(super) published: Arc<PublishedState>,
     /// Held during a membership change.
     pub(super) lock: Arc<Mutex<()>>,
 }
@@ -258,6 +262,10 @@ impl Membership {
             .map_err(|error| unreachable(error.to_string()))?;
         if peer.node != new {
             return Err(unreachable(format!("master {} runs there now", peer.node)));
+        }
+        // The level of the cluster may be about to rise to that of its members.
+        if peer.release.level < self.published.view().level().max(self.common_level().unwrap_or_default()) {
+            return Err(MembershipError::TooOld { node: new, version: peer.release.version });
         }
         // An earlier attempt may have copied a part of this cluster's log.
         if peer.empty || peer.members.contains_key(&self.local_node.node) {

@@ -11,6 +11,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::level::Release;
 use super::records::{Blob, EntryRecord, LogIdRecord, SnapshotMetaRecord, VoteRecord};
 use super::types::{MasterNode, TypeConfig};
 
@@ -86,6 +87,8 @@ pub(crate) struct PeerInfo {
     pub(crate) is_ready: bool,
     #[serde(default)]
     pub(crate) leader: Option<LeaderRecord>,
+    #[serde(default)]
+    pub(crate) release: Release,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

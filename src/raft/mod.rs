@@ -5,6 +5,7 @@
 //!
 //! * Bootstrap: `peer_discovery`, `address_book`, `data_dir`
 //! * Membership changes: `membership`, `membership_status`
+//! * Upgrades of masters: `level`, `way_back`
 //! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `handle`
 //! * Write-ahead log, snapshots, state machine: `log_store`, `wal`, `snapshots`, `state_machine`
 //! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
@@ -14,6 +15,7 @@ mod data_dir;
 mod handle;
 mod leader_contact;
 mod leadership;
+mod level;
 mod local_node;
 mod log_store;
 mod membership;
@@ -32,6 +34,7 @@ mod stats;
 pub mod store;
 mod types;
 mod wal;
+mod way_back;
 
 #[cfg(all(test, feature = "sim"))]
 mod sim_tests;
@@ -39,6 +42,7 @@ mod sim_tests;
 mod tests;
 
 pub use handle::{RaftHandle, start};
+pub use level::{Release, TooNew};
 pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};
 pub use membership_status::MembershipStatus;
 pub use settings::{RaftSettings, RaftTiming, StartError};

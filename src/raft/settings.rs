@@ -128,6 +128,8 @@ pub enum StartError {
     Log(#[from] LogError),
     #[error("cannot load the latest snapshot in '{}': {source}; {advice}", dir.display(), advice = REPLACE_MEMBER)]
     Snapshot { dir: PathBuf, source: io::Error },
+    #[error(transparent)]
+    TooNew(super::TooNew),
     #[error("invalid election timing: {0}")]
     Timing(String),
     #[error("cannot start raft: {0}")]

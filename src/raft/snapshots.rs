@@ -2,7 +2,7 @@
 //!
 //! A snapshot file contains, in this order:
 //!
-//! * [`MAGIC`]
+//! * [`MAGIC`] and the version of the format in three digits
 //! * length, checksum and content of the encoded [`SnapshotMetaRecord`]
 //! * length and content of each part of the state (`state::packed`)
 //! * total length and checksum of all parts
@@ -16,14 +16,19 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use super::level::TooNew;
 use super::records::SnapshotMetaRecord;
 use super::stats::Counters;
+use crate::domain::Level;
 use crate::env::fs::{self, File};
 use crate::state::packed::{self, Unpacker};
 use crate::state::{ClusterState, codec};
 
-/// Name and version of the format.
-const MAGIC: &[u8; 8] = b"PDSNP002";
+const MAGIC: &str = "PDSNP";
+
+/// Each level has a version of its own, so that a release refuses a snapshot instead of dropping fields that it does not
+/// know. This is the version of [`Level::INITIAL`].
+const FIRST_VERSION: u32 = 2;
 
 /// Size of the magic, and of the length and checksum of the metadata.
 const HEADER_BYTES: u64 = 16;
@@ -153,7 +158,7 @@ impl<W: Write> Write for Checksummed<W> {
 fn write_file(path: &Path, meta: &SnapshotMetaRecord, state: &ClusterState) -> io::Result<u64> {
     let meta = codec::encode(meta);
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
-    file.write_all(MAGIC)?;
+    write!(file, "{MAGIC}{:03}", FIRST_VERSION + state.level().0)?;
     file.write_all(&u32::try_from(meta.len()).unwrap_or(u32::MAX).to_le_bytes())?;
     file.write_all(&crc32fast::hash(&meta).to_le_bytes())?;
     file.write_all(&meta)?;
@@ -182,15 +187,20 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
+fn level_of_format(header: [u8; 8]) -> Option<Level> {
+    let version: u32 = str::from_utf8(&header).ok()?.strip_prefix(MAGIC)?.parse().ok()?;
+    version.checked_sub(FIRST_VERSION).map(Level)
+}
+
 /// Opens a snapshot and reads its metadata. Returns the file at the position of the first part, the metadata,
 /// and the total length of all parts.
 fn open_file(path: &Path) -> io::Result<(BufReader<File>, SnapshotMetaRecord, u64)> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-    if read_array(&mut file)? != *MAGIC {
-        return Err(corrupt(path, "unknown format"));
-    }
+    let level = level_of_format(read_array(&mut file)?).ok_or_else(|| corrupt(path, "unknown format"))?;
+    TooNew::check(|| format!("snapshot '{}'", path.display()), level)
+        .map_err(|too_new| io::Error::new(io::ErrorKind::InvalidData, too_new))?;
     let size = u32::from_le_bytes(read_array(&mut file)?) as usize;
     let checksum = u32::from_le_bytes(read_array(&mut file)?);
     if size > META_BYTES_MAX {

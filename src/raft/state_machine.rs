@@ -1,7 +1,7 @@
 //! Applies committed log entries to the cluster state and publishes the result.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use futures_util::{Stream, TryStreamExt};
@@ -11,11 +11,12 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use tokio::sync::watch;
 
+use super::level::TooNew;
 use super::records::SnapshotMetaRecord;
 use super::snapshots::{self, SnapshotFile, Snapshots};
 use super::types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::env;
-use crate::state::{Applied, ClusterState, LogEntry, apply, codec};
+use crate::state::{Applied, ClusterState, Command, LogEntry, apply, codec};
 use crate::store::View;
 
 /// Maximum number of entries between two published views, so that readers see progress during a long
@@ -31,6 +32,8 @@ const CHANGES_PER_YIELD_MAX: usize = 512;
 pub(crate) struct PublishedState {
     view: ArcSwap<ClusterState>,
     applied: watch::Sender<u64>,
+    /// openraft keeps only the text of an error.
+    too_new: OnceLock<TooNew>,
 }
 
 impl PublishedState {
@@ -41,6 +44,15 @@ impl PublishedState {
     /// Changes with every new view.
     pub(crate) fn applied_index(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    /// Why no more entries can be applied, if the reason is a newer release.
+    pub(crate) fn too_new(&self) -> Option<TooNew> {
+        self.too_new.get().cloned()
+    }
+
+    fn record_too_new(&self, too_new: TooNew) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, self.too_new.get_or_init(|| too_new).clone())
     }
 
     fn publish(&self, state: &ClusterState) {
@@ -91,13 +103,8 @@ impl StateMachine {
         let id = entry.log_id;
         let no_commands = |state: &ClusterState| LogEntry { at: state.now, commands: Vec::new() };
         let content = match &entry.payload {
-            Payload::Normal(proposal) => codec::decode("log entry", &proposal.0).map_err(|error| {
-                let text = format!(
-                    "cannot read log entry {}: {}; if a newer version wrote it, install that version here",
-                    id.index, error.source
-                );
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?,
+            Payload::Normal(proposal) => decode_entry(id.index, &proposal.0)
+                .map_err(|too_new| self.published.record_too_new(too_new))?,
             Payload::Blank => no_commands(&self.state),
             Payload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership.clone());
@@ -119,6 +126,22 @@ impl StateMachine {
             responder.send(applied);
         }
     }
+}
+
+/// The log has verified the checksum, so an entry that cannot be decoded is from a newer release.
+fn decode_entry(index: u64, bytes: &[u8]) -> Result<LogEntry, TooNew> {
+    let what = || format!("log entry {index}");
+    let entry: LogEntry = codec::decode("log entry", bytes).map_err(|error| {
+        // The rest of the message lists all known commands.
+        let why = error.source.to_string().split(", expected").next().unwrap_or_default().to_owned();
+        TooNew { what: what(), why }
+    })?;
+    for command in &entry.commands {
+        if let Command::RaiseLevel { level } = command {
+            TooNew::check(what, *level)?;
+        }
+    }
+    Ok(entry)
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -175,7 +198,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             snapshots.publish(&file.path, &meta)?;
             Ok((meta, state))
         };
-        let (meta, state) = env::blocking(read).await?;
+        let (meta, state) = env::blocking(read).await.map_err(|error| match error.downcast::<TooNew>() {
+            Ok(too_new) => self.published.record_too_new(too_new),
+            Err(error) => error,
+        })?;
         self.replace(meta, state);
         Ok(())
     }

@@ -16,10 +16,10 @@ pub fn every_agent_targets<'a>(state: &'a ClusterState, spec: &RunSpec) -> BTree
             None => predicate.allows_missing(),
         })
     };
-    let needs_containers = spec.image().is_some();
+    let needed = spec.needed_capabilities();
     let rows = state.agents.values().filter(|row| {
         row.availability == AgentAvailability::Registered
-            && (row.info.has_docker || !needs_containers)
+            && row.info.capabilities().includes(needed)
             && !state.drains.contains(&row.info.id)
             && is_allowed(&row.info)
     });

@@ -29,11 +29,11 @@ pub(super) fn is_reserved_for_others(requirements: &Requirements, capacity: &Age
         && !requirements.fits(&capacity.available_to(&requirements.accepted))
 }
 
-/// Whether the agent can run containers if the app needs them, is not in `requirements.occupied`, and satisfies the
+/// Whether the agent has the capabilities that the app needs, is not in `requirements.occupied`, and satisfies the
 /// app's constraints.
 fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'_>) -> bool {
     let info = &capacity.agent.info;
-    (!requirements.needs_containers || capacity.agent.can_run_containers())
+    capacity.agent.capabilities().includes(requirements.capabilities)
         && !requirements.occupied.contains(&info.id)
         && requirements.constraints.allows(info)
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::constraints::ConstraintSet;
 use super::ports;
-use crate::domain::{AcceptedRoles, AgentId, AppVersion, PortDemand, PortRanges, Resources, RunSpec, Scalar};
+use crate::domain::{
+    AcceptedRoles, AgentId, AppVersion, Capabilities, PortDemand, PortRanges, Resources, RunSpec, Scalar,
+};
 use crate::state::{ClusterState, InstanceRow, Placement};
 
 #[derive(Clone, Debug)]
@@ -14,7 +16,7 @@ pub(super) struct Requirements {
     pub(super) disk: Scalar,
     pub(super) gpus: Scalar,
     pub(super) ports: Vec<PortDemand>,
-    pub(super) needs_containers: bool,
+    pub(super) capabilities: Capabilities,
     pub(super) accepted: AcceptedRoles,
     /// The app's constraints, with its other instances counted.
     pub(super) constraints: ConstraintSet,
@@ -76,7 +78,7 @@ impl Requirements {
             disk: spec.disk.plus(spec.volume_size()),
             gpus: spec.gpus,
             ports: spec.port_demands(),
-            needs_containers: spec.image().is_some(),
+            capabilities: spec.needed_capabilities(),
             accepted: spec.accepted(),
             constraints: ConstraintSet::default(),
             one_per_agent: spec.is_on_every_agent(),

@@ -197,6 +197,8 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             has_docker: true,
             has_proxy: false,
             version: String::new(),
+            level: crate::domain::Level::LATEST,
+            refuses_processes: false,
         };
         let held_ports = PortRanges::default();
         Command::RegisterAgent { info: Box::new(info), held_ports, identity_token: None }

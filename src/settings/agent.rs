@@ -59,7 +59,7 @@ pub struct Allow {
 pub enum Runtime {
     /// Processes, and Docker if it is available.
     Auto,
-    /// Processes and Docker; the agent does not start without Docker.
+    /// Containers only. The agent does not start without Docker.
     Docker,
     Process,
 }

@@ -19,7 +19,7 @@ use super::rows::{
 use super::table::Table;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
-    PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
+    Level, PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -36,6 +36,8 @@ pub struct ClusterState {
     pub cluster: Option<ClusterId>,
     /// Raised when the cluster is recovered from a backup.
     pub epoch: u64,
+    #[serde(skip_serializing_if = "Level::is_initial")]
+    pub(super) level: Level,
     /// Term of the latest recorded leader.
     #[serde(default)]
     pub leader_term: u64,
@@ -142,6 +144,11 @@ impl ClusterState {
         self.history.mark_restored_at(self.index);
         self.proxies = self.agents.values().filter(|row| row.has_reachable_proxy()).count();
         self
+    }
+
+    /// The level that all masters have. Commands and fields of a higher level must not be proposed.
+    pub fn level(&self) -> Level {
+        self.level
     }
 
     /// Whether any reachable agent has a traffic proxy.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Evidence, Goal,
-    GroupSettings, InstanceId, JobDefinition, JobId, Plan, PortRanges, Reserved, Resources, RolloutPhase,
-    RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp, Traffic,
+    GroupSettings, InstanceId, JobDefinition, JobId, Level, Plan, PortRanges, Reserved, Resources,
+    RolloutPhase, RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{KvOperation, Origin, Session};
 
@@ -32,6 +32,9 @@ pub enum Command {
         /// Raised when a cluster is recovered from a backup.
         epoch: u64,
     },
+    /// Lets the cluster use the commands and fields of this level. Proposed by `controllers::level` when all masters
+    /// have it. Never lowers the level.
+    RaiseLevel { level: Level },
     /// Names the API user who asked for the commands after this one, for the history. Proposed by `service`.
     OnBehalfOf { user: Arc<str> },
     /// Records in the history that a master became the leader. Proposed by `controllers::manager`.
@@ -342,6 +345,7 @@ impl Command {
     pub fn name(&self) -> &'static str {
         match self {
             Self::InitializeCluster { .. } => "initialize_cluster",
+            Self::RaiseLevel { .. } => "raise_level",
             Self::OnBehalfOf { .. } => "on_behalf_of",
             Self::RecordLeader { .. } => "record_leader",
             Self::RegisterAgent { .. } => "register_agent",

@@ -3,6 +3,7 @@
 //! It is deterministic: the same log gives the same state on every master and in every version.
 
 pub mod apply;
+mod capabilities;
 mod cluster_state;
 pub mod codec;
 pub mod command;

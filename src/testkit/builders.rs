@@ -352,6 +352,8 @@ pub fn an_agent(id: &str) -> AgentBuilder {
         has_docker: true,
         has_proxy: false,
         version: String::new(),
+        level: crate::domain::Level::LATEST,
+        refuses_processes: false,
     })
 }
 

@@ -183,6 +183,8 @@ impl Agent {
             has_docker: true,
             has_proxy: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: crate::domain::Level::LATEST,
+            refuses_processes: false,
         };
         Self { info, local_state: Mutex::default(), is_registered: AtomicBool::new(false) }
     }

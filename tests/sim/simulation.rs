@@ -318,6 +318,7 @@ pub fn add_agent(
                 reserved: Default::default(),
                 attributes: Attributes::new(),
                 has_docker: true,
+                refuses_processes: false,
                 version: "simulated".to_owned(),
                 boot_id: format!("{}-boot", machine.name),
                 stop_tasks_on_shutdown: false,

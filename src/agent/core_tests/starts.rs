@@ -26,6 +26,17 @@ impl TestAgent {
 }
 
 #[test]
+fn refuses_task_without_image_if_it_runs_containers_only() {
+    let info = AgentInfo { refuses_processes: true, ..an_agent("boot") };
+    let mut agent = TestAgent::new();
+    agent.core = AgentCore::new(info, IdentityToken::default(), Some(a_fence(5, 0)), Vec::new());
+    agent.register();
+    let run = agent.run(a_launch("a"));
+    agent.check(run, &["save a Failed", "send a.1 Failed", "after 5s ResendStatuses"]);
+    assert!(agent.saved.last().unwrap().status.message.contains("runs containers only"));
+}
+
+#[test]
 fn fails_undelivered_start_after_several_attempts() {
     let mut agent = starting();
     agent.input(not_started("a", not_connected()));

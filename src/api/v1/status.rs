@@ -47,6 +47,7 @@ fn status(
     strategy: Strategy,
 ) -> Value {
     let mut by_status: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut by_version: BTreeMap<&str, usize> = BTreeMap::new();
     // CPUs and memory of agents that are not unreachable.
     let (mut totals, mut used) = ([Scalar::default(); 2], [Scalar::default(); 2]);
     let mut problems = Vec::new();
@@ -55,6 +56,7 @@ fn status(
         let is_ready = connection == "ready";
         *by_status.entry(drain.filter(|_| is_ready).unwrap_or(connection)).or_default() += 1;
         if connection != "unreachable" {
+            *by_version.entry(&row.info.version).or_default() += 1;
             for (sum, amounts) in [(&mut totals, &row.info.totals), (&mut used, &row.used)] {
                 *sum = [sum[0].plus(amounts.cpus), sum[1].plus(amounts.mem)];
             }
@@ -98,6 +100,7 @@ fn status(
     json!({
         "index": state.index,
         "agents": by_status,
+        "agentVersions": by_version,
         "apps": state.apps.len(),
         "appsNotReady": not_ready.len(),
         "instances": { "desired": desired, "ready": serving },

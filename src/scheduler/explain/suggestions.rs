@@ -181,7 +181,7 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
     needs.extend((!fixed.is_empty()).then(|| format!("{noun} {}", list(&fixed))));
     let any = ports::dynamic_count(&requirements.ports);
     needs.extend((any > 0).then(|| pluralize(any, "host port", "host ports")));
-    needs.extend(requirements.needs_containers.then(|| "Docker".to_owned()));
+    needs.extend(requirements.capabilities.containers.then(|| "Docker".to_owned()));
     let constraints = if spec.constraints.is_empty() { "" } else { " that satisfies the constraints" };
     format!("Add an agent{constraints} with {}.", needs.join(", "))
 }

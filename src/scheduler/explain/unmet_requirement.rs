@@ -20,6 +20,8 @@ pub enum UnmetRequirement {
     CannotStartTasks(String),
     /// The app runs in a container, and the agent cannot start containers, for this reason.
     CannotStartContainers(String),
+    /// The app runs as a process, and the agent has `--runtime docker`.
+    CannotStartProcesses,
     Constraint {
         position: usize,
         violation: String,
@@ -108,7 +110,11 @@ impl<'a> AgentCheck<'a> {
         let draining = drain_reason(self.state, &info.id).map(UnmetRequirement::Ineligible);
         unmet.extend(draining.filter(|draining| !unmet.contains(draining)));
         unmet.extend(conditions.disk_pressure.clone().map(UnmetRequirement::CannotStartTasks));
-        if self.requirements.needs_containers && !agent.can_run_containers() {
+        let needed = self.requirements.capabilities;
+        if needed.processes && info.refuses_processes {
+            unmet.push(UnmetRequirement::CannotStartProcesses);
+        }
+        if needed.containers && !agent.can_run_containers() {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
         }
@@ -179,6 +185,7 @@ impl UnmetRequirement {
             Self::Ineligible(_) => "disconnected",
             Self::CannotStartTasks(_) => "cannotStartTasks",
             Self::CannotStartContainers(_) => "cannotStartContainers",
+            Self::CannotStartProcesses => "cannotStartProcesses",
             Self::Constraint { .. } => "constraint",
             Self::Relocating => "relocating",
             Self::HasInstance => "hasInstance",
@@ -211,6 +218,7 @@ impl UnmetRequirement {
             Self::Unreachable { .. } | Self::Ineligible(_) => return format!("{is} {}", self.name()),
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
+            Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
             Self::Constraint { has_own_instance: true, .. } => {
                 let run = if agents == 1 { "runs" } else { "run" };
                 return format!("already {run} an instance (UNIQUE allows one per hostname)");
@@ -256,6 +264,7 @@ impl UnmetRequirement {
             }
             Self::Unreachable { since } => format!("since {since}"),
             Self::CannotStartTasks(why) | Self::CannotStartContainers(why) => why.clone(),
+            Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),
             Self::Constraint { violation, .. } => violation.clone(),
             Self::Reserved { accepted } => format!("the app accepts only {accepted}"),
             Self::Resource { kind, requested, free } => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::tree::{Node, Tree};
 use crate::domain::{
-    AgentId, AgentInfo, HOSTNAME, InstanceId, ResourcePools, Resources, TaskId, attribute_value,
+    AgentId, AgentInfo, Capabilities, HOSTNAME, InstanceId, ResourcePools, Resources, TaskId, attribute_value,
 };
 use crate::scheduler::hash_map::FixedHashMap;
 use crate::scheduler::requirements::Requirements;
@@ -73,7 +73,7 @@ impl Agent {
 pub(super) struct Class {
     /// The agent for which the class was created. It may have left the class since.
     pub(super) example: Arc<AgentInfo>,
-    pub(super) can_run_containers: bool,
+    pub(super) capabilities: Capabilities,
     pub(super) tree: Tree,
     /// Agents by leaf.
     pub(super) members: Vec<u32>,
@@ -82,7 +82,7 @@ pub(super) struct Class {
 }
 
 /// Whether agents run containers, and their values of the class attributes.
-type ClassKey = (bool, Vec<Option<String>>);
+type ClassKey = (Capabilities, Vec<Option<String>>);
 
 /// The result of placing an instance that must restart on the agent that has its volumes.
 pub(super) enum Returning {
@@ -157,8 +157,7 @@ impl Agents {
         (agent.available, agent.pools) = (available, pools);
         let (old, new) = (old.as_deref(), row.map(|row| &**row));
         let attributes_changed = !has_same_attributes(old, new);
-        let containers_changed =
-            old.map(AgentRow::can_run_containers) != new.map(AgentRow::can_run_containers);
+        let capabilities_changed = old.map(AgentRow::capabilities) != new.map(AgentRow::capabilities);
         if attributes_changed {
             if let Some(old) = old.and_then(|old| self.by_hostname.get_mut(&old.info.hostname)) {
                 old.retain(|other| *other != number);
@@ -167,12 +166,13 @@ impl Agents {
                 self.by_hostname.entry(new.info.hostname.clone()).or_default().push(number);
             }
         }
-        if attributes_changed || containers_changed {
+        if attributes_changed || capabilities_changed {
             self.classify(number);
         }
         self.update_leaf(number);
         let agent = self.get(number);
-        if has_more || attributes_changed || containers_changed || !was_eligible || agent.score > old_score {
+        if has_more || attributes_changed || capabilities_changed || !was_eligible || agent.score > old_score
+        {
             self.record_improvement(number);
         }
         attributes_changed
@@ -218,7 +218,7 @@ impl Agents {
         let mut released = AgentRow::clone(&row);
         released.release(task);
         (agent.available, agent.pools) = (released.available(), released.pools());
-        let can_run = !requirements.needs_containers || row.can_run_containers();
+        let can_run = row.capabilities().includes(requirements.capabilities);
         if !can_run || !agent.has_room(requirements) {
             self.record(number, Some(&row));
             return Returning::Blocked;
@@ -358,13 +358,13 @@ impl Agents {
         let Some(row) = &agent.row else { return };
         let dividing = self.attributes.iter().filter(|(_, divides)| **divides);
         let values = dividing.map(|(name, _)| attribute_value(name, &row.info).map(Cow::into_owned));
-        let key = (row.can_run_containers(), values.collect());
+        let key = (row.capabilities(), values.collect());
         let next = self.classes.len();
         agent.class = *self.class_numbers.entry(key).or_insert(next);
         if agent.class == next {
             self.classes.push(Class {
                 example: Arc::clone(&row.info),
-                can_run_containers: row.can_run_containers(),
+                capabilities: row.capabilities(),
                 tree: Tree::default(),
                 members: Vec::new(),
                 vacant: Vec::new(),

@@ -127,7 +127,7 @@ impl Search {
         };
         let mut bucket_of_shared_values = BTreeMap::new();
         for (number, class) in agents.classes.iter().enumerate() {
-            let can_run = class.can_run_containers || !requirements.needs_containers;
+            let can_run = class.capabilities.includes(requirements.capabilities);
             let values = || {
                 requirements.constraints.shared_values(&class.example, |name| agents.is_class_attribute(name))
             };

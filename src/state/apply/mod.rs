@@ -115,6 +115,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
                 record.event(Event::ClusterInitialized);
             }
         }
+        Command::RaiseLevel { level } => state.level = state.level.max(*level),
         Command::OnBehalfOf { user } => record.user = Some(Arc::clone(user)),
         Command::RecordLeader { master, term } => {
             // A leader that has lost and regained contact with the other masters proposes the same term again.

@@ -115,6 +115,7 @@ impl Members for Fakes {
             is_voter: true,
             is_reachable: true,
             entries_behind: Some(0),
+            release: Some(("0.2.0".to_owned(), platformd::domain::Level::LATEST)),
         };
         std::future::ready(vec![member]).boxed()
     }
@@ -383,6 +384,8 @@ impl TestApi {
             has_docker: false,
             has_proxy: false,
             version: "0.1.0".into(),
+            level: platformd::domain::Level::LATEST,
+            refuses_processes: false,
         };
         self.record(Command::RegisterAgent {
             info: Box::new(info),

@@ -1,5 +1,7 @@
 //! Leader failures, request forwarding, and startup errors of masters.
 
+mod levels;
+
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;

@@ -1,5 +1,7 @@
 //! Constraints, preferences and the suggestions of `platformd explain`.
 
+mod containers_only;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

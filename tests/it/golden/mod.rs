@@ -68,6 +68,8 @@ fn an_agent(id: &str) -> AgentInfo {
         has_docker: true,
         has_proxy: false,
         version: "0.1.0".into(),
+        level: platformd::domain::Level::INITIAL,
+        refuses_processes: false,
     }
 }
 

@@ -1,0 +1,81 @@
+//! Records the registration of an agent, and answers it.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::registration::{ContactTimes, RegistrationDecision, admit};
+use super::sessions::SessionEntry;
+use super::{HEARTBEAT, Sessions, fence};
+use crate::domain::{AgentId, Level};
+use crate::protocol::{FromMaster, Register, protocol_version};
+use crate::store::StateStore;
+use crate::transport::Connection;
+
+pub(super) struct AdmittedSession {
+    pub(super) entry: SessionEntry,
+    pub(super) term: u64,
+    /// The level of the cluster for which the agent was recorded.
+    pub(super) level: Level,
+}
+
+pub(super) async fn admit_session(
+    store: &Arc<dyn StateStore>,
+    sessions: &Sessions,
+    connection: &mut Connection,
+    register: &Register,
+) -> io::Result<Option<AdmittedSession>> {
+    let leadership = store.leadership().borrow().clone();
+    if !leadership.is_leader {
+        let leader = leadership.leader.map(|master| master.cluster);
+        connection.send(&FromMaster::Redirect { leader }).await?;
+        return Ok(None);
+    }
+    let agent = &register.agent.id;
+    let contact = ContactTimes {
+        listening_since: sessions.listening_since(leadership.term),
+        status: sessions.connection_status(agent),
+    };
+    let (level, decision) = {
+        let view = store.snapshot();
+        (view.level(), admit(&view, register, contact, Instant::now()))
+    };
+    match decision {
+        RegistrationDecision::Unchanged => {}
+        RegistrationDecision::Refused(reason) => return refuse(connection, agent, reason).await,
+        RegistrationDecision::Record(command) => {
+            sessions.expect_agent(agent);
+            match store.propose(vec![command], Some(leadership.term)).await {
+                Ok(applied) => {
+                    if let Some(refusal) = applied.refusal() {
+                        return refuse(connection, agent, refusal.to_string()).await;
+                    }
+                }
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+    }
+    let view = store.snapshot();
+    let Some(fence) = fence(&view, leadership.term) else {
+        connection.send(&FromMaster::Redirect { leader: None }).await?;
+        return Ok(None);
+    };
+    let heartbeat_millis = u64::try_from(HEARTBEAT.as_millis()).unwrap_or(u64::MAX);
+    let protocol = register.protocol.min(protocol_version(level));
+    connection.send(&FromMaster::Welcome { protocol, fence, heartbeat_millis }).await?;
+    tracing::info!(%agent, hostname = register.agent.hostname, "agent registered");
+    // Use the state's copy of the id, so that both share memory and comparing them is cheap.
+    let agent = view.agents.key(agent).unwrap_or(agent);
+    Ok(Some(AdmittedSession { entry: sessions.open(agent), term: leadership.term, level }))
+}
+
+async fn refuse(
+    connection: &mut Connection,
+    agent: &AgentId,
+    reason: String,
+) -> io::Result<Option<AdmittedSession>> {
+    tracing::warn!(%agent, reason, "agent refused");
+    connection.send(&FromMaster::Refuse { reason }).await?;
+    Ok(None)
+}

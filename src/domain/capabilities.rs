@@ -1,0 +1,45 @@
+//! Which kinds of task an agent can start, and which an app needs.
+
+use super::{AgentInfo, Level, RunSpec, TaskLaunch};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Capabilities {
+    pub containers: bool,
+    pub processes: bool,
+    pub level: Level,
+}
+
+impl Capabilities {
+    pub fn includes(self, needed: Self) -> bool {
+        (self.containers || !needed.containers)
+            && (self.processes || !needed.processes)
+            && self.level >= needed.level
+    }
+}
+
+impl AgentInfo {
+    /// What the agent can start while its runtimes work.
+    pub fn capabilities(&self) -> Capabilities {
+        Capabilities { containers: self.has_docker, processes: !self.refuses_processes, level: self.level }
+    }
+}
+
+impl RunSpec {
+    pub fn needed_capabilities(&self) -> Capabilities {
+        let processes = match &self.pod {
+            Some(pod) => pod.containers.iter().any(|container| container.spec.image().is_none()),
+            None => self.image().is_none(),
+        };
+        Capabilities { containers: self.image().is_some(), processes, level: Level::INITIAL }
+    }
+}
+
+impl TaskLaunch {
+    /// Whether the task, or a part of its pod, has no image and so runs directly on the host.
+    pub fn has_process(&self) -> bool {
+        match self.containers.as_slice() {
+            [] => self.container.is_none(),
+            containers => containers.iter().any(|container| container.launch.has_process()),
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Levels: which commands, stored fields and messages a release understands.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Rises with every release that adds a command, a stored field or a message. A cluster uses the lowest level of its
+/// masters, so that they can be upgraded one at a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The releases that call themselves 0.1.0. They report no level.
+    pub const INITIAL: Self = Self(0);
+    pub const V0_2: Self = Self(1);
+    /// The level of this binary.
+    pub const LATEST: Self = Self::V0_2;
+
+    pub fn is_initial(&self) -> bool {
+        *self == Self::INITIAL
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
