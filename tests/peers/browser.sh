@@ -23,11 +23,10 @@ for program in chromium chromedriver python3; do
     fi
 done
 
-cargo build --locked -q --features testkit
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
 screenshots=${CARGO_TARGET_DIR:-target}/browser
 mkdir -p "$screenshots"
 . tests/peers/common.bash
+platformd=$(binary_under_test)
 
 http=$(free_port) protected=$(free_port) driver=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 3 --runtime process \

@@ -9,6 +9,12 @@ stop() {
 }
 trap stop EXIT
 
+# Prints the path of the binary, which is built as for .ci/test unless PLATFORMD_TEST_BINARY names one.
+binary_under_test() {
+    [ -n "${PLATFORMD_TEST_BINARY:-}" ] || cargo test --locked -q --features testkit --test it --no-run >&2 || return
+    realpath "${PLATFORMD_TEST_BINARY:-${CARGO_TARGET_DIR:-target}/debug/platformd}"
+}
+
 # Prints each port once. The ports are below those of tasks and the ephemeral range, so they stay free.
 free_port() {
     while :; do
@@ -31,8 +37,9 @@ wait_for() { # wait_for SECONDS WHAT COMMAND...
     done
 }
 
-# Installs a package of conda-forge for this script only, and puts its programs first in PATH.
+# Installs a package of conda-forge, NAME=VERSION, for this script only, and puts its programs first in PATH.
 install_from_conda_forge() {
-    command -v micromamba >/dev/null && micromamba create -y -q -p "$dir/$1" -c conda-forge "$1" >"$dir/$1.out" 2>&1 &&
-        PATH=$dir/$1/bin:$PATH
+    local prefix=$dir/${1%%=*}
+    command -v micromamba >/dev/null && micromamba create -y -q -p "$prefix" -c conda-forge "$1" >"$prefix.out" 2>&1 &&
+        PATH=$prefix/bin:$PATH
 }

@@ -5,11 +5,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
-command -v consul >/dev/null || install_from_conda_forge consul ||
+command -v consul >/dev/null || install_from_conda_forge consul=1.7.3 ||
     { echo "consul is not installed (micromamba install -c conda-forge consul)"; exit 77; }
 
-cargo build --locked -q --features testkit
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
+platformd=$(binary_under_test)
 
 http=$(free_port) cluster=$(free_port)
 (umask 077 && echo ann:secret >"$dir/users")

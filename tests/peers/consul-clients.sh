@@ -11,11 +11,10 @@ if ! { command -v dig && command -v haproxy; } >/dev/null && [ "$(id -u)" = 0 ] 
 fi
 command -v dig >/dev/null || { echo "dig is not installed (Debian: apt-get install bind9-dnsutils)"; exit 77; }
 command -v haproxy >/dev/null || { echo "haproxy is not installed (Debian: apt-get install haproxy)"; exit 77; }
-python3 -m venv "$dir/venv" >/dev/null 2>&1 && "$dir/venv/bin/pip" install -q python-consul >"$dir/pip.log" 2>&1 ||
+python3 -m venv "$dir/venv" >/dev/null 2>&1 && "$dir/venv/bin/pip" install -q python-consul==1.1.0 >"$dir/pip.log" 2>&1 ||
     { echo "python-consul cannot be installed (needs python3 with venv, and PyPI)"; exit 77; }
 
-cargo build --locked -q --features testkit
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
+platformd=$(binary_under_test)
 
 http=$(free_port) cluster=$(free_port) masters_dns=$(free_port) agents_dns=$(free_port)
 "$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \

@@ -15,9 +15,8 @@ for program in haproxy python3; do
     fi
 done
 
-cargo build --locked -q --features testkit
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
 . tests/peers/common.bash
+platformd=$(binary_under_test)
 
 http=$(free_port) port=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 2 --runtime process \

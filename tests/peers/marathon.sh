@@ -10,15 +10,14 @@ if ! command -v python3 >/dev/null; then
     exit 77
 fi
 if ! python3 -c 'import marathon' 2>/dev/null; then
-    if ! python3 -m pip install -q --target "$dir/python" marathon >"$dir/pip.log" 2>&1; then
+    if ! python3 -m pip install -q --target "$dir/python" marathon==0.13.0 >"$dir/pip.log" 2>&1; then
         echo "the Python package 'marathon' is not installed (pip install marathon)"
         exit 77
     fi
     export PYTHONPATH=$dir/python
 fi
 
-cargo build --locked -q --features testkit
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
+platformd=$(binary_under_test)
 http=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 2 --runtime process \
     --resources 'cpus:4;mem:4096' --proxy off >"$dir/dev.log" 2>&1 &

@@ -16,9 +16,8 @@ if ! command -v prometheus promtool >/dev/null; then
     exit 77
 fi
 
-cargo test --locked -q --features testkit --test it --no-run
-platformd=${CARGO_TARGET_DIR:-target}/debug/platformd
 . tests/peers/common.bash
+platformd=$(binary_under_test)
 
 http=$(free_port) cluster=$(free_port) agent=$(free_port) web=$(free_port)
 "$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \
@@ -53,7 +52,7 @@ YAML
 # Debian builds Prometheus without its Consul client.
 echo 'scrape_configs: [{ job_name: a, consul_sd_configs: [{ server: a }] }]' >"$dir/probe.yml"
 has_consul=true
-promtool check config "$dir/probe.yml" >/dev/null 2>&1 || install_from_conda_forge prometheus || has_consul=false
+promtool check config "$dir/probe.yml" >/dev/null 2>&1 || install_from_conda_forge prometheus=2.34.0 || has_consul=false
 $has_consul && cat >>"$dir/prometheus.yml" <<YAML
   - job_name: services
     consul_sd_configs: [{ server: "127.0.0.1:$http", tags: [metrics], refresh_interval: 1s }]
