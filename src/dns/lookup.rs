@@ -9,9 +9,9 @@ use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use crate::domain::{NamedPort, PortProtocol, dns_label};
-use crate::endpoints::Catalog;
+use crate::endpoints::{Catalog, CatalogApp};
 use crate::env;
-use crate::protocol::{AppEndpoints, DATACENTER, InstanceEndpoint, MasterAddress};
+use crate::protocol::{DATACENTER, InstanceEndpoint, MasterAddress};
 
 pub(super) enum Answer {
     /// `additionals` contains the addresses of the names that `answers` refer to.
@@ -56,12 +56,20 @@ impl Question<'_> {
             .collect();
         let labels = labels.unwrap_or_default();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        let (found, priority) = match labels.as_slice() {
-            [rest @ .., DATACENTER, "consul"] | [rest @ .., "consul"] => (self.find_in_consul(rest), 1),
-            [rest @ .., "mesos"] => (self.find_in_mesos(rest), 0),
-            [.., "arpa"] => return self.reverse_lookup(),
-            _ => return Answer::OtherZone,
-        };
+        match labels.as_slice() {
+            [rest @ .., DATACENTER, "consul"] | [rest @ .., "consul"] => {
+                self.records(self.find_in_consul(rest), 1).unless_parent(|| self.is_parent_in_consul(rest))
+            }
+            [rest @ .., "mesos"] => {
+                self.records(self.find_in_mesos(rest), 0).unless_parent(|| is_parent_in_mesos(rest))
+            }
+            [.., "arpa"] => self.reverse_lookup(),
+            _ => Answer::OtherZone,
+        }
+    }
+
+    /// `priority` is that of SRV records.
+    fn records(&self, found: Resolved, priority: u16) -> Answer {
         match found {
             Resolved::Endpoints(endpoints) if endpoints.is_empty() => Answer::NoSuchName,
             Resolved::Endpoints(endpoints) if self.kind == RecordType::SRV => {
@@ -112,6 +120,22 @@ impl Question<'_> {
         }
     }
 
+    /// Whether names may exist below this one. `labels` is the name without zone and datacenter.
+    fn is_parent_in_consul(&self, labels: &[&str]) -> bool {
+        match labels {
+            ["service" | "node" | "addr"] => true,
+            [tag] | [tag, "service"] => tag.starts_with('_'),
+            [domain @ .., "node"] => self.catalog.has_nodes_in_domain(&domain.join(".")),
+            // Tags may contain dots.
+            [tag @ .., name, "service"] => {
+                let (name, end) = (dns_label(name).unwrap_or_default(), format!(".{}", tag.join(".")));
+                let mut tags = self.catalog.service_tags(&name);
+                tags.any(|tag| tag.to_ascii_lowercase().ends_with(&end))
+            }
+            _ => false,
+        }
+    }
+
     /// Resolves a name such as `_web._tcp`. A second label other than `_tcp` is a tag, as in Consul.
     fn service_by_rfc_2782(&self, service: &str, tag: &str) -> Resolved {
         let tag = tag.trim_start_matches('_');
@@ -137,11 +161,12 @@ impl Question<'_> {
             ["master" | "ns"] => self.masters(),
             ["slave"] => Resolved::Addresses(self.catalog.nodes().filter_map(|node| node.address).collect()),
             [address, "addr"] => Resolved::Addresses(decode_address(address).into_iter().collect()),
-            [task, "marathon"] => {
-                Resolved::Addresses(self.instances(task).filter_map(|instance| instance.address).collect())
-            }
+            [task, "marathon"] => Resolved::Addresses(
+                self.instances(task).filter_map(|(_, instance)| instance.address).collect(),
+            ),
             [task, "marathon", "slave"] => {
-                let node = |instance: &InstanceEndpoint| self.catalog.node(&instance.agent)?.address;
+                let node =
+                    |(_, instance): (_, &InstanceEndpoint)| self.catalog.node(&instance.agent)?.address;
                 Resolved::Addresses(self.instances(task).filter_map(node).collect())
             }
             [task, protocol, "marathon"] => self.ports(task, protocol, None),
@@ -150,12 +175,10 @@ impl Question<'_> {
         }
     }
 
-    fn apps(&self, name: &str) -> impl Iterator<Item = &AppEndpoints> {
-        self.catalog.apps_by_reversed_path(name)
-    }
-
-    fn instances(&self, name: &str) -> impl Iterator<Item = &InstanceEndpoint> {
-        self.apps(name).flat_map(|app| &app.groups).flat_map(|group| &group.instances)
+    /// The instances of an app that receive requests, each with the names of its ports.
+    fn instances(&self, name: &str) -> impl Iterator<Item = (&[NamedPort], &InstanceEndpoint)> {
+        let instances = self.catalog.apps_by_reversed_path(name).flat_map(CatalogApp::instances);
+        instances.filter(|(_, instance)| instance.status.is_passing())
     }
 
     /// Resolves a name such as `_web-shop._tcp` to all ports of an app, or only to the port named `port`.
@@ -173,12 +196,10 @@ impl Question<'_> {
             named.protocol != other && port.flatten().is_none_or(is_named)
         };
         let mut endpoints = Vec::new();
-        for group in self.apps(task).flat_map(|app| &app.groups) {
-            for instance in &group.instances {
-                let ports = group.ports.iter().zip(&instance.ports);
-                let ports = ports.filter(|(named, port)| **port != 0 && is_wanted(named));
-                endpoints.extend(ports.filter_map(|(_, port)| Some((instance.address?, *port))));
-            }
+        for (names, instance) in self.instances(task) {
+            let ports = names.iter().zip(&instance.ports);
+            let ports = ports.filter(|(named, port)| **port != 0 && is_wanted(named));
+            endpoints.extend(ports.filter_map(|(_, port)| Some((instance.address?, *port))));
         }
         Resolved::Endpoints(endpoints)
     }
@@ -253,6 +274,17 @@ impl Answer {
     fn records(answers: Vec<Record>) -> Self {
         Self::Records { answers, additionals: Vec::new() }
     }
+
+    /// A name with other names below it exists even without records: resolvers conclude from NXDOMAIN that nothing exists
+    /// below a name. Source: RFC 8020.
+    fn unless_parent(self, is_parent: impl FnOnce() -> bool) -> Self {
+        if matches!(self, Self::NoSuchName) && is_parent() { Self::NoRecords } else { self }
+    }
+}
+
+/// Whether names may exist below this one. `labels` is the name without zone.
+fn is_parent_in_mesos(labels: &[&str]) -> bool {
+    matches!(labels, ["marathon" | "slave" | "addr"] | ["marathon", "slave"] | ["_tcp" | "_udp", "marathon"])
 }
 
 fn leader(masters: &[MasterAddress]) -> Resolved {

@@ -7,6 +7,7 @@ mod lookup;
 mod respond;
 #[cfg(test)]
 mod tests;
+mod udp;
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,9 +21,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::respond::{Transport, respond};
+use self::udp::QuerySocket;
 use crate::endpoints::Catalog;
 use crate::env;
-use crate::env::net::{TcpListener, TcpStream, UdpSocket};
+use crate::env::net::{TcpListener, TcpStream};
 
 /// Longest query over UDP. Queries have one name and few options.
 const UDP_QUERY_BYTES_MAX: usize = 2048;
@@ -46,7 +48,7 @@ const UDP_TASKS: usize = 2;
 pub type CatalogSource = Arc<dyn Fn() -> Arc<Catalog> + Send + Sync>;
 
 pub struct DnsServer {
-    udp: UdpSocket,
+    udp: QuerySocket,
     tcp: TcpListener,
     /// Time in seconds for which clients may cache answers.
     ttl: u32,
@@ -65,7 +67,7 @@ impl DnsServer {
     /// If the address is not available.
     pub async fn bind(address: SocketAddr, ttl: Duration) -> io::Result<Self> {
         let tcp = TcpListener::bind(address).await?;
-        let udp = UdpSocket::bind(tcp.local_addr()?).await?;
+        let udp = QuerySocket::bind(tcp.local_addr()?).await?;
         let ttl = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
         Ok(Self { udp, tcp, ttl })
     }
@@ -94,21 +96,23 @@ impl RunningServer {
     }
 
     async fn serve_udp(self: Arc<Self>, shutdown: CancellationToken) {
-        let mut buffer = vec![0; UDP_QUERY_BYTES_MAX];
+        let mut buffer = vec![0; udp::BUFFER_BYTES];
         loop {
             let received = tokio::select! {
-                received = self.server.udp.recv_from(&mut buffer) => received,
+                received = self.server.udp.receive(&mut buffer) => received,
                 () = shutdown.cancelled() => return,
             };
             // A receive can fail, for example, with an ICMP error that an earlier response caused.
-            let Ok((length, client)) = received else {
+            let Ok((queries, addresses)) = received else {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let response = buffer.get(..length).and_then(|query| self.respond(query, Transport::Udp));
-            if let Some(response) = response {
-                // The client asks again if it gets no response.
-                let _ = self.server.udp.send_to(&response, client).await;
+            for query in queries {
+                let query = query.get(..UDP_QUERY_BYTES_MAX).unwrap_or(query);
+                if let Some(response) = self.respond(query, Transport::Udp) {
+                    // The client asks again if it gets no response.
+                    let _ = self.server.udp.send(&response, addresses).await;
+                }
             }
         }
     }

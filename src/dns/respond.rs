@@ -1,6 +1,7 @@
 //! Turns a DNS message with a question into the response.
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::DNSClass;
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
 
 use super::lookup::{Answer, Question};
@@ -46,6 +47,7 @@ pub(super) fn respond(catalog: &Catalog, message: &[u8], transport: Transport, t
     response.metadata.response_code = match request.queries.as_slice() {
         _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         _ if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
+        [query] if !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) => ResponseCode::Refused,
         [query] => {
             let question = Question {
                 catalog,

@@ -115,6 +115,17 @@ fn resolves_names_of_consul() {
 }
 
 #[test]
+fn parents_of_tags_and_nodes_with_dots_exist() {
+    let catalog = catalog(&[shop()]);
+    for name in ["local.node.consul.", "LOCAL.node.dc1.consul.", "2.shop-web.service.consul."] {
+        check_code(&catalog, name, RecordType::A, ResponseCode::NoError);
+    }
+    for name in ["cal.node.consul.", "3.shop-web.service.consul.", "_sctp.marathon.mesos."] {
+        check_code(&catalog, name, RecordType::A, ResponseCode::NXDomain);
+    }
+}
+
+#[test]
 fn returns_ports_with_resolvable_targets() {
     let catalog = catalog(&[shop()]);
     for name in ["_shop-web._tcp.service.consul.", "_web-shop._tcp.marathon.mesos."] {

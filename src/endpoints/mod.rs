@@ -5,6 +5,8 @@
 //! [`Catalog`] is for clients that find instances by name, through DNS or Consul's API.
 
 mod catalog;
+mod catalog_app;
+mod instance_changes;
 mod shared_catalog;
 #[cfg(test)]
 mod tests;
@@ -14,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::domain::{AppId, RolloutPhase, RoutedPort, SpecVersion, TaskId};
 use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
 
-pub use catalog::{Catalog, ServiceEndpoint};
+pub use catalog::Catalog;
+pub use catalog_app::{CatalogApp, ServiceEndpoint};
 pub use shared_catalog::SharedCatalog;
 
 pub use crate::protocol::{ClosedPort, Endpoint, ServiceRoutes, TrafficMode};
@@ -145,18 +148,10 @@ fn routes(claims: &[Claim]) -> Option<&ServiceRoutes> {
 /// Apps that were created, updated or removed, and those with an instance that started or stopped taking traffic.
 /// Deliberately narrower than [`ClusterState::apps_changed_since`], because every such change is sent to all agents.
 fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet<AppId> {
-    changed_apps(old, new, |row| {
+    let relevant = |row: &InstanceRow| {
         let task = row.task.as_ref().filter(|_| row.may_take_traffic())?;
         Some((task.attempt, row.is_ready()))
-    })
-}
-
-/// Apps that were created, updated or removed, and those with an instance for which `relevant` changed.
-fn changed_apps<T: PartialEq>(
-    old: &ClusterState,
-    new: &ClusterState,
-    relevant: impl Fn(&InstanceRow) -> Option<T>,
-) -> BTreeSet<AppId> {
+    };
     let apps = new.apps.changes_since(&old.apps).into_iter();
     let routing = |row: &AppRow| (row.version, row.rollout.as_ref().map(|it| (it.phase, it.traffic.clone())));
     let updated =

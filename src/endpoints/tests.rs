@@ -30,6 +30,16 @@ fn passing(catalog: &Catalog) -> BTreeSet<TaskId> {
     listed(catalog).into_iter().filter(|(_, status)| status.is_passing()).map(|(task, _)| task).collect()
 }
 
+/// Everything about the instances of `/web` and `/db`, and all services.
+fn content(catalog: &Catalog) -> impl PartialEq + std::fmt::Debug {
+    let apps = ["web", "db"].into_iter().flat_map(|name| catalog.apps_by_reversed_path(name));
+    let instances: BTreeMap<_, _> =
+        apps.flat_map(CatalogApp::instances).map(|(ports, it)| (&it.task, (ports, it))).collect();
+    let services = catalog.services();
+    let counts: Vec<usize> = services.keys().map(|name| catalog.service(name).count()).collect();
+    (instances, services, counts)
+}
+
 fn fence(index: u64) -> Fence {
     Fence { cluster: ClusterId::new("c"), epoch: 1, term: 1, index }
 }
@@ -212,6 +222,54 @@ fn raises_index_only_of_changed_services() {
     assert_eq!(catalog.service_names_changed_at(), cluster.state.index);
 }
 
+#[test]
+fn updated_catalog_equals_rebuilt_one_in_every_phase_of_an_upgrade() {
+    let mut cluster = TestCluster::with_agents(2);
+    let (mut catalog, mut copy, mut previous) =
+        (Catalog::default(), Catalog::default(), ClusterState::default());
+    let mut has_seen_no_traffic = false;
+    let mut check = |state: &ClusterState| {
+        let (sent, rebuilt) = (catalog.clone(), Catalog::of(state));
+        catalog.update(&previous, state);
+        assert_eq!(content(&catalog), content(&rebuilt));
+        copy.merge(catalog.changes_since(copy.is_known().then_some(&sent), fence(state.index)));
+        assert_eq!(passing(&copy), passing(&catalog));
+        has_seen_no_traffic |= listed(&catalog).values().any(|status| *status == EndpointStatus::NoTraffic);
+        previous = state.clone();
+    };
+    for app in [web(3), web(3).cmd("new"), web(5).cmd("new"), web(2).label("blue", "tag"), an_app("/web")] {
+        cluster.deploy(&app);
+        cluster.settle_with(&mut check);
+    }
+    cluster.remove(&an_app("/web"));
+    cluster.settle_with(&mut check);
+    assert!(has_seen_no_traffic);
+}
+
+#[test]
+fn computes_only_the_instance_that_changed() {
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.put(&web(0));
+    let instances = [cluster.run_one("/web"), cluster.run_one("/web"), cluster.run_one("/web")];
+    let (before, old) = (cluster.state.clone(), Catalog::of(&cluster.state));
+    cluster.report_health(&instances[1], false);
+    let mut new = old.clone();
+    new.update(&before, &cluster.state);
+    let pairs = old.endpoints().zip(new.endpoints());
+    assert_eq!(pairs.filter(|(old, new)| std::ptr::eq(old.instance, new.instance)).count(), 2);
+}
+
+#[test]
+fn app_without_services_does_not_wake_watchers_of_services() {
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.put(&an_app("/worker").instances(0).any_ports(0));
+    let (before, mut catalog) = (cluster.state.clone(), Catalog::of(&cluster.state));
+    cluster.run_one("/worker");
+    catalog.update(&before, &cluster.state);
+    assert_eq!(catalog.changed_at(), cluster.state.index, "agents get the instance");
+    assert_eq!(catalog.services_or_nodes_changed_at(), before.index);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -231,6 +289,7 @@ proptest! {
             let picked = ids.get(usize::from(number) % ids.len().max(1)).cloned();
             let is_live = |id: &InstanceId| cluster.row(id).is_live();
             match (what, picked.filter(is_live)) {
+                (0, _) if number > 200 => cluster.put(&an_app(app).instances(0).any_ports(1).label(agent, "tag")),
                 (0, _) => cluster.put(&an_app(app).instances(0).service_ports(&[10_000 + u16::from(number / 4 % 3)])),
                 (1, _) if cluster.state.apps.contains(&id(app)) => {
                     cluster.create(app, 1);
@@ -258,7 +317,8 @@ proptest! {
             table.update(&previous, &cluster.state);
             let sent = catalog.clone();
             catalog.update(&previous, &cluster.state);
-            prop_assert_eq!(listed(&catalog), listed(&Catalog::of(&cluster.state)));
+            let rebuilt = Catalog::of(&cluster.state);
+            prop_assert_eq!(content(&catalog), content(&rebuilt));
             copy.merge(catalog.changes_since(copy.is_known().then_some(&sent), fence(cluster.state.index)));
             prop_assert_eq!(passing(&copy), passing(&catalog));
             let ready = cluster.state.instances.values().filter(|row| row.is_ready());

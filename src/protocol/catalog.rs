@@ -63,9 +63,6 @@ pub struct EndpointGroup {
     pub ports: Vec<NamedPort>,
     /// Instances that receive requests.
     pub instances: Vec<InstanceEndpoint>,
-    /// Running instances that receive no requests. Not sent to agents.
-    #[serde(skip)]
-    pub others: Vec<InstanceEndpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,14 +77,14 @@ pub struct InstanceEndpoint {
     pub status: EndpointStatus,
 }
 
-/// Consul's states of a health check.
+/// Whether an instance receives requests, and if not, why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointStatus {
     /// Receives requests.
     #[default]
     Passing,
     /// Ready, but receives no requests because of an upgrade.
-    Warning,
+    NoTraffic,
     /// Not ready, unreachable or stopping.
     Critical,
 }
@@ -97,11 +94,12 @@ impl EndpointStatus {
         self == Self::Passing
     }
 
+    /// The state of the instance's check in Consul's API. Never `warning`, since load balancers such as Traefik send
+    /// requests to instances in that state.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Passing => "passing",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
+            Self::NoTraffic | Self::Critical => "critical",
         }
     }
 }

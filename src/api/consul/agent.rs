@@ -74,7 +74,24 @@ pub(super) async fn agent_self(State(context): State<Context>, query: Query) -> 
         "Version": CONSUL_VERSION,
     });
     let member = node.map(|node| member_json(&node, true));
-    let value = json!({ "Config": config, "DebugConfig": {}, "Coord": {}, "Member": member, "Stats": {}, "Meta": {} });
+    let leadership = context.leadership();
+    // All values are strings, as in Consul.
+    let consul = json!({
+        "acl": "disabled",
+        "bootstrap": "false",
+        "known_datacenters": "1",
+        "leader": leadership.is_leader.to_string(),
+        "leader_addr": leadership.leader.map(|leader| leader.cluster).unwrap_or_default(),
+        "server": "true",
+    });
+    let value = json!({
+        "Config": config,
+        "DebugConfig": {},
+        "Coord": {},
+        "Member": member,
+        "Stats": { "consul": consul },
+        "Meta": {},
+    });
     Ok(json_response(&query, &value))
 }
 
@@ -177,14 +194,10 @@ fn health_response(query: &Query, records: Vec<ServiceRecord>, to_body: fn(Vec<V
     let state = |record: &ServiceRecord| {
         if record.node.status().is_passing() { record.status } else { EndpointStatus::Critical }
     };
-    let has_status = |status: EndpointStatus| records.iter().any(|record| state(record) == status);
     let (code, status) = match () {
         () if records.is_empty() => (StatusCode::NOT_FOUND, EndpointStatus::Critical),
-        () if has_status(EndpointStatus::Critical) => {
-            (StatusCode::SERVICE_UNAVAILABLE, EndpointStatus::Critical)
-        }
-        () if has_status(EndpointStatus::Warning) => (StatusCode::TOO_MANY_REQUESTS, EndpointStatus::Warning),
-        () => (StatusCode::OK, EndpointStatus::Passing),
+        () if records.iter().all(ServiceRecord::is_passing) => (StatusCode::OK, EndpointStatus::Passing),
+        () => (StatusCode::SERVICE_UNAVAILABLE, EndpointStatus::Critical),
     };
     if query.get("format") == Some("text") {
         return (code, status.as_str()).into_response();

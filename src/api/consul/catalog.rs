@@ -138,7 +138,7 @@ async fn answer_with_node(
         let services = to_json(&records::services_on(&node.name, catalog, state));
         json!({ "Node": node.json(catalog.nodes_changed_at()), "Services": services })
     };
-    answer(&context, &query, Topic::Catalog, Catalog::changed_at, content).await
+    answer(&context, &query, Topic::Catalog, Catalog::services_or_nodes_changed_at, content).await
 }
 
 fn find_node(name_or_id: &str, catalog: &Catalog, state: &ClusterState) -> Option<NodeRecord> {
@@ -217,7 +217,7 @@ pub(super) async fn node_checks(
         let own = node.check_json(catalog.nodes_changed_at());
         std::iter::once(own).chain(services.iter().map(ServiceRecord::check_json)).collect()
     };
-    answer(&context, &query, Topic::Catalog, Catalog::changed_at, content).await
+    answer(&context, &query, Topic::Catalog, Catalog::services_or_nodes_changed_at, content).await
 }
 
 /// `GET /v1/health/state/STATE`: all checks in a state, or in `any`.
@@ -236,5 +236,5 @@ pub(super) async fn checks_in_state(
         let nodes = nodes.map(|node| node.check_json(catalog.nodes_changed_at()));
         nodes.chain(services.map(|record| record.check_json())).collect()
     };
-    answer(&context, &query, Topic::Catalog, Catalog::changed_at, content).await
+    answer(&context, &query, Topic::Catalog, Catalog::services_or_nodes_changed_at, content).await
 }

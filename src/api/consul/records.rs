@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use crate::domain::{AgentId, dns_label};
-use crate::endpoints::{Catalog, ServiceEndpoint};
-use crate::protocol::{AppEndpoints, DATACENTER, EndpointStatus, MasterAddress, Node};
+use crate::endpoints::{Catalog, CatalogApp, ServiceEndpoint};
+use crate::protocol::{DATACENTER, EndpointStatus, MasterAddress, Node};
 use crate::state::ClusterState;
 
 /// Name of the service whose instances are the masters.
@@ -214,7 +214,7 @@ impl ServiceRecord {
     pub(super) fn check_json(&self) -> Value {
         let output = match self.status {
             EndpointStatus::Passing => "",
-            EndpointStatus::Warning => "ready, but receives no requests during this upgrade",
+            EndpointStatus::NoTraffic => "ready, but receives no requests during this upgrade",
             EndpointStatus::Critical => "not ready for requests; see platformd explain",
         };
         json!({
@@ -292,7 +292,7 @@ pub(super) fn services_on(node: &str, catalog: &Catalog, state: &ClusterState) -
         agents.iter().flat_map(|agent| state.live_instances_on(agent)).map(|row| &row.app).collect();
     apps.sort();
     apps.dedup();
-    let endpoints = apps.into_iter().flat_map(|app| catalog.app(app)).flat_map(AppEndpoints::endpoints);
+    let endpoints = apps.into_iter().flat_map(|app| catalog.app(app)).flat_map(CatalogApp::endpoints);
     let own = endpoints.filter(|endpoint| agents.contains(&&endpoint.instance.agent));
     let masters = catalog.masters().iter().map(|master| ServiceRecord::of_master(master, catalog, state));
     let masters = masters.filter(|master| master.node.name.eq_ignore_ascii_case(node));

@@ -1,5 +1,7 @@
 //! DNS of masters and agents.
 
+mod discovery;
+
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
