@@ -15,7 +15,7 @@ use super::wire::job::{
     Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json, queue_json,
     run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
-use super::write_request::request_key;
+use super::write_request::{request_key, warn};
 use crate::domain::{AppId, JobId, RunId, Violation};
 use crate::env::blocking;
 use crate::service::{JobError, NewSchedules, ScheduleChange};
@@ -178,7 +178,9 @@ impl JobRequest {
     async fn create(&self) -> JobResponse {
         let job = decode_job(&self.json()?, self.context.now())?;
         let row = self.context.service.create_job(&job.id, job.content).await?;
-        Ok(self.changed(StatusCode::CREATED, &row))
+        let mut response = self.changed(StatusCode::CREATED, &row);
+        warn(&mut response, &job.warnings);
+        Ok(response)
     }
 
     async fn update(&self, id: &str, keeps_schedules: bool) -> JobResponse {
@@ -186,7 +188,9 @@ impl JobRequest {
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row = self.context.service.update_job(&id, job.content.definition, schedules).await?;
-        Ok(self.changed(StatusCode::OK, &row))
+        let mut response = self.changed(StatusCode::OK, &row);
+        warn(&mut response, &job.warnings);
+        Ok(response)
     }
 
     async fn delete(&self, id: &str) -> JobResponse {

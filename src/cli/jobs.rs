@@ -490,13 +490,12 @@ async fn deploy(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
         let name = str_at(&job, "id").to_owned();
         let path = format!("/v0/scheduled-jobs/{}", encode_segment(&name));
         let updated = send(master, Method::PUT, &path, Some(job.clone())).await?;
-        let what = if updated.status == StatusCode::NOT_FOUND {
-            send_request(master, Method::POST, "/v1/jobs", Some(job)).await?;
-            "created"
-        } else {
-            updated.into_result(master)?;
-            "updated"
+        let (what, response) = match updated.status {
+            StatusCode::NOT_FOUND => ("created", send(master, Method::POST, "/v1/jobs", Some(job)).await?),
+            _ => ("updated", updated),
         };
+        response.warnings.iter().try_for_each(|warning| print(&format!("Warning: {warning}\n")))?;
+        response.into_result(master)?;
         print(&format!("{name}: {what}\n"))?;
     }
     Ok(())

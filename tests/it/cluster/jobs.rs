@@ -1,5 +1,7 @@
 //! Jobs on the command line.
 
+mod warnings;
+
 use std::io::Read;
 use std::process::Stdio;
 

@@ -37,6 +37,8 @@ const ERROR_MESSAGES: [(&str, &str); 11] = [
 pub struct DecodedJob {
     pub id: JobId,
     pub content: JobContent,
+    /// About settings that have no effect.
+    pub warnings: Vec<String>,
 }
 
 /// # Errors
@@ -44,7 +46,7 @@ pub struct DecodedJob {
 pub fn decode_job(body: &Value, now: Timestamp) -> Result<DecodedJob, AppError> {
     let problems = Problems::default();
     let read = read_job(body, now, &problems);
-    problems.into_result(read).map(|(job, _)| job).map_err(not_valid)
+    problems.into_result(read).map(|(job, warnings)| DecodedJob { warnings, ..job }).map_err(not_valid)
 }
 
 /// `id` overrides the id in the body.
@@ -100,7 +102,7 @@ fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<Decoded
     document.insert("run".to_owned(), Value::Object(run));
     let document = Value::Object(document).to_string();
     let definition = Arc::new(JobDefinition { document, spec, restart, dependencies });
-    Some(DecodedJob { id: id?, content: JobContent { definition, schedules } })
+    Some(DecodedJob { id: id?, content: JobContent { definition, schedules }, warnings: Vec::new() })
 }
 
 fn read_id(fields: &mut Fields) -> Option<JobId> {

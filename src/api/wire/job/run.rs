@@ -105,10 +105,20 @@ fn spec(app: Value, fields: &Fields) -> Option<RunSpec> {
     for variable in decoded.env_keys.keys() {
         report(&format!("/env/{variable}/kv"), "is not supported in jobs; read the key in the command");
     }
+    // Metronome refuses such a job.
+    for name in decoded.secrets.keys().filter(|name| !is_secret_used(&decoded, name)) {
+        fields.problems().warn("unused secret", &format!("{}/secrets/{name}", fields.path()));
+    }
     let owner = JobId::parse("job").ok().map(|job| AppId::of_run(&job, &RunId::new("X")))?;
     let violations = validate::run_spec(&owner, &decoded);
     violations.iter().for_each(|violation| report(&violation.path, &violation.message));
     Some(decoded)
+}
+
+fn is_secret_used(spec: &RunSpec, name: &str) -> bool {
+    let volumes = spec.container.iter().flat_map(|container| &container.volumes);
+    let of_volumes = volumes.filter_map(|volume| volume.secret.as_ref());
+    spec.env_secrets.values().chain(of_volumes).any(|used| used == name)
 }
 
 /// Writes whole numbers without a fraction, because one client reads them as integers.
