@@ -1,16 +1,19 @@
 //! Starts deployments of apps whose variables or files refer to changed keys of the key/value store.
 
+mod key_users;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
+use self::key_users::KeyUsers;
 use super::{Controller, ControllerError, LeaderStore};
-use crate::domain::{AppId, AppVersion, DeploymentId, SpecVersion};
+use crate::domain::{AppId, DeploymentId};
 use crate::env::random_uuid;
 use crate::planner::{changed_keys, update_keys};
-use crate::state::{Command, KvEntry, Table};
+use crate::state::Command;
 
 /// Changes that follow each other within this time are deployed together.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -18,12 +21,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of deployments that one pass starts, since all apps may use the same key.
 const DEPLOYMENTS_PER_PASS_MAX: u64 = 10;
 
-type CheckedTables = (Table<String, KvEntry>, Table<(AppId, SpecVersion), AppVersion>);
-
 pub(super) struct ConfigKeys {
     store: LeaderStore,
-    /// The tables of the last pass in which no app was outdated.
-    checked: Option<CheckedTables>,
+    users: KeyUsers,
     /// For each outdated app, the log index of the latest key change and when it was noticed.
     outdated: BTreeMap<AppId, (u64, Instant)>,
     /// Index of the latest key change that an app cannot use, so that each change is logged once.
@@ -32,21 +32,16 @@ pub(super) struct ConfigKeys {
 
 impl ConfigKeys {
     pub(super) fn new(store: LeaderStore) -> Self {
-        Self { store, checked: None, outdated: BTreeMap::new(), unusable: BTreeMap::new() }
+        Self { store, users: KeyUsers::default(), outdated: BTreeMap::new(), unusable: BTreeMap::new() }
     }
 
     async fn update(&mut self) -> Result<Option<Instant>, ControllerError> {
         let (view, now) = self.store.snapshot();
-        let is_unchanged = self.checked.as_ref().is_some_and(|(entries, versions)| {
-            view.kv.entries.changes_since(entries).is_empty()
-                && view.versions.changes_since(versions).is_empty()
-        });
-        if is_unchanged {
-            return Ok(None);
-        }
         let noticed_at = Instant::now();
         let mut before = std::mem::take(&mut self.outdated);
-        for app in view.apps.values().map(|row| &row.id) {
+        let mut apps = self.users.update(&view);
+        apps.extend(before.keys().cloned());
+        for app in &apps {
             let changed = view.current(app).map_or_else(Vec::new, |current| changed_keys(&view, current));
             let logged = self.unusable.remove(app).unwrap_or_default();
             for (index, error) in changed.iter().filter_map(|(index, it)| Some((*index, it.as_ref().err()?)))
@@ -61,11 +56,6 @@ impl ConfigKeys {
                 self.outdated.insert(app.clone(), earlier.unwrap_or((index, noticed_at)));
             }
         }
-        if self.outdated.is_empty() {
-            self.checked = Some((view.kv.entries.clone(), view.versions.clone()));
-            return Ok(None);
-        }
-        self.checked = None;
         // Apps with a running deployment wait. The end of that deployment starts another pass.
         let is_idle = |app: &AppId| view.app_deployments(app).next().is_none();
         let idle = || self.outdated.iter().filter(|(app, _)| is_idle(app));
