@@ -2,11 +2,14 @@
 
 use std::process::ExitCode;
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("platformd runs only on Linux; build and run it in a Linux virtual machine or container");
+
 // Allocation speed matters: a leader allocates a few small objects for every message of every agent.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-#[cfg(not(feature = "sim"))]
+#[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
     // One shim runs per process task: start it before anything else uses memory.
@@ -19,6 +22,16 @@ fn main() -> ExitCode {
             _ => platformd::agent::shim::run_command(dir, task_command),
         });
     }
+    // For `ExecStopPost` of the agent's unit.
+    if arguments == ["move-cgroups"] {
+        let Err(error) = platformd::agent::driver::cgroup::move_out_of_unit() else {
+            return ExitCode::SUCCESS;
+        };
+        let text = format!(
+            "cannot move the cgroups of tasks out of the agent's unit: {error}; stop the tasks or reboot"
+        );
+        return platformd::cli::ExitError::new(platformd::cli::exit_code::FAILED, text).report();
+    }
     if arguments.first().is_some_and(|command| command == "proxy") {
         platformd::env::process::detach(c"platformd-proxy");
     }
@@ -28,7 +41,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[cfg(not(feature = "sim"))]
+#[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitError> {
     use platformd::daemon::{self, Stop};
     // Handle signals before settings are read, so that an early SIGTERM ends with code 0, too.
@@ -36,7 +49,7 @@ fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitErr
     daemon::run(platformd::cli::parse()?, &stop)
 }
 
-#[cfg(feature = "sim")]
+#[cfg(any(not(target_os = "linux"), feature = "sim"))]
 fn main() -> ExitCode {
     ExitCode::FAILURE // The simulator uses the library only; see tests/sim.
 }

@@ -3,16 +3,14 @@
 //! The lock is a key that a session holds. The command is stopped when the session can no longer be renewed, which is well
 //! before the masters give the lock to somebody else.
 
-use std::io::{self, IsTerminal as _};
-use std::process::{ExitStatus, Stdio};
+mod command;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::WaitStatus;
 use serde_json::{Value, json};
-use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kv::{consul_index, entries, failed, key_path, parse_key, request};
@@ -67,7 +65,7 @@ impl Wait {
 }
 
 enum Attempt {
-    Ran(Result<ExitStatus, ExitError>),
+    Ran(Result<WaitStatus, ExitError>),
     NotAcquired(ExitError),
 }
 
@@ -89,7 +87,7 @@ pub(super) async fn lock(master: &MasterClient, flags: &LockFlags) -> Result<(),
             }
         }
     };
-    match status.code() {
+    match status.exit_status() {
         Some(0) => Ok(()),
         Some(code) => Err(ExitError::new(u8::try_from(code).unwrap_or(exit_code::FAILED), "")),
         None => Err(failed("the command was ended by a signal")),
@@ -115,7 +113,7 @@ async fn attempt(master: &MasterClient, flags: &LockFlags, wait: &mut Wait) -> A
         }
     };
     let attempt = match acquired {
-        Ok(token) => Attempt::Ran(run(flags, &token, lost).await),
+        Ok(token) => Attempt::Ran(command::run(flags, &token, lost).await),
         Err(error) => Attempt::NotAcquired(error),
     };
     // Without an explicit release, the lock would be held until the session expires.
@@ -233,60 +231,4 @@ async fn acquire(
 
 fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-/// Runs the command until it ends or the lock is lost.
-async fn run(
-    flags: &LockFlags,
-    token: &str,
-    lost: impl Future<Output = String>,
-) -> Result<ExitStatus, ExitError> {
-    let Some((program, arguments)) = flags.command.split_first() else { return Err(failed("no command")) };
-    let mut command = Command::new(program);
-    // The command gets its own process group, so that its children also stop when the lock is lost.
-    command.args(arguments).env("PLATFORMD_FENCING_TOKEN", token).process_group(0);
-    if io::stdin().is_terminal() {
-        // The kernel would suspend a process of that group when it reads from the terminal.
-        command.stdin(Stdio::null());
-    }
-    let mut child = command.spawn().map_err(|error| {
-        let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
-        ExitError::new(code, format!("cannot run '{program}': {error}"))
-    })?;
-    let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-    let signals = async {
-        let handlers = [SignalKind::hangup(), SignalKind::terminate(), SignalKind::interrupt()].map(signal);
-        let [Ok(mut hangup), Ok(mut terminate), Ok(mut interrupt)] = handlers else {
-            return std::future::pending().await;
-        };
-        loop {
-            let received = tokio::select! {
-                _ = hangup.recv() => Signal::HUP,
-                _ = terminate.recv() => Signal::TERM,
-                _ = interrupt.recv() => Signal::INT,
-            };
-            signal_group(group, received);
-        }
-    };
-    tokio::select! {
-        ended = child.wait() => ended.map_err(|error| failed(format!("lost the command: {error}"))),
-        reason = lost => {
-            print_note(&format!("lock '{}' is lost, stopping the command: {reason}", flags.name));
-            stop(&mut child, group).await;
-            Err(failed(format!("lost lock '{}': {reason}; the command was stopped", flags.name)))
-        }
-        () = signals => Err(failed("cannot handle signals")),
-    }
-}
-
-fn signal_group(group: Option<Pid>, signal: Signal) {
-    if let Some(group) = group {
-        let _may_have_ended = kill_process_group(group, signal);
-    }
-}
-
-async fn stop(child: &mut Child, group: Option<Pid>) {
-    signal_group(group, Signal::TERM);
-    let _ended = timeout(STOP_TIMEOUT, child.wait()).await;
-    signal_group(group, Signal::KILL);
 }

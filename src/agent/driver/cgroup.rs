@@ -2,6 +2,8 @@
 //!
 //! Supports version 1, with one hierarchy per controller, and version 2. Without write access, tasks run without limits.
 
+mod v2;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,19 +12,20 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::v2::move_out_of_unit;
 use super::limits::Limits;
 use crate::agent::process_identity;
 use crate::domain::TaskId;
 
-/// Parent group of all tasks.
+/// Parent group of all tasks, at the top of a hierarchy.
 const TASKS_GROUP: &str = "platformd";
-/// Group of the agent itself. In version 2, a group with subgroups must not contain processes.
-const AGENT_GROUP: &str = "agent";
 /// The kernel releases a group shortly after its last process was killed. Retries for half a second in total.
 const REMOVE_ATTEMPTS_MAX: usize = 100;
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(5);
-/// In version 1, processes may fork while the members of their group are killed one by one.
-const KILL_ROUNDS_MAX: usize = 16;
+/// Processes may fork while the members of their group are killed or moved one by one.
+const ROUNDS_MAX: usize = 16;
+/// These files exist only if the kernel accounts for swap.
+const SWAP_FILES: [&str; 2] = ["memory.memsw.limit_in_bytes", "memory.swap.max"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroups {
@@ -38,9 +41,7 @@ enum Kind {
         pids: Option<PathBuf>,
     },
     /// One directory with all controllers.
-    V2 {
-        base: PathBuf,
-    },
+    V2(v2::Parent),
     None,
 }
 
@@ -57,8 +58,8 @@ impl Cgroups {
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let found = Self::find(&mounts, &own);
         let missing = match &found.kind {
-            Kind::V2 { .. } => Vec::new(),
-            Kind::None => vec!["cpu", "memory", "pids"],
+            Kind::V2(parent) => v2::CONTROLLERS.into_iter().filter(|name| !parent.has(name)).collect(),
+            Kind::None => v2::CONTROLLERS.to_vec(),
             Kind::V1 { cpu, memory, pids } => [("cpu", cpu), ("memory", memory), ("pids", pids)]
                 .into_iter()
                 .filter_map(|(name, dir)| dir.is_none().then_some(name))
@@ -67,7 +68,8 @@ impl Cgroups {
         if !missing.is_empty() {
             tracing::warn!(
                 limits = missing.join(","),
-                "plain processes run without some limits: no writable cgroup; run the agent as root or with Delegate=yes"
+                "plain processes run without some limits: no writable cgroup has these controllers; run the agent as root, \
+                 in a unit with Delegate=yes and DelegateSubgroup=agent, or under 'systemd-run --user --scope -p Delegate=yes'"
             );
         }
         found
@@ -80,7 +82,7 @@ impl Cgroups {
     pub fn limits_memory(&self) -> bool {
         match &self.kind {
             Kind::V1 { memory, .. } => memory.is_some(),
-            Kind::V2 { .. } => true,
+            Kind::V2(parent) => parent.has("memory"),
             Kind::None => false,
         }
     }
@@ -92,10 +94,8 @@ impl Cgroups {
         if cpu.is_some() || memory.is_some() || pids.is_some() {
             return Self { kind: Kind::V1 { cpu, memory, pids } };
         }
-        match v2_mount(mounts).and_then(|mount| delegated_v2(&mount, own)) {
-            Some(base) => Self { kind: Kind::V2 { base } },
-            None => Self::none(),
-        }
+        let parent = v2_mount(mounts).and_then(|mount| v2::Parent::find(&mount, own));
+        Self { kind: parent.map_or(Kind::None, Kind::V2) }
     }
 
     /// Creates the groups of a task unless they exist, and sets its limits.
@@ -114,20 +114,26 @@ impl Cgroups {
                     cgroups.add(root, task, &files)?;
                 }
                 if let Some(root) = memory {
-                    cgroups.add(root, task, &[("memory.limit_in_bytes", limits.memory_bytes)])?;
+                    let files = [
+                        ("memory.limit_in_bytes", limits.memory_bytes),
+                        ("memory.memsw.limit_in_bytes", limits.memory_bytes),
+                    ];
+                    cgroups.add(root, task, &files)?;
                 }
                 if let Some(root) = pids {
                     cgroups.add(root, task, &[("pids.max", Some(limits.pids))])?;
                 }
             }
-            Kind::V2 { base } => {
-                let files = [
+            Kind::V2(parent) => {
+                let mut files = vec![
                     ("cpu.weight", Some(shares_to_weight(limits.cpu_shares))),
                     ("cpu.max", quota),
                     ("memory.max", limits.memory_bytes),
+                    ("memory.swap.max", limits.memory_bytes.map(|_| 0)),
                     ("pids.max", Some(limits.pids)),
                 ];
-                cgroups.add(base, task, &files)?;
+                files.retain(|(file, _)| file.split_once('.').is_some_and(|(name, _)| parent.has(name)));
+                cgroups.add(parent.dir(), task, &files)?;
             }
         }
         Ok(cgroups)
@@ -139,35 +145,34 @@ impl TaskCgroups {
         let dir = root.join(task.as_str());
         create_dir(&dir)?;
         for (name, value) in files {
-            if let Some(value) = value {
-                fs::write(dir.join(name), value.to_string())?;
+            if let Some(value) = value
+                && let Err(error) = fs::write(dir.join(name), value.to_string())
+                && !SWAP_FILES.contains(name)
+            {
+                return Err(error);
             }
         }
         self.dirs.push(dir);
         Ok(())
     }
 
-    /// Opens the `cgroup.procs` files. A process joins the groups by writing `0` to them.
-    pub(crate) fn open_procs_files(&self) -> io::Result<Vec<fs::File>> {
-        let open = |dir: &PathBuf| fs::OpenOptions::new().write(true).open(dir.join("cgroup.procs"));
-        self.dirs.iter().map(open).collect()
+    /// Where the groups are, which differs from the stored paths after [`move_out_of_unit`].
+    fn dirs(&self) -> impl Iterator<Item = PathBuf> {
+        self.dirs.iter().map(|dir| v2::moved_group(dir).unwrap_or_else(|| dir.clone()))
     }
 
-    /// Moves a process into the groups.
-    pub(crate) fn add_process(&self, pid: u32) {
-        for dir in &self.dirs {
-            if let Err(error) = fs::write(dir.join("cgroup.procs"), pid.to_string()) {
-                tracing::debug!(%error, dir = %dir.display(), pid, "failed to move process into cgroup");
-            }
-        }
+    /// Opens the `cgroup.procs` files. A process joins the groups by writing `0` to them.
+    pub(crate) fn open_procs_files(&self) -> io::Result<Vec<fs::File>> {
+        let open = |dir: PathBuf| fs::OpenOptions::new().write(true).open(dir.join("cgroup.procs"));
+        self.dirs().map(open).collect()
     }
 
     pub(crate) fn kill_all(&self) {
-        for dir in &self.dirs {
+        for dir in self.dirs() {
             if fs::write(dir.join("cgroup.kill"), "1").is_ok() {
                 continue;
             }
-            for _ in 0..KILL_ROUNDS_MAX {
+            for _ in 0..ROUNDS_MAX {
                 let members = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
                 if members.trim().is_empty() {
                     break;
@@ -177,18 +182,23 @@ impl TaskCgroups {
         }
     }
 
-    /// Number of processes that the kernel killed because of the memory limit.
+    /// Number of processes that the kernel killed for lack of memory.
     pub(crate) fn oom_kills(&self) -> u64 {
-        let files =
-            self.dirs.iter().flat_map(|dir| [dir.join("memory.oom_control"), dir.join("memory.events")]);
-        files.filter_map(|file| oom_kills_in(&fs::read_to_string(file).ok()?)).sum()
+        let files = self.dirs().flat_map(|dir| [dir.join("memory.oom_control"), dir.join("memory.events")]);
+        files.filter_map(|file| counter_in(&fs::read_to_string(file).ok()?, "oom_kill")).sum()
+    }
+
+    /// Always true in version 1, which does not count that.
+    pub(crate) fn may_have_reached_memory_limit(&self) -> bool {
+        let mut events = self.dirs().filter_map(|dir| fs::read_to_string(dir.join("memory.events")).ok());
+        events.all(|text| counter_in(&text, "oom") != Some(0))
     }
 
     /// The groups must be empty.
     pub(crate) fn remove(&self) {
-        for dir in &self.dirs {
+        for dir in self.dirs() {
             for _ in 0..REMOVE_ATTEMPTS_MAX {
-                match fs::remove_dir(dir) {
+                match fs::remove_dir(&dir) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         thread::sleep(REMOVE_RETRY_DELAY);
                     }
@@ -199,14 +209,14 @@ impl TaskCgroups {
     }
 }
 
-/// Both versions write a line like `oom_kill 3`.
-fn oom_kills_in(text: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
+/// The value in a line such as `oom_kill 3`.
+pub(super) fn counter_in(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-/// Converts shares (2 to 262144) to a weight (1 to 10000) as OCI runtimes do.
+/// Converts 1024 shares to the default weight of 100, and keeps the ratios between tasks from 0.01 to 100 CPUs.
 fn shares_to_weight(shares: u64) -> u64 {
-    (1 + (shares.saturating_sub(2).saturating_mul(9999)) / 262_142).clamp(1, 10_000)
+    (shares.saturating_mul(100).saturating_add(512) / 1024).clamp(1, 10_000)
 }
 
 /// The parent group in the hierarchy of a version 1 controller, if it is writable.
@@ -227,29 +237,6 @@ pub(super) fn v2_mount(mounts: &str) -> Option<PathBuf> {
         let [_, point, "cgroup2", ..] = fields.as_slice() else { return None };
         Some(PathBuf::from(point))
     })
-}
-
-/// Creates a parent group for tasks below the agent's group, and enables the controllers for it.
-///
-/// Moves the agent into a subgroup first, unless it is already there after a restart.
-fn delegated_v2(mount: &Path, own: &str) -> Option<PathBuf> {
-    let path = own.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let path = path.trim_end_matches('/');
-    let group = match path.strip_suffix(AGENT_GROUP) {
-        Some(above) if above.is_empty() || above.ends_with('/') => mount.join(above),
-        _ => mount.join(path),
-    };
-    if !path.is_empty() {
-        let leaf = group.join(AGENT_GROUP);
-        create_dir(&leaf).ok()?;
-        fs::write(leaf.join("cgroup.procs"), std::process::id().to_string()).ok()?;
-    }
-    let base = group.join(TASKS_GROUP);
-    create_dir(&base).ok()?;
-    for dir in [&group, &base] {
-        fs::write(dir.join("cgroup.subtree_control"), "+cpu +memory +pids").ok()?;
-    }
-    Some(base)
 }
 
 fn create_dir(dir: &Path) -> io::Result<()> {
@@ -297,18 +284,26 @@ mod tests {
     }
 
     #[test]
-    fn delegates_controllers_to_own_cgroup_on_v2() {
+    fn limits_memory_and_swap_on_v2() {
         let root = tempfile::tempdir().unwrap();
         let mounts = format!("cgroup2 {} cgroup2 rw 0 0\n", root.path().display());
-        let unit = root.path().join("system.slice/platformd.service");
-        fs::create_dir_all(&unit).unwrap();
         let cgroups = Cgroups::find(&mounts, "0::/system.slice/platformd.service\n");
         let created = cgroups.create(&TaskId::new("t"), &limits()).unwrap();
-        assert_eq!(created.dirs, [unit.join("platformd/t")]);
-        assert_eq!(read(unit.join("platformd/t/memory.max")), (64u64 << 20).to_string());
-        assert_eq!(read(unit.join("agent/cgroup.procs")), std::process::id().to_string());
-        let again = Cgroups::find(&mounts, "0::/system.slice/platformd.service/agent\n");
-        assert_eq!(again, cgroups, "finds the same group after a restart");
+        let dir = root.path().join("platformd/t");
+        assert_eq!(read(dir.join("memory.max")), (64u64 << 20).to_string());
+        assert_eq!(read(dir.join("memory.swap.max")), "0");
+        assert_eq!(created.dirs, [dir]);
+    }
+
+    #[test]
+    fn tells_memory_limit_from_lack_of_memory_on_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let cgroups = TaskCgroups { dirs: vec![dir.path().to_owned()] };
+        assert!(cgroups.may_have_reached_memory_limit(), "version 1");
+        for (events, expected) in [("oom 0\noom_kill 1\n", false), ("oom 2\noom_kill 1\n", true)] {
+            fs::write(dir.path().join("memory.events"), events).unwrap();
+            assert_eq!((cgroups.oom_kills(), cgroups.may_have_reached_memory_limit()), (1, expected));
+        }
     }
 
     #[test]
@@ -318,12 +313,12 @@ mod tests {
 
     #[test]
     fn converts_cpu_shares_to_weights() {
-        assert_eq!([2, 1024, 262_144].map(shares_to_weight), [1, 39, 10_000]);
+        assert_eq!([2, 102, 1024, 2048, 262_144].map(shares_to_weight), [1, 10, 100, 200, 10_000]);
     }
 
     #[test]
     fn reads_oom_kills_from_cgroup_v1_and_v2() {
-        assert_eq!(oom_kills_in("oom_kill_disable 0\nunder_oom 0\noom_kill 2\n"), Some(2));
-        assert_eq!(oom_kills_in("low 0\noom 5\noom_kill 3\noom_group_kill 0\n"), Some(3));
+        assert_eq!(counter_in("oom_kill_disable 0\nunder_oom 0\noom_kill 2\n", "oom_kill"), Some(2));
+        assert_eq!(counter_in("low 0\noom 5\noom_kill 3\noom_group_kill 0\n", "oom_kill"), Some(3));
     }
 }

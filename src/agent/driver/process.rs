@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -26,6 +26,7 @@ use super::{
     DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage, process_command,
     process_output, process_usage,
 };
+use crate::agent::process_identity;
 use crate::agent::shim::output::OUTPUT_BYTES_MAX;
 use crate::agent::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::agent::shim::running::{AGENT_VARIABLE, find_shims};
@@ -176,7 +177,7 @@ impl ProcessDriver {
             return Ok(exit.ended);
         }
         let run = self.find_run(task, &dir).await.ok_or(DriverError::Missing)?;
-        wait_for_shim(&run).await?;
+        run.shim.wait().await;
         if let Some(exit) = records::read::<ExitRecord>(&dir, records::EXIT) {
             return Ok(exit.ended);
         }
@@ -191,14 +192,21 @@ impl ProcessDriver {
         let Some(run) = self.find_run(task, &dir).await else { return Ok(()) };
         let deadline = Instant::now() + grace;
         match self.kill_deadlines.set(task, deadline) {
-            StopRequest::First => signal_group(&run, Signal::TERM),
+            StopRequest::First => {
+                // Without this file, the shim kills all processes when the first one ends.
+                if let Err(error) = std::fs::File::create(dir.join(records::STOPPING)) {
+                    tracing::warn!(%task, %error, "failed to record the stop; only the task's first process gets the grace period");
+                }
+                signal_group(&run, Signal::TERM);
+            }
             StopRequest::Earlier => {}
             StopRequest::Redundant => return Ok(()),
         }
         let task = task.clone();
         env::spawn(async move {
-            if !matches!(timeout_at(deadline, wait_for_shim(&run)).await, Ok(Ok(()))) {
+            if timeout_at(deadline, run.shim.wait()).await.is_err() {
                 tracing::info!(%task, ?grace, "killing task that did not end after TERM");
+                let _may_be_missing = std::fs::remove_file(dir.join(records::STOPPING));
                 signal_group(&run, Signal::KILL);
                 if let Some(launch) = records::read::<LaunchRecord>(&dir, records::LAUNCH) {
                     launch.cgroups.kill_all();
@@ -208,33 +216,14 @@ impl ProcessDriver {
         Ok(())
     }
 
-    async fn check(&self, task: &TaskId, shell_command: &str, limit: Duration) -> Result<i32, DriverError> {
+    /// The directory of a task whose first process runs.
+    fn running_task_dir(&self, task: &TaskId) -> Result<PathBuf, DriverError> {
         let dir = self.task_dir(task)?;
-        let launch: LaunchRecord = records::read(&dir, records::LAUNCH).ok_or(DriverError::Missing)?;
         let run: RunRecord = records::read(&dir, records::RUN).ok_or(DriverError::Missing)?;
-        if !run.task.exists() {
+        if !run.task.exists() || dir.join(records::EXIT).exists() {
             return Err(DriverError::Missing);
         }
-        let mut command = Command::new("/bin/sh");
-        command.args(["-c", shell_command]).env_clear().envs(&launch.env).current_dir(dir.join(SANDBOX));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        run_as_task_user(&mut command, &launch, &dir)?;
-        let mut child =
-            command.spawn().map_err(|error| DriverError::Failed(format!("cannot run /bin/sh: {error}")))?;
-        let group = child
-            .id()
-            .inspect(|pid| launch.cgroups.add_process(*pid))
-            .and_then(|pid| Pid::from_raw(pid.cast_signed()));
-        let ended = timeout(limit, child.wait()).await;
-        if let Some(group) = group {
-            // Kills the check, or the processes that it left running.
-            let _already_gone = kill_process_group(group, Signal::KILL);
-        }
-        match ended {
-            Ok(Ok(status)) => Ok(exit_code(status)),
-            Ok(Err(error)) => Err(DriverError::Failed(format!("cannot wait for the health check: {error}"))),
-            Err(_) => Err(DriverError::Failed(format!("health check timed out after {limit:?}"))),
-        }
+        Ok(dir)
     }
 
     async fn remove_task(&self, task: &TaskId) -> Result<(), DriverError> {
@@ -243,7 +232,7 @@ impl ProcessDriver {
             return Ok(()); // The directory belongs to a container.
         }
         let run: Option<RunRecord> = records::read(&dir, records::RUN);
-        if run.is_some_and(|run| run.task.exists() && !dir.join(records::EXIT).exists()) {
+        if run.is_some_and(|run| run.task.exists() || is_locked(&dir)) && !dir.join(records::EXIT).exists() {
             return Err(DriverError::Failed(format!("cannot remove task {task}: it still runs")));
         }
         self.kill_deadlines.remove(task);
@@ -282,13 +271,20 @@ impl TaskDriver for ProcessDriver {
     fn reload<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        _launch: &'a TaskLaunch,
+        launch: &'a TaskLaunch,
     ) -> BoxFuture<'a, Result<(), DriverError>> {
         async move {
             let run: RunRecord =
                 records::read(&self.task_dir(&handle.task)?, records::RUN).ok_or(DriverError::Missing)?;
-            let pid = run.task.as_pid().filter(|_| run.task.exists()).ok_or(DriverError::Missing)?;
-            kill_process(pid, Signal::HUP)
+            if !run.task.exists() {
+                return Err(DriverError::Missing);
+            }
+            // The shell of `cmd` does not pass the signal on, but ends.
+            let (first, has_shell) = (run.task.pid, matches!(launch.process, Process::Shell(_)));
+            let find = move || has_shell.then(|| process_identity::nearest_handlers(first, Signal::HUP));
+            let handlers = env::blocking(find).await.filter(|handlers| !handlers.is_empty());
+            let mut pids = handlers.unwrap_or_else(|| vec![first]).into_iter().filter_map(Pid::from_raw);
+            pids.try_for_each(|pid| kill_process(pid, Signal::HUP))
                 .map_err(|error| DriverError::Failed(format!("cannot signal: {error}")))
         }
         .boxed()
@@ -300,7 +296,11 @@ impl TaskDriver for ProcessDriver {
         command: &'a str,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<i32, DriverError>> {
-        self.check(&handle.task, command, timeout).boxed()
+        async move {
+            let dir = self.running_task_dir(&handle.task)?;
+            process_command::check(&dir, command, timeout).await
+        }
+        .boxed()
     }
 
     fn output<'a>(
@@ -330,11 +330,7 @@ impl TaskDriver for ProcessDriver {
         request: &'a ExecRequest,
     ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
         async move {
-            let dir = self.task_dir(&handle.task)?;
-            let run: RunRecord = records::read(&dir, records::RUN).ok_or(DriverError::Missing)?;
-            if !run.task.exists() || dir.join(records::EXIT).exists() {
-                return Err(DriverError::Missing);
-            }
+            let dir = self.running_task_dir(&handle.task)?;
             process_command::start(&self.settings.shim, &dir, request)
         }
         .boxed()
@@ -409,19 +405,9 @@ fn is_locked(dir: &Path) -> bool {
     rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockShared).is_err()
 }
 
-async fn wait_for_shim(run: &RunRecord) -> Result<(), DriverError> {
-    run.shim
-        .wait()
-        .await
-        .map_err(|error| DriverError::Failed(format!("cannot wait for the task's shim: {error}")))
-}
-
 fn signal_group(run: &RunRecord, signal: Signal) {
-    if !run.task.exists() {
-        return;
-    }
-    if let Some(group) = run.task.as_pid() {
-        let _gone = kill_process_group(group, signal);
+    if run.task.exists() {
+        process_identity::signal_group(run.task.pid, signal);
     }
 }
 
@@ -432,7 +418,7 @@ fn finalize_lost_task(dir: &Path, run: &RunRecord) -> Result<Ended, DriverError>
         launch.cgroups.kill_all();
         launch.cgroups.remove();
     }
-    let was_rebooted = run.shim.boot != crate::agent::process_identity::boot_id();
+    let was_rebooted = run.shim.boot != process_identity::boot_id();
     let message = if was_rebooted {
         "The host was rebooted while the task ran"
     } else {
@@ -442,25 +428,6 @@ fn finalize_lost_task(dir: &Path, run: &RunRecord) -> Result<Ended, DriverError>
     // If this fails, the next call returns the same result.
     let _optional = records::write(dir, records::EXIT, &ExitRecord { started: true, ended: ended.clone() });
     Ok(ended)
-}
-
-/// The task's user is the owner of the sandbox.
-fn run_as_task_user(command: &mut Command, launch: &LaunchRecord, dir: &Path) -> Result<(), DriverError> {
-    use std::os::unix::fs::MetadataExt;
-    if launch.user.is_none() {
-        return Ok(());
-    }
-    let owner = std::fs::metadata(dir.join(SANDBOX)).map_err(|_| DriverError::Missing)?;
-    if owner.uid() != rustix::process::getuid().as_raw() {
-        command.uid(owner.uid()).gid(owner.gid());
-    }
-    Ok(())
-}
-
-pub(super) fn exit_code(status: std::process::ExitStatus) -> i32 {
-    use std::os::unix::process::ExitStatusExt;
-    // Like a shell, report death by a signal as 128 plus the signal's number.
-    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
 fn list(tasks: &Path, agent: &AgentId) -> Result<Vec<TaskHandle>, DriverError> {

@@ -1,13 +1,15 @@
-//! Runs a command in the sandbox of a process task.
+//! Runs a command or a check in the sandbox of a process task.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use rustix::fs::{Mode, OFlags};
+use rustix::process::Signal;
 use rustix::pty::OpenptFlags;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::AsyncRead;
@@ -17,9 +19,12 @@ use tokio::sync::Mutex;
 use tokio_util::codec::{BytesCodec, FramedRead};
 
 use super::command::{CommandOutput, RunningCommand};
-use super::process::exit_code;
+use super::task_dir::SANDBOX;
 use super::{DriverError, command};
 use crate::agent::process_identity::{self, ProcessIdentity};
+use crate::agent::shim::records::{self, LaunchRecord};
+use crate::agent::shim::switch_user;
+use crate::agent::shim::user::User;
 use crate::env;
 use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
@@ -32,6 +37,78 @@ pub(super) fn start(shim: &Path, dir: &Path, request: &ExecRequest) -> Result<Ru
         Some(size) => start_in_terminal(command, request.has_input, size).map_err(failed),
         None => start_with_pipes(command, request.has_input).map_err(failed),
     }
+}
+
+/// Runs the shell command of a check with the sandbox, environment, user and cgroups of the task in `dir`, and returns its
+/// exit code. Unlike [`start`], needs neither this binary on disk nor a directory service, which must not fail a check.
+#[expect(unsafe_code, reason = "required to run code between fork and exec")]
+pub(super) async fn check(dir: &Path, line: &str, limit: Duration) -> Result<i32, DriverError> {
+    let failed = |error: io::Error| DriverError::Failed(format!("cannot run the health check: {error}"));
+    let launch: LaunchRecord = records::read(dir, records::LAUNCH).ok_or(DriverError::Missing)?;
+    let sandbox = dir.join(SANDBOX);
+    let user = launch
+        .user
+        .as_ref()
+        .map(|_| User::owner_of(&sandbox))
+        .transpose()
+        .map_err(|_| DriverError::Missing)?;
+    let procs_files = launch.cgroups.open_procs_files().unwrap_or_default();
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", line]).env_clear().envs(&launch.env).current_dir(sandbox);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    // SAFETY: the closure only makes system calls.
+    unsafe {
+        command.pre_exec(move || {
+            rustix::process::setsid()?;
+            for procs_file in &procs_files {
+                let _best_effort = rustix::io::write(procs_file, b"0");
+            }
+            user.as_ref().map_or(Ok(()), switch_user)
+        });
+    }
+    let mut child = command.spawn().map_err(failed)?;
+    let mut check = RunningCheck { process: identify(&child).map_err(failed)?, has_ended: false };
+    let ended = tokio::time::timeout(limit, child.wait()).await;
+    let status = ended.map_err(|_| DriverError::Failed(format!("health check timed out after {limit:?}")))?;
+    check.has_ended = status.is_ok();
+    status.map(exit_code).map_err(failed)
+}
+
+/// Kills the processes of a check when it has ended, has timed out or is cancelled.
+struct RunningCheck {
+    process: ProcessIdentity,
+    has_ended: bool,
+}
+
+impl Drop for RunningCheck {
+    fn drop(&mut self) {
+        if self.has_ended {
+            // A search for the session reads all of `/proc`, which is too slow for every check.
+            process_identity::signal_group(self.process.pid, Signal::KILL);
+        } else {
+            kill_command(&self.process);
+        }
+    }
+}
+
+fn identify(child: &Child) -> io::Result<ProcessIdentity> {
+    let process = child.id().and_then(|pid| ProcessIdentity::find(pid.cast_signed()));
+    process.ok_or_else(|| io::Error::other("cannot find its process in /proc"))
+}
+
+fn kill_command(process: &ProcessIdentity) {
+    if process.exists() {
+        // The shim may not have created the session yet.
+        process_identity::kill(process.pid);
+        process_identity::signal_group(process.pid, Signal::KILL);
+    }
+    process.kill_session();
+}
+
+fn exit_code(status: ExitStatus) -> i32 {
+    use std::os::unix::process::ExitStatusExt;
+    // Like a shell, report death by a signal as 128 plus the signal's number.
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
 }
 
 fn start_with_pipes(mut command: Command, has_input: bool) -> io::Result<RunningCommand> {
@@ -89,14 +166,12 @@ struct Control {
 
 impl Control {
     fn new(child: Child, terminal: Option<OwnedFd>) -> io::Result<Self> {
-        let process = child.id().and_then(|pid| ProcessIdentity::find(pid.cast_signed()));
-        let process = process.ok_or_else(|| io::Error::other("cannot find its process in /proc"))?;
+        let process = identify(&child)?;
         // Processes that the command leaves behind would keep its output open.
         let ended = process.clone();
         env::spawn(async move {
-            if ended.wait().await.is_ok() {
-                ended.kill_session();
-            }
+            ended.wait().await;
+            ended.kill_session();
         });
         Ok(Self { child: Mutex::new(child), process, terminal })
     }
@@ -121,11 +196,7 @@ impl command::CommandControl for Control {
     }
 
     fn kill(&self) -> BoxFuture<'_, ()> {
-        // The shim may not have created the session yet.
-        if self.process.exists() {
-            process_identity::kill(self.process.pid);
-        }
-        self.process.kill_session();
+        kill_command(&self.process);
         std::future::ready(()).boxed()
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Usage;
-use super::cgroup::v2_mount;
+use super::cgroup::{counter_in, v2_mount};
 use crate::agent::process_identity;
 use crate::domain::TaskId;
 
@@ -24,14 +24,9 @@ pub(super) fn of_task(task: &TaskId, pid: i32) -> Option<Usage> {
 fn of_cgroup(dir: &Path) -> Option<Usage> {
     let read = |file: &str| fs::read_to_string(dir.join(file)).ok();
     let memory: u64 = read("memory.current")?.trim().parse().ok()?;
-    let cache = value_in(&read("memory.stat")?, "inactive_file")?;
-    let cpu_time = Duration::from_micros(value_in(&read("cpu.stat")?, "usage_usec")?);
+    let cache = counter_in(&read("memory.stat")?, "inactive_file")?;
+    let cpu_time = Duration::from_micros(counter_in(&read("cpu.stat")?, "usage_usec")?);
     Some(Usage { cpu_time, memory_bytes: memory.saturating_sub(cache) })
-}
-
-/// The value in a line such as `usage_usec 42`.
-fn value_in(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 #[cfg(test)]

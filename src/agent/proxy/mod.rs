@@ -123,7 +123,7 @@ pub async fn stop_proxy(dir: &Path) {
     if let Some(pid) = process.as_pid() {
         let _may_have_ended = kill_process(pid, Signal::TERM);
     }
-    if !matches!(timeout(STOP_TIMEOUT, process.wait()).await, Ok(Ok(()))) {
+    if timeout(STOP_TIMEOUT, process.wait()).await.is_err() {
         process_identity::kill(process.pid);
     }
 }

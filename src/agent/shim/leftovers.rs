@@ -1,16 +1,45 @@
-//! Kills the remaining processes of an ended task.
+//! Ends the processes that remain after the first process of a command.
+//!
+//! The process that waits for the command is a subreaper, so they become its children when their parents end.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{WaitOptions, wait};
+use rustix::process::{Signal, WaitOptions, wait};
 
+use super::records;
 use crate::agent::driver::cgroup::TaskCgroups;
 use crate::agent::process_identity::{self, ProcessIdentity};
+pub(crate) use crate::agent::process_identity::{child_groups, signal_group};
 
 /// Limits the wait to about 5 s. A process that is blocked on a device does not end before the device answers.
 const POLLS_MAX: usize = 2500;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// While the agent stops the task in `dir`, waits until all its processes have ended or the grace period is over.
+///
+/// The shell of `cmd` ends at once on TERM, long before the program that it runs. The agent has sent TERM to the task's
+/// process group. Other groups get it here, once no parent is left that would stop them in its own way.
+pub(crate) fn wait_during_grace_period(dir: &Path, task: &ProcessIdentity) {
+    let mut terminated = BTreeSet::from([task.pid]);
+    let mut may_have_new_children = true;
+    while dir.join(records::STOPPING).exists() {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => may_have_new_children = true,
+            Ok(None) if std::mem::take(&mut may_have_new_children) => {
+                let groups = child_groups(std::process::id().cast_signed());
+                for group in groups.into_iter().filter(|group| terminated.insert(*group)) {
+                    signal_group(group, Signal::TERM);
+                }
+            }
+            Ok(None) => thread::sleep(GRACE_POLL_INTERVAL),
+            Err(_) => return,
+        }
+    }
+}
 
 /// Kills and reaps the task's session, its cgroups, and orphans that became children of this process.
 pub(crate) fn kill_leftovers(task: &ProcessIdentity, cgroups: &TaskCgroups) {

@@ -6,6 +6,7 @@
 
 mod command;
 pub(crate) mod leftovers;
+mod oom;
 pub mod output;
 mod read_only;
 pub(crate) mod records;
@@ -26,6 +27,7 @@ use rustix::process::{Resource, Rlimit, WaitOptions, WaitStatus, getrlimit, setr
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::command::run_command;
+use self::oom::{OomKills, OomWatch};
 use self::records::{ExitRecord, LaunchRecord, RunRecord};
 use self::user::User;
 use crate::agent::driver::Ended;
@@ -35,7 +37,7 @@ use crate::domain;
 use crate::domain::Timestamp;
 use crate::env::{self, Clock, SystemClock};
 
-const COPIER_STACK_BYTES: usize = 128 << 10;
+const THREAD_STACK_BYTES: usize = 128 << 10;
 /// Longest wait for the rest of the output after all processes of the task were killed.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the part of stderr that is searched for its last line.
@@ -146,7 +148,7 @@ fn limit_open_files(max: Option<u64>) -> io::Result<()> {
 }
 
 /// Changes the groups first, since the new user may not have the permission.
-fn switch_user(user: &User) -> io::Result<()> {
+pub(crate) fn switch_user(user: &User) -> io::Result<()> {
     if rustix::process::getuid() == user.uid && rustix::process::getgid() == user.gid {
         return Ok(());
     }
@@ -174,7 +176,6 @@ fn start_error(program: &str, user: Option<&str>, error: &io::Error) -> String {
 /// Waits for the end of a running task.
 fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), String> {
     let pid = child.id().cast_signed();
-    let oom_kills_before = launch.cgroups.oom_kills();
     // Found even if the task has already ended: it is not reaped yet.
     let task = ProcessIdentity::find(pid).ok_or("cannot find the task's process in /proc")?;
     let shim = ProcessIdentity::find(std::process::id().cast_signed()).ok_or("/proc is not mounted")?;
@@ -185,14 +186,16 @@ fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), 
         return Err(format!("cannot write to {}: {error}", dir.display()));
     }
     notify_agent();
+    let oom_watch = OomWatch::start(&launch.cgroups);
     let status = wait_for_exit(pid);
+    let oom_kills = oom_watch.kills();
+    leftovers::wait_during_grace_period(dir, &task);
     let at = now();
-    let out_of_memory = launch.cgroups.oom_kills() > oom_kills_before;
     leftovers::kill_leftovers(&task, &launch.cgroups);
     if let Some(ended) = output_ended {
         let _timed_out = ended.recv_timeout(OUTPUT_TIMEOUT);
     }
-    finish(dir, launch, true, ended(dir, status, out_of_memory, at))
+    finish(dir, launch, true, ended(dir, status, oom_kills, at))
 }
 
 /// Copies output in a thread. The receiver gets a message when both pipes are closed.
@@ -204,7 +207,7 @@ fn copy_output(dir: &Path, child: &mut Child, bytes_max: u64) -> Option<mpsc::Re
         output::copy(&dir, stdout, stderr, bytes_max);
         let _ = done.send(());
     };
-    thread::Builder::new().name("output".to_owned()).stack_size(COPIER_STACK_BYTES).spawn(copier).ok()?;
+    thread::Builder::new().name("output".to_owned()).stack_size(THREAD_STACK_BYTES).spawn(copier).ok()?;
     Some(ended)
 }
 
@@ -226,18 +229,24 @@ fn wait_for_exit(task: i32) -> Option<WaitStatus> {
     }
 }
 
-fn ended(dir: &Path, status: Option<WaitStatus>, oom_kill_seen: bool, at: Timestamp) -> Ended {
+fn ended(dir: &Path, status: Option<WaitStatus>, oom_kills: OomKills, at: Timestamp) -> Ended {
     let code = status.and_then(WaitStatus::exit_status);
     let signal = status.and_then(WaitStatus::terminating_signal);
     // A shell exits with 128 + 9 if its child was killed.
-    let out_of_memory = oom_kill_seen && (signal == Some(9) || code == Some(137));
-    let message = match (code, signal) {
+    let is_oom_killed = oom_kills.is_recent && (signal == Some(9) || code == Some(137));
+    let out_of_memory = is_oom_killed && oom_kills.has_reached_limit;
+    let mut message = match (code, signal) {
         _ if out_of_memory => "Killed by the kernel: used more memory than the app's 'mem' allows".to_owned(),
+        _ if is_oom_killed => "Killed by the kernel: the host ran out of memory".to_owned(),
         (Some(0), _) => "Command exited with status 0".to_owned(),
         (Some(code), _) => format!("Command exited with status {code}{}", last_line(dir)),
         (None, Some(signal)) => format!("Command terminated with signal {signal}{}", last_line(dir)),
         (None, None) => "Command ended with unknown exit status".to_owned(),
     };
+    if oom_kills.count > 0 && !is_oom_killed {
+        message +=
+            &format!(" (earlier, the kernel killed {} of its processes for lack of memory)", oom_kills.count);
+    }
     Ended { exit: domain::Exit { code, signal, out_of_memory }, at: Some(at), message }
 }
 

@@ -5,6 +5,7 @@
 //! | `launch` | agent | command, environment, user, limits |
 //! | `lock` | shim | locked while the shim runs |
 //! | `run` | shim | ids of the shim and of the running task |
+//! | `stopping` | agent | empty; exists during the grace period of a stop |
 //! | `exit` | shim | how the task ended, or why it was not started |
 //! | `.exit-reserve` | shim | reserved space; becomes `exit` on a full disk |
 //! | `stdout`, `stderr` | shim | output; older output in `stdout.1`, `stderr.1` |
@@ -28,6 +29,7 @@ use crate::env;
 pub(crate) const LAUNCH: &str = "launch";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const RUN: &str = "run";
+pub(crate) const STOPPING: &str = "stopping";
 pub(crate) const EXIT: &str = "exit";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

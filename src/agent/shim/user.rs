@@ -1,6 +1,8 @@
 //! Looks up user accounts for tasks that run as another user.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::{Gid, Uid};
@@ -24,6 +26,13 @@ impl User {
         Self::parse(name, &passwd, &groups)
             .or_else(|| Self::parse(name, &getent("passwd", Some(name)), &getent("group", None)))
             .ok_or_else(|| format!("No such user '{name}'"))
+    }
+
+    /// The owner of a file, with the file's group as the only one.
+    pub(crate) fn owner_of(path: &Path) -> std::io::Result<Self> {
+        let file = fs::metadata(path)?;
+        let gid = Gid::from_raw(file.gid());
+        Ok(Self { uid: Uid::from_raw(file.uid()), gid, groups: vec![gid] })
     }
 
     fn parse(name: &str, passwd: &str, groups: &str) -> Option<Self> {

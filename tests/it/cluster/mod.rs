@@ -21,6 +21,7 @@ mod members;
 mod placement;
 mod secured;
 mod service_ports;
+mod signals;
 mod traffic;
 mod upgrades;
 mod volumes;
