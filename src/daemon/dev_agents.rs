@@ -125,6 +125,7 @@ pub(super) fn runtime_options<'a>(
         runtime: settings.runtime,
         docker_socket: Path::new("/var/run/docker.sock"),
         docker_config: None,
+        image_gc_percent: crate::agent::driver::image_store::IMAGE_GC_PERCENT,
         allow: &settings.allow,
         secrets_dir: None,
         publish_on: IpAddr::V4(publish_on),

@@ -42,6 +42,7 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) runtime: Runtime,
     pub(super) docker_socket: &'a Path,
     pub(super) docker_config: Option<&'a Path>,
+    pub(super) image_gc_percent: u8,
     pub(super) allow: &'a Allow,
     pub(super) secrets_dir: Option<&'a Path>,
     pub(super) publish_on: IpAddr,
@@ -138,6 +139,8 @@ fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
             host_volumes: options.allow.host_volumes.clone(),
         },
         docker_config: options.docker_config.map(Path::to_path_buf),
+        pulled_images: Some(options.data_dir.join("pulled-images.json")),
+        image_gc_percent: options.image_gc_percent,
         name_servers: name_servers(options.name_server),
         ..defaults
     }

@@ -114,6 +114,7 @@ fn launch_container(spec: &RunSpec, container: &Container) -> Option<LaunchConta
     Some(LaunchContainer {
         image: docker.image.clone(),
         force_pull: docker.force_pull,
+        resolves_tag: false,
         privileged: docker.privileged,
         parameters: docker.parameters.clone(),
         host_network: spec.is_host_network(),

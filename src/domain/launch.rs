@@ -168,6 +168,10 @@ pub struct LaunchContainer {
     /// Pulls the image even if the agent has it.
     #[serde(default)]
     pub force_pull: bool,
+    /// Asks the registry what the tag names now, and reports the digest. An agent that ignores this runs the image that
+    /// it has cached.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resolves_tag: bool,
     #[serde(default)]
     pub privileged: bool,
     /// Options of `docker run`.

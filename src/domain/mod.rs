@@ -18,6 +18,7 @@ pub mod fingerprint;
 pub mod group;
 pub mod health_check;
 pub mod id;
+pub mod image;
 pub mod instance;
 pub mod job;
 pub mod launch;
@@ -58,6 +59,7 @@ pub use fingerprint::fingerprint;
 pub use group::{GroupDefinition, GroupSettings, ROOT_GROUP};
 pub use health_check::{HealthCheck, HealthProtocol};
 pub use id::{AgentId, AppId, ClusterId, DeploymentId, IdError, InstanceId, JobId, OfferId, RunId, TaskId};
+pub use image::{ImageDigests, ImageName, PinnedImages, PullProgress, UnusedImage};
 pub use instance::Goal;
 pub use job::{ConcurrencyPolicy, JobDefinition, RestartPolicy, RunCause};
 pub use launch::{

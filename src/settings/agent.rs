@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::values::{self, Exposure};
 use super::{Address, AgentFlags, BadSetting, DnsSettings, LogSettings, ResourceSettings, dns, machine};
+use crate::agent::driver::image_store::IMAGE_GC_PERCENT;
 use crate::agent::{KEPT_OUTPUT_BYTES, LogTarget};
 use crate::domain::Attributes;
 
@@ -25,6 +26,8 @@ pub struct AgentSettings {
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
     pub docker_socket: PathBuf,
+    /// Unused images are deleted while this percentage of Docker's disk is in use.
+    pub image_gc_percent: u8,
     /// Disk space in bytes for the output of tasks that have ended.
     pub log_budget: u64,
     /// Server that gets the output of all tasks.
@@ -90,6 +93,7 @@ impl AgentSettings {
             secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket.unwrap_or_else(|| PathBuf::from("/var/run/docker.sock")),
+            image_gc_percent: image_gc_percent(flags.image_gc_threshold)?,
             log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
             log_sink: flags.log_sink.map(log_sink).transpose()?,
             runtime: runtime(flags.runtime.as_deref())?,
@@ -102,6 +106,13 @@ impl AgentSettings {
             masters,
         })
     }
+}
+
+fn image_gc_percent(given: Option<u32>) -> Result<u8, BadSetting> {
+    let Some(given) = given else { return Ok(IMAGE_GC_PERCENT) };
+    let invalid =
+        || BadSetting::new("--image-gc-threshold", given.to_string(), "expected a percentage from 0 to 100");
+    u8::try_from(given).ok().filter(|percent| *percent <= 100).ok_or_else(invalid)
 }
 
 fn hostname(raw: String) -> Result<String, BadSetting> {

@@ -117,6 +117,9 @@ pub struct AgentFlags {
     /// Socket of the Docker engine [default: /var/run/docker.sock]
     #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
     pub docker_socket: Option<PathBuf>,
+    /// Delete unused images that the agent has pulled while Docker's disk is this full; 100 keeps all [default: 85]
+    #[arg(long, env = "PLATFORMD_IMAGE_GC_THRESHOLD", value_name = "PERCENT")]
+    pub image_gc_threshold: Option<u32>,
     /// Disk space in MiB for the output of tasks that have ended [default: 256]
     #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
     pub log_budget: Option<u32>,
@@ -162,6 +165,7 @@ impl AgentFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, secrets_dir, docker_config,
+            image_gc_threshold,
               docker_socket, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, insecure, log, log_format);
         self
     }

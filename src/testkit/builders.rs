@@ -315,6 +315,7 @@ pub fn a_container(image: &str) -> LaunchContainer {
     LaunchContainer {
         image: image.to_owned(),
         force_pull: false,
+        resolves_tag: false,
         privileged: false,
         parameters: Vec::new(),
         host_network: false,

@@ -2,32 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write as _};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::{Duration, SystemTime};
 
 use ring::digest::{SHA256, digest};
 use tokio_util::sync::CancellationToken;
-use ureq::tls::{RootCerts, TlsConfig};
 
 use super::DriverError;
+use super::download::{self, CANCEL_INTERVAL, STOPPED};
 use super::task_dir::{self, create_parents, create_task_dir, resolve_in_sandbox, task_dir};
 use crate::agent::shim::user::User;
 use crate::domain::artifact::is_archive;
 use crate::domain::{Artifact, TaskLaunch};
 use crate::env::{self, Clock as _, SystemClock};
 
-/// Maximum time to download one artifact.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest artifact.
-const ARTIFACT_BYTES_MAX: u64 = 8 << 30;
 /// Maximum total size of the cached artifacts. The least recently used ones are deleted first.
 const CACHE_BYTES_MAX: u64 = 2 << 30;
-const BUFFER_BYTES: usize = 64 * 1024;
 /// Marker file in a task's directory. It exists once all artifacts have been fetched.
 const FETCHED_MARKER: &str = "fetched";
 /// Subdirectory of a task's directory, for the archive that is being extracted.
@@ -144,7 +138,14 @@ impl Fetcher {
         let name: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let cached = self.cache.join(&name);
         let lock = Arc::clone(self.downloads().entry(name.clone()).or_default());
-        let guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = loop {
+            match lock.try_lock() {
+                Ok(guard) => break guard,
+                Err(TryLockError::Poisoned(poisoned)) => break poisoned.into_inner(),
+                Err(TryLockError::WouldBlock) if cancelled.is_cancelled() => return Err(STOPPED.to_owned()),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(CANCEL_INTERVAL),
+            }
+        };
         let copied = self.copy_locked(artifact, &cached, target, cancelled);
         drop(guard);
         self.downloads().remove(&name);
@@ -187,54 +188,17 @@ impl Fetcher {
         target: &Path,
         cancelled: &CancellationToken,
     ) -> Result<(), String> {
-        let mut source: Box<dyn Read> = match artifact.local_path() {
-            Some(path) => {
-                let allowed = self.allowed_dirs.iter().any(|dir| Path::new(path).starts_with(dir));
-                let real = fs::canonicalize(path).map_err(|error| error.to_string())?;
-                if !allowed || !self.allowed_dirs.iter().any(|dir| real.starts_with(dir)) {
-                    return Err(format!(
-                        "this agent does not allow it; start it with --allow host-volumes={path}"
-                    ));
-                }
-                Box::new(File::open(real).map_err(|error| error.to_string())?)
-            }
-            None => Box::new(request(&artifact.uri)?),
+        let Some(path) = artifact.local_path() else {
+            let uri = artifact.uri.clone();
+            return download::copy(move || download::request(&uri), target, cancelled);
         };
-        let mut file = File::create(target).map_err(|error| error.to_string())?;
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut total = 0_u64;
-        loop {
-            if cancelled.is_cancelled() {
-                return Err("the task was stopped".to_owned());
-            }
-            let count = match source.read(&mut buffer) {
-                Ok(0) => return Ok(()),
-                Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error.to_string()),
-            };
-            total += count as u64;
-            if total > ARTIFACT_BYTES_MAX {
-                return Err(format!("larger than {ARTIFACT_BYTES_MAX} bytes"));
-            }
-            file.write_all(buffer.get(..count).unwrap_or_default()).map_err(|error| error.to_string())?;
+        let allowed = self.allowed_dirs.iter().any(|dir| Path::new(path).starts_with(dir));
+        let real = fs::canonicalize(path).map_err(|error| error.to_string())?;
+        if !allowed || !self.allowed_dirs.iter().any(|dir| real.starts_with(dir)) {
+            return Err(format!("this agent does not allow it; start it with --allow host-volumes={path}"));
         }
+        download::copy(move || File::open(real).map_err(|error| error.to_string()), target, cancelled)
     }
-}
-
-fn request(uri: &str) -> Result<impl Read + use<>, String> {
-    // Use the host's root certificates, since many artifacts are on internal servers.
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(crate::transport::crypto_provider())
-        .build();
-    let config = ureq::Agent::config_builder()
-        .tls_config(tls)
-        .timeout_connect(Some(CONNECT_TIMEOUT))
-        .timeout_global(Some(DOWNLOAD_TIMEOUT))
-        .build();
-    let response = ureq::Agent::new_with_config(config).get(uri).call().map_err(|error| error.to_string())?;
-    Ok(response.into_body().into_reader())
 }
 
 /// Extracts an archive with the host's `tar`, `unzip` or `gzip`, as Mesos does.
@@ -341,7 +305,7 @@ fn without_credentials(uri: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
+    use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::thread;

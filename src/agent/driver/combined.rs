@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::command::RunningCommand;
+use super::image_store::ImageStore;
 #[cfg(not(feature = "sim"))]
 use super::kept_output::KeptOutput;
 #[cfg(not(feature = "sim"))]
@@ -169,6 +170,10 @@ impl TaskDriver for CombinedDriver {
             Some(containers) => containers.check_available(),
             None => std::future::ready(Ok(())).boxed(),
         }
+    }
+
+    fn images(&self) -> Option<Arc<dyn ImageStore>> {
+        self.containers.as_ref()?.images()
     }
 
     fn start<'a>(

@@ -11,8 +11,11 @@ pub mod combined;
 pub mod command;
 #[cfg(not(feature = "sim"))]
 pub mod docker;
+#[cfg(not(feature = "sim"))]
+mod download;
 #[cfg(any(test, feature = "testkit", feature = "sim"))]
 pub mod fake;
+pub mod image_store;
 #[cfg(not(feature = "sim"))]
 mod kept_output;
 #[cfg(not(feature = "sim"))]
@@ -38,6 +41,7 @@ pub mod task_inputs;
 pub mod volumes;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +52,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use self::command::RunningCommand;
+use self::image_store::ImageStore;
 use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp};
 use crate::protocol::ExecRequest;
 
@@ -64,6 +69,11 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// Fails while the container runtime does not answer. Drivers without a container runtime are always available.
     fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
         std::future::ready(Ok(())).boxed()
+    }
+
+    /// `None` without a container runtime.
+    fn images(&self) -> Option<Arc<dyn ImageStore>> {
+        None
     }
 
     /// Starts the task, unless an earlier call has already started it. Once `cancellation` is cancelled, may return
@@ -188,6 +198,9 @@ pub struct TaskHandle {
     /// `None` for an app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodHandle>,
+    /// The digest to which the registry resolved the tag, if the launch asked for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_digest: Option<String>,
 }
 
 /// The started containers of a pod.
@@ -201,7 +214,15 @@ pub struct PodHandle {
 impl TaskHandle {
     /// The handle of a process task of which only the task id is known.
     pub fn new(task: TaskId) -> Self {
-        Self { task, container: None, pid: None, pid_started: None, previous_agent: None, pod: None }
+        Self {
+            task,
+            container: None,
+            pid: None,
+            pid_started: None,
+            previous_agent: None,
+            pod: None,
+            image_digest: None,
+        }
     }
 
     /// The handle of a task that may have been started. Enough for drivers to find it.

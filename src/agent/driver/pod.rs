@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::command::RunningCommand;
+use super::image_store::ImageStore;
 use super::task_dir::{self, task_dir};
 use super::{
     DriverError, Ended, OutputRange, OutputStream, PodHandle, Started, TaskDriver, TaskHandle, Usage,
@@ -168,6 +169,10 @@ impl TaskDriver for PodDriver {
 
     fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
         self.driver.check_available()
+    }
+
+    fn images(&self) -> Option<Arc<dyn ImageStore>> {
+        self.driver.images()
     }
 
     fn start<'a>(

@@ -78,6 +78,7 @@ impl TestRuntime for Containers {
         launch.container = Some(LaunchContainer {
             image: self.image.name().to_owned(),
             force_pull: false,
+            resolves_tag: false,
             privileged: false,
             parameters: Vec::new(),
             host_network: true,

@@ -7,17 +7,21 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
-use bollard::models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ExecConfig};
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ExecConfig, SystemVersion,
+};
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, KillContainerOptionsBuilder,
-    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder,
-    StopContainerOptionsBuilder, UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
+    CreateContainerOptionsBuilder, KillContainerOptionsBuilder, ListContainersOptionsBuilder,
+    LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder, StopContainerOptionsBuilder,
+    UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, body_full};
 use futures_util::{Stream, StreamExt as _};
+use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
@@ -28,10 +32,9 @@ use crate::protocol::{ExecRequest, TerminalSize};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Queries usually take milliseconds.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creating and starting a container usually take a fraction of a second, but far longer under load.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-const PULL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the engine to kill a container after its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Interval at which waits are repeated, in case a response was lost.
@@ -50,6 +53,8 @@ pub(super) struct Engine {
     socket: String,
     /// Set after the first response of the engine.
     docker: Arc<OnceLock<Docker>>,
+    /// API version of requests. Each ping negotiates it, since the engine may have been upgraded.
+    version: Arc<ArcSwapOption<String>>,
 }
 
 #[derive(Debug)]
@@ -80,9 +85,39 @@ pub(super) enum ExecResult {
     },
 }
 
-fn create_client(socket: &str) -> Result<Docker, CallError> {
+fn create_client(socket: &str, version: &Arc<ArcSwapOption<String>>) -> Result<Docker, CallError> {
     let docker = Docker::connect_with_unix(socket, CHANGE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)?;
-    Ok(docker.with_request_modifier(with_url_safe_credentials))
+    let version = Arc::clone(version);
+    Ok(docker.with_request_modifier(move |request| {
+        with_version(with_url_safe_credentials(request), version.load().as_deref().map(String::as_str))
+    }))
+}
+
+/// The latest API version that both sides know, or the oldest one that a much newer engine still accepts.
+fn common_version(engine: &SystemVersion) -> Option<String> {
+    let parse = |text: &Option<String>| {
+        let (major, minor) = text.as_deref()?.split_once('.')?;
+        Some((major.parse::<usize>().ok()?, minor.parse::<usize>().ok()?))
+    };
+    let own = (API_DEFAULT_VERSION.major_version, API_DEFAULT_VERSION.minor_version);
+    let oldest = parse(&engine.min_api_version).unwrap_or_default();
+    let (major, minor) = parse(&engine.api_version)?.min(own).max(oldest);
+    Some(format!("{major}.{minor}"))
+}
+
+/// The client library drops the version from all paths, which the engine has deprecated. `/version` has none, so that
+/// it works with every engine.
+fn with_version(mut request: BollardRequest, version: Option<&str>) -> BollardRequest {
+    let versioned = |uri: &Uri| {
+        let version = version.filter(|_| uri.path() != "/version" && !uri.path().starts_with("/v1."))?;
+        let mut parts = uri.clone().into_parts();
+        parts.path_and_query = Some(format!("/v{version}{}", uri.path_and_query()?).parse().ok()?);
+        Uri::from_parts(parts).ok()
+    };
+    if let Some(uri) = versioned(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    request
 }
 
 impl Engine {
@@ -95,20 +130,23 @@ impl Engine {
 
     /// Does not connect until [`Engine::ping`] is called. Other calls fail until one ping has succeeded.
     pub(super) fn disconnected(socket: &str) -> Self {
-        Self { socket: socket.to_owned(), docker: Arc::new(OnceLock::new()) }
+        Self { socket: socket.to_owned(), docker: Arc::default(), version: Arc::default() }
     }
 
     pub(super) async fn ping(&self) -> Result<(), CallError> {
         let docker = match self.docker.get() {
             Some(docker) => docker.clone(),
-            None => create_client(&self.socket)?,
+            None => create_client(&self.socket, &self.version)?,
         };
-        let docker = within(CONNECT_TIMEOUT, docker.negotiate_version()).await?;
+        let version = common_version(&within(CONNECT_TIMEOUT, docker.version()).await?);
+        let version =
+            version.ok_or_else(|| CallError::Refused("the engine has no API version".to_owned()))?;
+        self.version.store(Some(Arc::new(version)));
         let _ = self.docker.set(docker);
         Ok(())
     }
 
-    fn docker(&self) -> Result<&Docker, CallError> {
+    pub(super) fn docker(&self) -> Result<&Docker, CallError> {
         let unavailable = || CallError::NotConnected(format!("no response from {} yet", self.socket));
         self.docker.get().ok_or_else(unavailable)
     }
@@ -201,25 +239,6 @@ impl Engine {
         let filters = [("label".to_owned(), vec![label])].into();
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
         within(QUERY_TIMEOUT, self.docker()?.list_containers(Some(options))).await
-    }
-
-    pub(super) async fn pull(
-        &self,
-        image: &str,
-        credentials: Option<bollard::auth::DockerCredentials>,
-    ) -> Result<(), CallError> {
-        // Without a tag, the engine would pull all tags.
-        let last = image.rsplit('/').next().unwrap_or(image);
-        let builder = CreateImageOptionsBuilder::default().from_image(image);
-        let options = if last.contains([':', '@']) { builder } else { builder.tag("latest") }.build();
-        let mut progress = self.docker()?.create_image(Some(options), None, credentials);
-        let pull = async {
-            while let Some(step) = progress.next().await {
-                step?;
-            }
-            Ok::<(), Error>(())
-        };
-        within(PULL_TIMEOUT, pull).await
     }
 
     /// Runs a shell command in a container.
@@ -345,7 +364,7 @@ fn with_url_safe_credentials(mut request: BollardRequest) -> BollardRequest {
     request
 }
 
-async fn within<T, E: Into<CallError>>(
+pub(super) async fn within<T, E: Into<CallError>>(
     limit: Duration,
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, CallError> {
@@ -355,7 +374,7 @@ async fn within<T, E: Into<CallError>>(
     }
 }
 
-fn shorten(text: &str) -> String {
+pub(super) fn shorten(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 

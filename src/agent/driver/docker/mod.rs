@@ -6,14 +6,21 @@
 mod allow;
 mod command;
 mod create;
+mod credential_helper;
 mod credentials;
 mod end;
 mod engine;
+mod engine_images;
+mod images;
 mod parameters;
+mod pull;
+mod pull_progress;
+mod pulled_images;
 mod start;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerState, ContainerSummary};
@@ -26,12 +33,15 @@ use tokio_util::sync::CancellationToken;
 pub use self::allow::Allow;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, ExecResult, unavailable};
+use self::images::Images;
+use self::pull::PullRequest;
 use super::command::RunningCommand;
+use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
 use crate::agent::process_identity::ProcessIdentity;
-use crate::domain::{AgentId, LaunchContainer, TaskId, TaskLaunch};
+use crate::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use crate::env;
 use crate::protocol::ExecRequest;
 
@@ -46,8 +56,6 @@ const LABEL_TASK: &str = "platformd.task";
 const LABEL_APP: &str = "platformd.app";
 /// Maximum number of concurrent starts per CPU. The engine would only queue additional ones.
 const STARTS_PER_PROCESSOR: usize = 2;
-/// Concurrent pulls.
-const PULLS_MAX: usize = 3;
 /// Delay before an unavailable engine is tried again. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -65,6 +73,10 @@ pub struct DockerSettings {
     pub allow: Allow,
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
+    /// File with the list of images that the agent has pulled. Without it, the list is lost at a restart.
+    pub pulled_images: Option<PathBuf>,
+    /// Unused images are deleted while this percentage of the engine's disk is in use. 100 keeps all.
+    pub image_gc_percent: u8,
     /// Name servers of containers. If empty, the engine chooses them.
     pub name_servers: Vec<IpAddr>,
 }
@@ -79,6 +91,8 @@ impl DockerSettings {
             bridge: "bridge".to_owned(),
             allow: Allow::default(),
             docker_config: None,
+            pulled_images: None,
+            image_gc_percent: IMAGE_GC_PERCENT,
             name_servers: Vec::new(),
         }
     }
@@ -89,7 +103,7 @@ pub struct DockerDriver {
     engine: Engine,
     settings: DockerSettings,
     starts: Semaphore,
-    pulls: Semaphore,
+    images: Arc<Images>,
     kill_deadlines: KillDeadlines,
 }
 
@@ -120,10 +134,10 @@ impl DockerDriver {
         })?;
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Self {
+            images: Arc::new(Images::new(&engine, &settings)),
             engine,
             settings,
             starts: Semaphore::new(STARTS_PER_PROCESSOR * processors),
-            pulls: Semaphore::new(PULLS_MAX),
             kill_deadlines: KillDeadlines::default(),
         })
     }
@@ -156,28 +170,38 @@ impl DockerDriver {
         sandbox: &Path,
         cancellation: &CancellationToken,
     ) -> Result<Started, DriverError> {
-        let body = create::create_request(launch, container, sandbox, &self.settings)?;
+        let mut body = create::create_request(launch, container, sandbox, &self.settings)?;
         let name = container_name(&launch.task);
-        if container.force_pull && !self.exists(&name).await? {
-            self.pull(container, cancellation).await?;
-        }
+        let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
+        let image = self.choose_image(&name, &request).await?;
+        body.image = Some(image.clone());
         let mut created = self.create(&name, body.clone()).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
-            self.pull(container, cancellation).await?;
+            self.images.puller.pull(&image, &request).await?;
             created = self.create(&name, body).await;
         }
-        match created {
+        let mut started = match created {
             Ok(id) => self.start_new(&id, launch, container).await,
             Err(CallError::Conflict(_)) => self.resume_container(&name, launch, container).await,
             Err(error) => Err(error
                 .into_driver_error(format!("cannot create a container from image '{}'", container.image))),
-        }
+        }?;
+        let digest = ImageName::parse(&image).and_then(|name| name.digest).filter(|_| container.resolves_tag);
+        started.handle.image_digest = digest.map(str::to_owned);
+        Ok(started)
     }
 
-    async fn exists(&self, name: &str) -> Result<bool, DriverError> {
+    /// The name of the image to run. A container that an earlier call has created keeps its image.
+    async fn choose_image(&self, name: &str, request: &PullRequest<'_>) -> Result<String, DriverError> {
+        let LaunchContainer { image, force_pull, resolves_tag, .. } = request.container;
+        if !force_pull && !resolves_tag {
+            return Ok(image.clone());
+        }
         match self.engine.inspect(name).await {
-            Ok(_) => Ok(true),
-            Err(CallError::NotFound(_)) => Ok(false),
+            Ok(found) => {
+                Ok(found.inspect.config.and_then(|config| config.image).unwrap_or_else(|| image.clone()))
+            }
+            Err(CallError::NotFound(_)) => self.images.puller.resolve(request).await,
             Err(error) => Err(error.into_driver_error("cannot find the container")),
         }
     }
@@ -264,39 +288,6 @@ impl DockerDriver {
         Ok(Started { handle: handle(task, id), ip_addresses })
     }
 
-    /// Can be cancelled, since nothing was created yet.
-    async fn pull(
-        &self,
-        container: &LaunchContainer,
-        cancellation: &CancellationToken,
-    ) -> Result<(), DriverError> {
-        tokio::select! {
-            biased;
-            () = cancellation.cancelled() => {
-                Err(unavailable(format!("the pull of image '{}' was cancelled", container.image), true))
-            }
-            result = self.pull_image(container) => result,
-        }
-    }
-
-    async fn pull_image(&self, container: &LaunchContainer) -> Result<(), DriverError> {
-        let image = container.image.as_str();
-        let credentials = credentials::for_container(container, &self.settings)
-            .map_err(|error| DriverError::Failed(format!("cannot {error}")))?;
-        let _permit = self.pulls.acquire().await;
-        tracing::info!(image, "pulling image");
-        self.engine.pull(image, credentials).await.map_err(|error| match error {
-            CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason) => {
-                DriverError::Refused(format!(
-                    "cannot pull image '{image}': {reason}; check its name, its registry and --docker-config"
-                ))
-            }
-            CallError::NoResponse(reason) | CallError::NotConnected(reason) => {
-                DriverError::Failed(format!("cannot pull image '{image}': {reason}"))
-            }
-        })
-    }
-
     /// Returns [`DriverError::Missing`] if the container does not exist or does not belong to this agent.
     async fn find(&self, handle: &TaskHandle) -> Result<ContainerInfo, DriverError> {
         let name = container_name(&handle.task);
@@ -361,6 +352,7 @@ impl DockerDriver {
             Err(error) => return Err(error),
         }
         self.kill_deadlines.remove(&handle.task);
+        self.images.on_container_removed();
         let dir = task_dir(&self.settings.tasks, &handle.task)?;
         if dir.join(PROCESS_RECORD).exists() {
             return Ok(());
@@ -406,6 +398,10 @@ impl TaskDriver for DockerDriver {
             self.engine.ping().await.map_err(|error| error.into_driver_error("cannot ping the Docker engine"))
         }
         .boxed()
+    }
+
+    fn images(&self) -> Option<Arc<dyn ImageStore>> {
+        Some(self.images.clone())
     }
 
     fn start<'a>(

@@ -1,0 +1,80 @@
+//! Calls of the Docker engine that concern images. Names must have passed [`ImageName::parse`], since they become a part
+//! of the path.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use bollard::auth::DockerCredentials;
+use bollard::models::{CreateImageInfo, ImageInspect};
+use bollard::query_parameters::{
+    CreateImageOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
+    RemoveImageOptionsBuilder,
+};
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+
+use super::engine::{CHANGE_TIMEOUT, CallError, Engine, QUERY_TIMEOUT, within};
+use crate::domain::ImageName;
+
+pub(super) type PullMessages<'a> = BoxStream<'a, Result<CreateImageInfo, CallError>>;
+
+impl Engine {
+    /// The engine cancels the pull when the stream is dropped.
+    pub(super) fn pull(
+        &self,
+        image: &str,
+        credentials: Option<DockerCredentials>,
+    ) -> Result<PullMessages<'_>, CallError> {
+        // Without a tag, the engine would pull all tags.
+        let is_complete = ImageName::parse(image).is_some_and(|name| name.tag.or(name.digest).is_some());
+        let builder = CreateImageOptionsBuilder::default().from_image(image);
+        let options = if is_complete { builder } else { builder.tag("latest") }.build();
+        let messages = self.docker()?.create_image(Some(options), None, credentials);
+        Ok(messages.map(|message| message.map_err(CallError::from)).boxed())
+    }
+
+    /// `None` if the engine does not have the image.
+    pub(super) async fn find_image(&self, image: &str) -> Result<Option<ImageInspect>, CallError> {
+        match within(QUERY_TIMEOUT, self.docker()?.inspect_image(image)).await {
+            Err(CallError::NotFound(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub(super) async fn image_ids(&self) -> Result<BTreeSet<String>, CallError> {
+        let options = ListImagesOptionsBuilder::default().all(true).build();
+        let images = within(QUERY_TIMEOUT, self.docker()?.list_images(Some(options))).await?;
+        Ok(images.into_iter().map(|image| image.id).collect())
+    }
+
+    /// Ids of the images of all containers, running or not, whoever created them.
+    pub(super) async fn used_image_ids(&self) -> Result<BTreeSet<String>, CallError> {
+        let options = ListContainersOptionsBuilder::default().all(true).build();
+        let containers = within(QUERY_TIMEOUT, self.docker()?.list_containers(Some(options))).await?;
+        Ok(containers.into_iter().filter_map(|container| container.image_id).collect())
+    }
+
+    /// Succeeds if the registry has the image.
+    pub(super) async fn find_in_registry(
+        &self,
+        image: &str,
+        credentials: Option<DockerCredentials>,
+    ) -> Result<(), CallError> {
+        within(CHANGE_TIMEOUT, self.docker()?.inspect_registry_image(image, credentials)).await.map(drop)
+    }
+
+    /// Removes one name. With its last name the engine deletes the image, unless a container uses it.
+    pub(super) async fn remove_image_name(&self, image: &str) -> Result<(), CallError> {
+        let options = RemoveImageOptionsBuilder::default().force(false).noprune(true).build();
+        match within(CHANGE_TIMEOUT, self.docker()?.remove_image(image, Some(options), None)).await {
+            Ok(_) | Err(CallError::NotFound(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The directory in which the engine stores images and containers.
+    pub(super) async fn root_dir(&self) -> Option<PathBuf> {
+        let info = within(QUERY_TIMEOUT, self.docker().ok()?.info()).await.ok()?;
+        info.docker_root_dir.map(PathBuf::from)
+    }
+}

@@ -1,0 +1,233 @@
+//! Watches the engine's disk, and deletes unused images when it fills.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::DockerSettings;
+use super::credentials::CredentialFiles;
+use super::engine::{CallError, Engine};
+use super::pull::Puller;
+use super::pull_progress::lock;
+use super::pulled_images::{PulledImage, PulledImages};
+use crate::agent::driver::image_store::ImageStore;
+use crate::domain::image::UNUSED_IMAGES_MAX;
+use crate::domain::{ImageName, PullProgress, UnusedImage};
+use crate::env;
+
+/// Below this free space on the engine's disk, the agent reports disk pressure.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// Interval at which unused images are listed, unless a container was removed.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// Time until the agent tries again to delete an image that it had to keep. Registries limit requests.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+pub(super) struct Images {
+    pub(super) puller: Puller,
+    engine: Engine,
+    pulled: Arc<PulledImages>,
+    docker_config: Option<PathBuf>,
+    gc_percent: u8,
+    root_dir: OnceLock<PathBuf>,
+    listed_at: Mutex<Option<Instant>>,
+    /// When the deletion of each image failed.
+    failed_at: Mutex<BTreeMap<String, Instant>>,
+    /// Lets one listing or deletion run at a time.
+    collection: Semaphore,
+}
+
+struct Disk {
+    root_dir: PathBuf,
+    used_bytes: u64,
+    free_bytes: u64,
+}
+
+impl Images {
+    pub(super) fn new(engine: &Engine, settings: &DockerSettings) -> Self {
+        let pulled = Arc::new(PulledImages::load(settings.pulled_images.clone()));
+        Self {
+            puller: Puller::new(engine.clone(), Arc::clone(&pulled), settings.docker_config.clone()),
+            engine: engine.clone(),
+            pulled,
+            docker_config: settings.docker_config.clone(),
+            gc_percent: settings.image_gc_percent,
+            root_dir: OnceLock::new(),
+            listed_at: Mutex::default(),
+            failed_at: Mutex::default(),
+            collection: Semaphore::new(1),
+        }
+    }
+
+    pub(super) fn on_container_removed(&self) {
+        *lock(&self.listed_at) = None;
+    }
+
+    /// `None` if the engine's directory is not visible, as when the engine runs in a virtual machine.
+    async fn disk(&self) -> Option<Disk> {
+        if self.root_dir.get().is_none() {
+            let _set_by_other_call = self.root_dir.set(self.engine.root_dir().await?);
+        }
+        let root_dir = self.root_dir.get()?.clone();
+        env::blocking(move || {
+            let stat = rustix::fs::statvfs(&root_dir).ok().filter(|stat| stat.f_blocks > 0)?;
+            let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+            let used_bytes = bytes(stat.f_blocks.saturating_sub(stat.f_bfree));
+            Some(Disk { root_dir, used_bytes, free_bytes: bytes(stat.f_bavail) })
+        })
+        .await
+    }
+
+    /// Computes the percentage like `df`. Disk pressure counts too, since it begins earlier on a small disk.
+    async fn needs_space(&self) -> bool {
+        let is_full = |disk: Disk| {
+            let (used, free) = (u128::from(disk.used_bytes), u128::from(disk.free_bytes));
+            used * 100 >= (used + free) * u128::from(self.gc_percent) || disk.free_bytes < FREE_BYTES_MIN
+        };
+        self.gc_percent < 100 && self.disk().await.is_some_and(is_full)
+    }
+
+    async fn find_unused(&self) -> Result<Vec<UnusedImage>, CallError> {
+        let Ok(_permit) = self.collection.try_acquire() else { return Ok(Vec::new()) };
+        let is_due = lock(&self.listed_at).is_none_or(|at| at.elapsed() >= LIST_INTERVAL);
+        let mut ids = if is_due { self.pulled.ids().await } else { Vec::new() };
+        {
+            let mut failed_at = lock(&self.failed_at);
+            failed_at.retain(|_, at| at.elapsed() < RETRY_INTERVAL);
+            ids.retain(|id| !failed_at.contains_key(id));
+        }
+        if ids.is_empty() || !self.needs_space().await {
+            return Ok(Vec::new());
+        }
+        *lock(&self.listed_at) = Some(Instant::now());
+        let used = self.engine.used_image_ids().await?;
+        let mut unused = Vec::new();
+        for id in ids {
+            if unused.len() < UNUSED_IMAGES_MAX && !used.contains(&id) {
+                unused.extend(self.describe(id).await?);
+            }
+        }
+        Ok(unused)
+    }
+
+    /// `None` if the image is gone, or has a name that somebody else gave it.
+    async fn describe(&self, id: String) -> Result<Option<UnusedImage>, CallError> {
+        let Some(pulled) = self.pulled.get(&id).await else { return Ok(None) };
+        let Some(image) = self.engine.find_image(&id).await? else {
+            self.pulled.forget(&id).await;
+            return Ok(None);
+        };
+        let names = image.repo_tags.iter().chain(&image.repo_digests).flatten();
+        let names: Vec<String> = names.filter_map(|name| Some(ImageName::parse(name)?.canonical())).collect();
+        let is_own = !names.is_empty() && names.iter().all(|name| pulled.names.contains(name));
+        Ok(is_own.then_some(UnusedImage { id, names }))
+    }
+
+    async fn remove_image(&self, image: &UnusedImage) -> Result<(), String> {
+        let Some(pulled) = self.pulled.get(&image.id).await else { return Ok(()) };
+        self.check_can_pull(image, pulled).await?;
+        let remove = async {
+            let is_unchanged = self.describe(image.id.clone()).await?.as_ref() == Some(image);
+            if !is_unchanged || self.engine.used_image_ids().await?.contains(&image.id) {
+                return Ok(());
+            }
+            for name in &image.names {
+                // A pull may have moved the tag to another image.
+                let id = self.engine.find_image(name).await?.and_then(|found| found.id);
+                if id.as_ref() == Some(&image.id) {
+                    self.engine.remove_image_name(name).await?;
+                }
+            }
+            self.pulled.forget(&image.id).await;
+            tracing::info!(id = image.id, names = ?image.names, "deleted unused image");
+            Ok::<(), CallError>(())
+        };
+        remove.await.map_err(|error| error.into_driver_error("cannot delete it").to_string())
+    }
+
+    /// Asks the registries whether they still have the image under each of its digests.
+    async fn check_can_pull(&self, image: &UnusedImage, pulled: PulledImage) -> Result<(), String> {
+        let names = image.names.iter().filter_map(|text| Some((text, ImageName::parse(text)?)));
+        let digests: Vec<_> = names.filter(|(_, name)| name.digest.is_some()).collect();
+        let registries: BTreeSet<&str> = digests.iter().map(|(_, name)| name.registry()).collect();
+        // The credentials of one registry must not be sent to another one.
+        let (Some(registry), 1) = (registries.first(), registries.len()) else {
+            return Err("it is not from exactly one registry".to_owned());
+        };
+        let docker_config = self.docker_config.clone();
+        let files = CredentialFiles { pull_secret: pulled.pull_secret, sandbox: None, docker_config };
+        let registry = (*registry).to_owned();
+        let current = env::blocking(move || files.read(&registry)).await.unwrap_or_default();
+        let is_same_registry =
+            |name: &String| ImageName::parse(name).is_some_and(|name| registries.contains(name.registry()));
+        let earlier =
+            pulled.credentials.filter(|it| *it != current && pulled.names.iter().all(is_same_registry));
+        let mut outcome = Ok(());
+        for credentials in [Some(current), earlier].into_iter().flatten() {
+            let login = credentials.login().await.credentials;
+            outcome = Ok(());
+            for (name, _) in &digests {
+                outcome = outcome.and(self.engine.find_in_registry(name, login.clone()).await);
+            }
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome.map_err(|error| error.into_driver_error("cannot pull it again").to_string())
+    }
+}
+
+impl ImageStore for Images {
+    fn pulls(&self) -> Vec<PullProgress> {
+        self.puller.pulls()
+    }
+
+    fn check_disk(&self) -> BoxFuture<'_, Option<String>> {
+        async move {
+            let disk = self.disk().await.filter(|disk| disk.free_bytes < FREE_BYTES_MIN)?;
+            // Omits the exact amount, since every change of this text is recorded in the cluster state.
+            let (mib, path) = (FREE_BYTES_MIN >> 20, disk.root_dir.display());
+            Some(format!("disk pressure: less than {mib} MiB free on Docker's disk at {path}"))
+        }
+        .boxed()
+    }
+
+    fn list_unused(&self) -> BoxFuture<'_, Vec<UnusedImage>> {
+        async move {
+            let unused = self.find_unused().await;
+            unused
+                .inspect_err(|error| tracing::warn!(?error, "failed to list unused images"))
+                .unwrap_or_default()
+        }
+        .boxed()
+    }
+
+    fn remove(&self, images: Vec<UnusedImage>) -> BoxFuture<'_, ()> {
+        async move {
+            let _permit = self.collection.acquire().await;
+            for image in images {
+                if !self.needs_space().await {
+                    return;
+                }
+                if let Err(reason) = self.remove_image(&image).await {
+                    tracing::warn!(names = ?image.names, reason, "kept unused image");
+                    lock(&self.failed_at).insert(image.id, Instant::now());
+                }
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Omits the fields, which contain credentials.
+impl fmt::Debug for Images {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Images")
+    }
+}

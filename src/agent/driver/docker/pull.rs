@@ -1,0 +1,283 @@
+//! Pulls images. Tasks that need the same image with the same credentials share one pull, which ends when the last of
+//! them stops waiting.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use bollard::models::ImageInspect;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::credentials::{CredentialFiles, Credentials};
+use super::engine::{CallError, Engine, unavailable};
+use super::pull_progress::{self, Progress, lock};
+use super::pulled_images::PulledImages;
+use crate::agent::driver::DriverError;
+use crate::domain::image::is_image_digest;
+use crate::domain::{ImageName, LaunchContainer, PullProgress, TaskId};
+use crate::env;
+
+/// Concurrent pulls of images that the engine does not have.
+const PULLS_MAX: usize = 3;
+/// A cached image is used if its registry does not resolve the tag within this time.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What a task needs for a pull.
+pub(super) struct PullRequest<'a> {
+    pub(super) task: &'a TaskId,
+    pub(super) container: &'a LaunchContainer,
+    pub(super) sandbox: &'a Path,
+    pub(super) cancellation: &'a CancellationToken,
+}
+
+pub(super) struct Puller {
+    shared: Arc<PullContext>,
+    docker_config: Option<PathBuf>,
+    /// The pull that each task waits for.
+    waiting: Mutex<BTreeMap<TaskId, Weak<Pull>>>,
+}
+
+struct PullContext {
+    engine: Engine,
+    pulled: Arc<PulledImages>,
+    permits: Semaphore,
+    any_progress_at: Mutex<Instant>,
+}
+
+struct Pull {
+    image: String,
+    credentials: Credentials,
+    progress: Arc<Mutex<Progress>>,
+    /// On success the digest, if the engine tells it.
+    outcome: Shared<BoxFuture<'static, Result<Option<String>, PullError>>>,
+}
+
+#[derive(Clone)]
+struct PullError {
+    message: String,
+    is_permanent: bool,
+    /// Whether the registry had resolved the tag.
+    has_begun: bool,
+}
+
+impl Puller {
+    pub(super) fn new(engine: Engine, pulled: Arc<PulledImages>, docker_config: Option<PathBuf>) -> Self {
+        let (permits, any_progress_at) = (Semaphore::new(PULLS_MAX), Mutex::new(Instant::now()));
+        let shared = Arc::new(PullContext { engine, pulled, permits, any_progress_at });
+        Self { shared, docker_config, waiting: Mutex::default() }
+    }
+
+    pub(super) fn pulls(&self) -> Vec<PullProgress> {
+        let mut waiting = lock(&self.waiting);
+        waiting.retain(|_, pull| pull.strong_count() > 0);
+        let describe = |(task, pull): (&TaskId, &Weak<Pull>)| {
+            let pull = pull.upgrade()?;
+            let (downloaded_bytes, total_bytes, extracted_bytes) = lock(&pull.progress).bytes();
+            let (task, image) = (task.without_container(), pull.image.clone());
+            Some(PullProgress { task, image, downloaded_bytes, total_bytes, extracted_bytes })
+        };
+        waiting.iter().filter_map(describe).collect()
+    }
+
+    /// Pulls an image that the engine does not have.
+    pub(super) async fn pull(&self, image: &str, request: &PullRequest<'_>) -> Result<(), DriverError> {
+        let pull = async { Ok(self.wait_for_pull(image, request, false).await.map(drop)?) };
+        unless_cancelled(request, pull).await
+    }
+
+    /// Pulls what the tag names now, and returns the name from which to create the container. That name has a digest only
+    /// if the registry has just confirmed it. Without `force_pull`, an image that was built on this host is not pulled,
+    /// and a cached one is used if its registry fails.
+    pub(super) async fn resolve(&self, request: &PullRequest<'_>) -> Result<String, DriverError> {
+        let LaunchContainer { image, force_pull, .. } = request.container;
+        let Some(name) = ImageName::parse(image) else { return Ok(image.clone()) };
+        let resolve = async {
+            let cached = self.shared.engine.find_image(image).await.map_err(|error| match error {
+                CallError::NoResponse(reason) => unavailable(reason, true),
+                error => error.into_driver_error(format!("cannot inspect image '{image}'")),
+            })?;
+            if !force_pull && cached.as_ref().is_some_and(|cached| is_built_locally(cached, name)) {
+                return Ok(image.clone());
+            }
+            match self.wait_for_pull(image, request, cached.is_some()).await {
+                Ok(digest) => Ok(digest.map_or_else(|| image.clone(), |digest| name.with_digest(&digest))),
+                Err(error) if !force_pull && cached.is_some() && !error.has_begun => {
+                    tracing::warn!(
+                        image,
+                        error = error.message,
+                        "failed to resolve tag; using the cached image"
+                    );
+                    Ok(image.clone())
+                }
+                Err(error) => Err(error.into()),
+            }
+        };
+        unless_cancelled(request, resolve).await
+    }
+
+    async fn wait_for_pull(
+        &self,
+        image: &str,
+        request: &PullRequest<'_>,
+        is_cached: bool,
+    ) -> Result<Option<String>, PullError> {
+        let failed = |message| PullError { message, is_permanent: false, has_begun: false };
+        let Some(name) = ImageName::parse(image) else {
+            let message = format!("cannot pull image {image:?}: expected [REGISTRY/]NAME[:TAG][@DIGEST]");
+            return Err(PullError { is_permanent: true, ..failed(message) });
+        };
+        let files = CredentialFiles {
+            pull_secret: request.container.pull_secret.as_ref().map(PathBuf::from),
+            sandbox: Some(request.sandbox.to_owned()),
+            docker_config: self.docker_config.clone(),
+        };
+        let (registry, read_files) = (name.registry().to_owned(), files.clone());
+        let credentials = env::blocking(move || read_files.read(&registry)).await;
+        let credentials = credentials.map_err(|error| failed(format!("cannot {error}")))?;
+        let join = |is_cached| self.join(request.task, image, &credentials, &files, is_cached);
+        let mut pull = join(is_cached);
+        let needs_current = request.container.force_pull || request.container.resolves_tag;
+        let is_late = lock(&pull.progress).has_begun;
+        if is_late && needs_current && name.digest.is_none() {
+            // The tag may have moved since that pull resolved it. If not, the second pull downloads nothing.
+            pull.outcome.clone().await?;
+            pull = join(true);
+        }
+        if is_cached && !request.container.force_pull {
+            let is_slow = timeout(RESOLVE_TIMEOUT, pull.outcome.clone()).await.is_err();
+            if is_slow && !lock(&pull.progress).has_begun {
+                return Err(failed(format!("no response from the registry within {RESOLVE_TIMEOUT:?}")));
+            }
+        }
+        pull.outcome.clone().await
+    }
+
+    fn join(
+        &self,
+        task: &TaskId,
+        image: &str,
+        credentials: &Credentials,
+        files: &CredentialFiles,
+        is_cached: bool,
+    ) -> Arc<Pull> {
+        let mut waiting = lock(&self.waiting);
+        waiting.retain(|_, pull| pull.strong_count() > 0);
+        let is_same = |pull: &Arc<Pull>| {
+            pull.image == image && pull.credentials == *credentials && pull.outcome.peek().is_none()
+        };
+        let pull = waiting.values().filter_map(Weak::upgrade).find(is_same).unwrap_or_else(|| {
+            let (image, credentials, progress) = (image.to_owned(), credentials.clone(), Arc::default());
+            let source = (credentials.clone(), files.pull_secret.clone());
+            let outcome =
+                Arc::clone(&self.shared).run(image.clone(), source, Arc::clone(&progress), is_cached);
+            Arc::new(Pull { image, credentials, progress, outcome: outcome.boxed().shared() })
+        });
+        waiting.insert(task.clone(), Arc::downgrade(&pull));
+        pull
+    }
+}
+
+impl PullContext {
+    async fn run(
+        self: Arc<Self>,
+        image: String,
+        (credentials, pull_secret): (Credentials, Option<PathBuf>),
+        progress: Arc<Mutex<Progress>>,
+        is_cached: bool,
+    ) -> Result<Option<String>, PullError> {
+        // The pull of a cached image usually downloads nothing, so it does not wait for those that do.
+        let _permit = if is_cached { None } else { Some(self.permits.acquire().await) };
+        let login = credentials.login().await;
+        let earlier_ids = self.engine.image_ids().await;
+        tracing::info!(image, "pulling image");
+        let pulled = match self.engine.pull(&image, login.credentials) {
+            Ok(messages) => pull_progress::follow(messages, &progress, &self.any_progress_at).await,
+            Err(error) => Err(error),
+        };
+        let (has_begun, digest) = {
+            let progress = lock(&progress);
+            (progress.has_begun, progress.digest.clone())
+        };
+        pulled.map_err(|error| pull_error(&image, error, login.helper_error, has_begun))?;
+        let Some(name) = ImageName::parse(&image) else { return Ok(digest) };
+        let exact = digest.as_deref().map_or_else(|| image.clone(), |digest| name.with_digest(digest));
+        let Ok(Some(found)) = self.engine.find_image(&exact).await else { return Ok(None) };
+        let digest = digest.or_else(|| registry_digests(&found, name).min().map(str::to_owned));
+        if let Some(id) = &found.id {
+            let is_new = earlier_ids.is_ok_and(|ids| !ids.contains(id));
+            let digests = registry_digests(&found, name).map(|it| ImageName { digest: Some(it), ..name });
+            let names = digests.chain([name]).map(|name| name.canonical()).collect();
+            self.pulled.record(id, is_new, names, credentials, pull_secret).await;
+        }
+        tracing::info!(image, digest, "pulled image");
+        Ok(digest)
+    }
+}
+
+/// Cancelling is safe, since nothing was created yet.
+async fn unless_cancelled<T>(
+    request: &PullRequest<'_>,
+    work: impl Future<Output = Result<T, DriverError>>,
+) -> Result<T, DriverError> {
+    let cancelled =
+        || unavailable(format!("the pull of image '{}' was cancelled", request.container.image), true);
+    tokio::select! {
+        biased;
+        () = request.cancellation.cancelled() => Err(cancelled()),
+        result = work => result,
+    }
+}
+
+/// Digests under which the repository of `name` has the image.
+fn registry_digests<'a>(
+    image: &'a ImageInspect,
+    name: ImageName<'_>,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let repository = name.canonical_repository();
+    let names = image.repo_digests.iter().flatten().filter_map(|text| ImageName::parse(text));
+    let own = names.filter(move |other| other.canonical_repository() == repository);
+    own.filter_map(|name| name.digest).filter(|digest| is_image_digest(digest))
+}
+
+/// With containerd's image store, images that were never in a registry have digests too. Engines from API 1.53 on tell
+/// where an image came from.
+fn is_built_locally(image: &ImageInspect, name: ImageName<'_>) -> bool {
+    let has_build = image.identity.as_ref().is_some_and(|identity| {
+        identity.build.iter().flatten().next().is_some() && identity.pull.iter().flatten().next().is_none()
+    });
+    has_build || registry_digests(image, name).next().is_none()
+}
+
+/// The engine passes on the registry's error as text only.
+fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_begun: bool) -> PullError {
+    let (reason, is_permanent) = match error {
+        CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason) => {
+            (reason, true)
+        }
+        CallError::NoResponse(reason) | CallError::NotConnected(reason) => (reason, false),
+    };
+    let mentions = |texts: &[&str]| texts.iter().any(|text| reason.to_lowercase().contains(text));
+    let advice = if !is_permanent {
+        "check the agent's connection to the registry".to_owned()
+    } else if mentions(&["toomanyrequests", "too many requests", "http 429"]) {
+        "the registry limits the rate of pulls; log in with --docker-config, or use a mirror".to_owned()
+    } else if mentions(&["no space left"]) {
+        "free space on Docker's disk".to_owned()
+    } else if image.contains('@') && mentions(&["manifest unknown"]) {
+        "the registry no longer has this digest; a restart of the app resolves its tag again".to_owned()
+    } else {
+        helper_error.unwrap_or_else(|| "check its name, its registry and --docker-config".to_owned())
+    };
+    PullError { message: format!("cannot pull image '{image}': {reason}; {advice}"), is_permanent, has_begun }
+}
+
+impl From<PullError> for DriverError {
+    fn from(error: PullError) -> Self {
+        if error.is_permanent { Self::Refused(error.message) } else { Self::Failed(error.message) }
+    }
+}

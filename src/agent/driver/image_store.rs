@@ -1,0 +1,25 @@
+//! What the agent needs from a container runtime that stores images.
+
+use futures_util::future::BoxFuture;
+
+use crate::domain::{PullProgress, UnusedImage};
+
+/// Percentage of the runtime's disk above which unused images are deleted, unless `--image-gc-threshold` overrides it.
+/// Source: `imageGCHighThresholdPercent` of Kubernetes.
+pub const IMAGE_GC_PERCENT: u8 = 85;
+
+pub trait ImageStore: Send + Sync + 'static {
+    /// The pulls that tasks wait for now.
+    fn pulls(&self) -> Vec<PullProgress>;
+
+    /// The reason for disk pressure on the runtime's disk, if any.
+    fn check_disk(&self) -> BoxFuture<'_, Option<String>>;
+
+    /// Images that could be deleted, oldest first. Empty while the disk has enough space, and if an earlier call has
+    /// returned the same images a short time ago.
+    fn list_unused(&self) -> BoxFuture<'_, Vec<UnusedImage>>;
+
+    /// Deletes images in this order until the disk has enough space. Skips those that were not pulled by this agent,
+    /// have other names by now, are in use, or are no longer in their registry.
+    fn remove(&self, images: Vec<UnusedImage>) -> BoxFuture<'_, ()>;
+}
