@@ -96,12 +96,22 @@ fn mount() -> Option<PathBuf> {
 pub fn move_out_of_unit() -> io::Result<()> {
     let Some(mount) = mount() else { return Ok(()) };
     let Some(own) = own_group(&mount, &fs::read_to_string("/proc/self/cgroup")?) else { return Ok(()) };
-    let unit = own.ancestors().find(|group| is_service(group));
-    let Some(unit) = unit.filter(|unit| unit.join(TASKS_GROUP).exists()) else { return Ok(()) };
-    let parent = Parent::create(&mount, TASKS_GROUP)
+    let Some(unit) = own.ancestors().find(|group| is_service(group)) else { return Ok(()) };
+    // systemd removes the parent group if it has no tasks, but may leave the controllers enabled.
+    if unit.join(TASKS_GROUP).exists() {
+        move_groups(&unit.join(TASKS_GROUP), &mount)?;
+    }
+    let has_controllers = !fs::read_to_string(unit.join(SUBTREE_CONTROL))?.trim().is_empty();
+    if has_controllers && !unit.join(DELEGATED_TASKS_GROUP).exists() {
+        fs::write(unit.join(SUBTREE_CONTROL), "-cpu -memory -pids")?;
+    }
+    Ok(())
+}
+
+fn move_groups(old_parent: &Path, mount: &Path) -> io::Result<()> {
+    let parent = Parent::create(mount, TASKS_GROUP)
         .ok_or_else(|| io::Error::other(format!("{} is not writable", mount.display())))?;
-    let old_parent = unit.join(TASKS_GROUP);
-    for entry in fs::read_dir(&old_parent)? {
+    for entry in fs::read_dir(old_parent)? {
         let entry = entry?;
         let (from, to) = (entry.path(), parent.dir.join(entry.file_name()));
         // A task may end meanwhile, and its shim then removes the group.
@@ -112,8 +122,7 @@ pub fn move_out_of_unit() -> io::Result<()> {
             return Err(io::Error::new(error.kind(), format!("{}: {error}", from.display())));
         }
     }
-    fs::remove_dir(old_parent)?;
-    fs::write(unit.join(SUBTREE_CONTROL), "-cpu -memory -pids")
+    fs::remove_dir(old_parent)
 }
 
 fn move_group(from: &Path, to: &Path) -> io::Result<()> {
