@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::check_target::TaskNetwork;
 use super::driver::{DriverError, Ended, Started, TaskHandle};
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
@@ -151,6 +152,7 @@ pub(crate) enum Effect {
         checks: Vec<(TaskHandle, LaunchCheck)>,
         /// `None` if the task has none, or has passed it.
         readiness_check: Option<LaunchReadinessCheck>,
+        network: Box<TaskNetwork>,
         /// False if the task was already running when the agent started.
         is_new_task: bool,
     },
@@ -159,7 +161,7 @@ pub(crate) enum Effect {
     CheckPorts {
         task: TaskId,
         ports: Vec<u16>,
-        is_container: bool,
+        network: Box<TaskNetwork>,
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),

@@ -286,11 +286,11 @@ impl EventLoop {
             }
             Effect::ListVolumes => self.operations.list_volumes(),
             Effect::RemoveVolumes(instance) => self.operations.remove_volumes(instance),
-            Effect::StartHealthChecks { task, checks, readiness_check, is_new_task } => {
-                self.operations.start_health_checks(&task, checks, readiness_check, is_new_task);
+            Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {
+                self.operations.start_health_checks(&task, checks, readiness_check, &network, is_new_task);
             }
-            Effect::CheckPorts { task, ports, is_container } => {
-                self.operations.check_ports(task, ports, is_container);
+            Effect::CheckPorts { task, ports, network } => {
+                self.operations.check_ports(task, ports, network);
             }
             Effect::StopHealthChecks(task) => self.operations.stop_health_checks(&task),
             Effect::UpdateRoutes(routes) => {

@@ -7,9 +7,10 @@ use hyper::StatusCode;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
+use super::check_target::CheckTarget;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::effect::Input;
-use super::health_evaluation::{self, ProbeResult};
+use super::health_evaluation::ProbeResult;
 use super::http_probe::{self, HttpResponse, HttpTarget};
 use crate::domain::evidence::RESPONSE_BYTES_MAX;
 use crate::domain::{HealthProtocol, LaunchCheck, TaskId};
@@ -32,7 +33,8 @@ pub(super) struct HealthProbe {
     pub(super) task: TaskId,
     /// The task, or the container of a pod that the check belongs to.
     pub(super) handle: TaskHandle,
-    pub(super) host: String,
+    /// `None` for a command.
+    pub(super) target: Option<CheckTarget>,
     /// False if the task was already running when the agent started.
     pub(super) is_new_task: bool,
     pub(super) driver: Arc<dyn TaskDriver>,
@@ -59,7 +61,7 @@ type Outcome = Option<Result<(), Failure>>;
 pub(super) async fn probe_repeatedly(probe: HealthProbe) {
     let check = &probe.launch.check;
     let period = check.interval.max(INTERVAL_MIN);
-    if health_evaluation::is_mesos_check(check.protocol) {
+    if check.protocol.is_mesos() {
         sleep(if probe.is_new_task { check.delay } else { check.delay.min(period) }).await;
     }
     // Commands are too expensive for early probes.
@@ -132,7 +134,7 @@ impl HealthProbe {
     }
 
     async fn probe_tcp(&self) -> Result<(), Failure> {
-        http_probe::connect(&self.host, self.port()?).await.map(drop).map_err(Failure::from)
+        Ok(self.target()?.check_accepts().await?)
     }
 
     async fn probe_http(&self, is_https: bool) -> Outcome {
@@ -148,12 +150,12 @@ impl HealthProbe {
 
     async fn request(&self, is_https: bool) -> Result<HttpResponse, String> {
         let path = self.launch.check.path.as_deref().unwrap_or("/");
-        let target = HttpTarget { host: &self.host, port: self.port()?, path, is_https };
+        let target = HttpTarget { port: self.target()?, path, is_https };
         http_probe::get(&target, |status| !is_healthy(status), RESPONSE_BYTES_MAX).await
     }
 
-    fn port(&self) -> Result<u16, String> {
-        self.launch.host_port.ok_or_else(|| "the health check has no host port".to_owned())
+    fn target(&self) -> Result<&CheckTarget, String> {
+        self.target.as_ref().ok_or_else(|| "the health check has no host port".to_owned())
     }
 
     async fn probe_command(&self, limit: Duration) -> Outcome {

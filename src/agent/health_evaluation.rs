@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::{HealthCheck, HealthProtocol, HealthResult, LaunchCheck, TaskLaunch, Timestamp};
+use crate::domain::{HealthCheck, HealthResult, LaunchCheck, TaskLaunch, Timestamp};
 
 /// Number of consecutive failures that are reported individually. After that, only the 16th, 32nd, 64th and so on are
 /// reported, to limit the load on the masters.
@@ -23,22 +23,12 @@ pub(crate) struct ProbeResult {
     pub(crate) is_early: bool,
 }
 
-pub(crate) fn is_mesos_check(protocol: HealthProtocol) -> bool {
-    match protocol {
-        HealthProtocol::Http | HealthProtocol::Https | HealthProtocol::Tcp => false,
-        HealthProtocol::Command
-        | HealthProtocol::MesosHttp
-        | HealthProtocol::MesosHttps
-        | HealthProtocol::MesosTcp => true,
-    }
-}
-
 /// The checks that the agent runs: all Marathon checks and, as in Mesos, only the first Mesos check per container.
 pub(crate) fn executed_checks(launch: &TaskLaunch) -> Vec<LaunchCheck> {
     let container = |check: &LaunchCheck| launch.container_of_check(check.index).map(|it| &it.name);
     let (mut executed, mut containers) = (Vec::new(), BTreeSet::new());
     for check in &launch.health_checks {
-        if !is_mesos_check(check.check.protocol) || containers.insert(container(check)) {
+        if !check.check.protocol.is_mesos() || containers.insert(container(check)) {
             executed.push(check.clone());
         }
     }
@@ -95,7 +85,7 @@ fn record_failure(result: &mut HealthResult, cause: &str, check: &HealthCheck, n
     result.last_failure_cause = Some(cause.to_owned());
     let max = check.max_consecutive_failures;
     let must_replace =
-        if is_mesos_check(check.protocol) { count >= max.max(1) } else { max > 0 && previous >= max };
+        if check.protocol.is_mesos() { count >= max.max(1) } else { max > 0 && previous >= max };
     let is_replacement_new = must_replace && !result.must_replace;
     result.must_replace |= must_replace;
     was_alive || is_replacement_new || count <= FAILURES_REPORTED_MAX || count.is_power_of_two()
@@ -107,7 +97,7 @@ mod tests {
 
     use super::*;
     use crate::agent::core_tests::a_launch;
-    use crate::domain::PodContainer;
+    use crate::domain::{HealthProtocol, PodContainer};
 
     fn a_check(protocol: HealthProtocol, max_consecutive_failures: u32, grace: u64) -> HealthCheck {
         HealthCheck {

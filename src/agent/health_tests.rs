@@ -8,13 +8,14 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::check_target::{CheckContext, CheckPort, CheckTarget, TaskNetwork};
 use super::core_tests::{a_handle, a_launch};
 use super::driver::TaskDriver;
 use super::driver::fake::{FakeDriver, FakeMachine};
 use super::effect::Input;
 use super::health::{HealthProbe, probe_repeatedly};
 use super::health_evaluation::ProbeResult;
-use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck, TaskId};
+use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck, PortBinding, PortProtocol, TaskId};
 use crate::env;
 use crate::env::net::TcpListener;
 use crate::transport::test_server;
@@ -59,13 +60,46 @@ async fn serve(response: &'static str) -> (u16, Arc<std::sync::Mutex<String>>) {
     (port, received_request)
 }
 
+pub(super) fn a_context() -> CheckContext {
+    CheckContext {
+        host: "127.0.0.1".to_owned(),
+        driver: Arc::new(FakeMachine::new().driver()),
+        port_probe: None,
+    }
+}
+
+/// Each container port is its host port plus 1.
+pub(super) fn a_network(ports: &[u16], is_isolated: bool) -> TaskNetwork {
+    let binding = |host: &u16| PortBinding {
+        host: *host,
+        container: host.wrapping_add(1),
+        transport: PortProtocol::Tcp,
+    };
+    TaskNetwork { handle: a_handle("a"), ports: ports.iter().map(binding).collect(), is_isolated }
+}
+
+#[test]
+fn never_takes_fixed_port_of_bridged_container_for_foreign_host_port() {
+    let network = a_network(&[80, 81], true);
+    let port = |protocol, port| {
+        let check = HealthCheck { port: Some(port), ..a_check(protocol) };
+        network.health_check_port(&LaunchCheck { index: 0, check, host_port: Some(port) }).unwrap()
+    };
+    let [first, second] = [0, 1].map(|at| CheckPort::Published(network.ports[at]));
+    assert_eq!((port(HealthProtocol::Http, 81), port(HealthProtocol::MesosHttp, 81)), (second, first));
+    assert_eq!((port(HealthProtocol::Http, 82), port(HealthProtocol::MesosHttp, 80)), (second, first));
+    assert_eq!(port(HealthProtocol::Tcp, 8080), CheckPort::Unpublished(8080));
+}
+
 fn start(check: HealthCheck, port: Option<u16>, driver: FakeDriver) -> mpsc::Receiver<Input> {
     let (results, inputs) = mpsc::channel(100);
     env::spawn(probe_repeatedly(HealthProbe {
         launch: LaunchCheck { index: 2, check, host_port: port },
         task: TaskId::new("a"),
         handle: a_handle("a"),
-        host: "127.0.0.1".to_owned(),
+        target: port.map(|port| {
+            CheckTarget::new(&a_context(), &a_network(&[], false), CheckPort::Reserved(port), false)
+        }),
         is_new_task: true,
         driver: Arc::new(driver),
         permits: Arc::new(Semaphore::new(4)),

@@ -11,14 +11,14 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
+use super::check_target::{CheckTarget, Connection};
 use crate::env::net::TcpStream;
 use crate::transport::connect_unverified;
 
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct HttpTarget<'a> {
-    pub(super) host: &'a str,
-    pub(super) port: u16,
+    pub(super) port: &'a CheckTarget,
     /// A missing leading slash is added.
     pub(super) path: &'a str,
     /// Certificates are not checked.
@@ -42,30 +42,35 @@ pub(super) async fn get(
     needs_body: impl Fn(StatusCode) -> bool,
     body_max: usize,
 ) -> Result<HttpResponse, String> {
-    let stream = connect(target.host, target.port).await?;
+    let Connection { stream, host, port } = target.port.connect().await?;
+    let url = (authority(&host, port), target.path);
     if !target.is_https {
-        return request(target, stream, needs_body, body_max).await;
+        return request(url, stream, needs_body, body_max).await;
     }
-    let encrypted = connect_unverified(stream, target.host).await;
-    request(target, encrypted.map_err(|error| format!("no TLS connection: {error}"))?, needs_body, body_max)
+    let encrypted = connect_unverified(stream, &host).await;
+    request(url, encrypted.map_err(|error| format!("no TLS connection: {error}"))?, needs_body, body_max)
         .await
 }
 
 pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let connected = TcpStream::connect((host, port)).await;
-    connected.map_err(|error| format!("cannot connect to {host}:{port}: {error}"))
+    connected.map_err(|error| format!("cannot connect to {}: {error}", authority(host, port)))
+}
+
+/// `HOST:PORT`, with an IPv6 address in brackets.
+pub(super) fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 async fn request(
-    target: &HttpTarget<'_>,
+    (authority, path): (String, &str),
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     needs_body: impl Fn(StatusCode) -> bool,
     body_max: usize,
 ) -> Result<HttpResponse, String> {
-    let HttpTarget { host, port, path, .. } = target;
     let slash = if path.starts_with('/') { "" } else { "/" };
     let request = Request::get(format!("{slash}{path}"))
-        .header(HOST, format!("{host}:{port}"))
+        .header(HOST, authority)
         .header(USER_AGENT, "platformd-health-check")
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("invalid path {path:?}: {error}"))?;

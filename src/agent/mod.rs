@@ -6,6 +6,7 @@
 #[cfg(all(test, not(feature = "sim")))]
 #[expect(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod agent_tests;
+mod check_target;
 mod checkpoint;
 mod checksummed_file;
 mod core;
@@ -48,6 +49,8 @@ pub mod shim;
 #[cfg(not(feature = "sim"))]
 mod sock_diag;
 mod task;
+#[cfg(not(feature = "sim"))]
+mod task_processes;
 mod task_reload;
 mod task_start;
 mod usage;
@@ -134,6 +137,21 @@ pub trait PortProbe: Send + Sync + 'static {
 
     /// Describes the process that listens on `port`, if it can be found. Slow: searches all processes.
     fn process_on(&self, port: u16) -> Option<String>;
+
+    /// Who listens on the TCP port `port`. Slow: searches all processes.
+    fn listener(&self, _port: u16, _task: &driver::TaskHandle) -> Listener {
+        Listener::Unknown
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Listener {
+    Task,
+    /// Contains a description of the process, if it can be found.
+    Other(Option<String>),
+    Nobody,
+    /// The agent cannot see the sockets of the task.
+    Unknown,
 }
 
 /// The traffic proxy of this host.

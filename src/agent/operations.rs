@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::AgentDependencies;
+use super::check_target::{CheckContext, CheckTarget, TaskNetwork};
 use super::checkpoint::Checkpoints;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::effect::{Input, PortInUse, Timer};
@@ -230,16 +231,20 @@ impl Operations {
         task: &TaskId,
         checks: Vec<(TaskHandle, LaunchCheck)>,
         readiness_check: Option<LaunchReadinessCheck>,
+        network: &TaskNetwork,
         is_new_task: bool,
     ) {
         self.stop_health_checks(task);
+        let context = self.check_context();
         let mut started = Vec::with_capacity(checks.len());
         for (handle, launch) in checks {
+            let port = network.health_check_port(&launch);
+            let target = port.map(|port| CheckTarget::new(&context, network, port, launch.check.ipv6));
             let probing = health::probe_repeatedly(HealthProbe {
                 launch,
                 task: task.clone(),
                 handle,
-                host: self.probe_host.clone(),
+                target,
                 is_new_task,
                 driver: self.driver.clone(),
                 permits: self.probe_permits.clone(),
@@ -247,23 +252,28 @@ impl Operations {
             });
             started.push(self.running.spawn(env::inherit_rng(probing)));
         }
-        if let Some(check) = readiness_check {
-            let (host, permits) = (self.probe_host.clone(), self.probe_permits.clone());
-            let results = self.results.clone();
-            let probing = probe_until_ready(task.clone(), check, host, permits, results);
+        if let Some(launch) = readiness_check {
+            let target = CheckTarget::new(&context, network, network.readiness_check_port(&launch), false);
+            let (permits, results) = (self.probe_permits.clone(), self.results.clone());
+            let probing = probe_until_ready(task.clone(), launch.check, target, permits, results);
             started.push(self.running.spawn(env::inherit_rng(probing)));
         }
         self.checks.insert(task.clone(), started);
     }
 
+    fn check_context(&self) -> CheckContext {
+        let (host, driver) = (self.probe_host.clone(), self.driver.clone());
+        CheckContext { host, driver, port_probe: self.port_probe.clone() }
+    }
+
     /// Checks whether a task accepts connections. Without a port probe, as in the simulator, tasks have no sockets and
     /// count as listening.
-    pub(super) fn check_ports(&mut self, task: TaskId, ports: Vec<u16>, is_container: bool) {
-        let (host, has_sockets) = (self.probe_host.clone(), self.port_probe.is_some());
+    pub(super) fn check_ports(&mut self, task: TaskId, ports: Vec<u16>, network: Box<TaskNetwork>) {
+        let (context, has_sockets) = (self.check_context(), self.port_probe.is_some());
         let permits = self.probe_permits.clone();
         self.spawn(async move {
             let _permit = permits.acquire().await;
-            let is_listening = !has_sockets || readiness::is_listening(&host, &ports, is_container).await;
+            let is_listening = !has_sockets || readiness::is_listening(&context, &network, &ports).await;
             Input::PortsChecked { task, is_listening }
         });
     }

@@ -9,7 +9,8 @@ use std::fs;
 use netlink_packet_sock_diag::constants::{IPPROTO_TCP, IPPROTO_UDP};
 use netlink_packet_sock_diag::inet::StateFlags;
 
-use super::{PortProbe, sock_diag};
+use super::driver::TaskHandle;
+use super::{Listener, PortProbe, sock_diag, task_processes};
 use crate::domain::PortRanges;
 use crate::env::process;
 
@@ -28,6 +29,10 @@ impl PortProbe for KernelPorts {
 
     fn process_on(&self, port: u16) -> Option<String> {
         process::process_on_port(port)
+    }
+
+    fn listener(&self, port: u16, task: &TaskHandle) -> Listener {
+        task_processes::find_listener(port, task)
     }
 }
 

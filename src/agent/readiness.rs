@@ -6,24 +6,20 @@
 
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
+use super::check_target::{CheckContext, CheckTarget, TaskNetwork};
 use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::health_evaluation::executed_checks;
 use super::task::Task;
 use crate::domain::{PortProtocol, ReadinessResult, TaskState};
-use crate::env::net::TcpStream;
 
 /// Minimum and maximum delay before the ports of a task are checked again. In between, the delay is a tenth of the time
 /// that the task has run, since many tasks never listen.
 const CHECK_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Docker's proxy accepts every connection, and closes it at once if the container does not listen.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Task {
     /// Whether each health check that the agent runs passed last time, and the readiness check has passed.
@@ -67,8 +63,8 @@ impl Task {
         if ports.is_empty() {
             return self.on_ports_checked(true, batch);
         }
-        let is_container = self.record.launch.needs_runtime();
-        batch.act(Effect::CheckPorts { task: self.record.task().clone(), ports, is_container });
+        let network = TaskNetwork::of(&self.record);
+        batch.act(Effect::CheckPorts { task: self.record.task().clone(), ports, network });
     }
 
     pub(super) fn on_ports_checked(&mut self, is_listening: bool, batch: &mut EffectBatch) {
@@ -96,16 +92,12 @@ impl Task {
     }
 }
 
-/// Whether all of `ports` accept connections.
-pub(super) async fn is_listening(host: &str, ports: &[u16], is_container: bool) -> bool {
+/// Whether the task accepts connections on all of these host ports.
+pub(super) async fn is_listening(context: &CheckContext, network: &TaskNetwork, ports: &[u16]) -> bool {
     for port in ports {
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, *port))).await;
-        let Ok(Ok(mut stream)) = connected else { return false };
-        if is_container {
-            let read = timeout(REFUSAL_TIMEOUT, stream.read(&mut [0])).await;
-            if matches!(read, Ok(Ok(0) | Err(_))) {
-                return false;
-            }
+        let target = CheckTarget::new(context, network, network.host_port(*port), false);
+        if !matches!(timeout(CONNECT_TIMEOUT, target.check_accepts()).await, Ok(Ok(()))) {
+            return false;
         }
     }
     true
@@ -114,6 +106,7 @@ pub(super) async fn is_listening(host: &str, ports: &[u16], is_container: bool) 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
+    use crate::agent::health_tests::{a_context, a_network};
     use crate::env;
     use crate::env::net::TcpListener;
 
@@ -123,10 +116,14 @@ mod tests {
         let closing = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let [open_port, closing_port] = [&open, &closing].map(|socket| socket.local_addr().unwrap().port());
         env::spawn(async move { while closing.accept().await.is_ok() {} });
-        assert!(is_listening("127.0.0.1", &[open_port, closing_port], false).await);
-        assert!(is_listening("127.0.0.1", &[open_port], true).await);
-        assert!(!is_listening("127.0.0.1", &[open_port, closing_port], true).await);
+        // The agent has no route to the containers of the fake driver.
+        let listens = async |ports: &[u16], is_isolated| {
+            is_listening(&a_context(), &a_network(ports, is_isolated), ports).await
+        };
+        assert!(listens(&[open_port, closing_port], false).await);
+        assert!(listens(&[open_port], true).await);
+        assert!(!listens(&[open_port, closing_port], true).await);
         drop(open);
-        assert!(!is_listening("127.0.0.1", &[open_port], false).await);
+        assert!(!listens(&[open_port], false).await);
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::check_target::CheckTarget;
 use super::effect::Input;
 use super::http_probe::{self, HttpResponse, HttpTarget};
-use crate::domain::{LaunchReadinessCheck, ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId};
+use crate::domain::{ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId};
 
 /// Interval of the probes during the first `EARLY_TIME`, so that deployments need not wait for the check's own interval.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,8 +23,8 @@ const NO_RESPONSE: u16 = 504;
 /// Sends requests to the task until one of them succeeds, and reports each result.
 pub(super) async fn probe_until_ready(
     task: TaskId,
-    launch: LaunchReadinessCheck,
-    host: String,
+    check: ReadinessCheck,
+    target: CheckTarget,
     permits: Arc<Semaphore>,
     results: mpsc::Sender<Input>,
 ) {
@@ -31,7 +32,7 @@ pub(super) async fn probe_until_ready(
     loop {
         let result = {
             let _permit = permits.acquire().await;
-            probe(&launch.check, &host, launch.host_port).await
+            probe(&check, &target).await
         };
         let is_ready = result.is_ready;
         let _ = results.send(Input::ReadinessChecked { task: task.clone(), result }).await;
@@ -39,12 +40,12 @@ pub(super) async fn probe_until_ready(
             return;
         }
         let is_early = started_at.elapsed() < EARLY_TIME;
-        sleep(if is_early { EARLY_INTERVAL } else { launch.check.interval.max(INTERVAL_MIN) }).await;
+        sleep(if is_early { EARLY_INTERVAL } else { check.interval.max(INTERVAL_MIN) }).await;
     }
 }
 
-async fn probe(check: &ReadinessCheck, host: &str, port: u16) -> ReadinessResult {
-    let target = HttpTarget { host, port, path: &check.path, is_https: check.is_https };
+async fn probe(check: &ReadinessCheck, port: &CheckTarget) -> ReadinessResult {
+    let target = HttpTarget { port, path: &check.path, is_https: check.is_https };
     let request = http_probe::get(&target, |_| check.preserve_last_response, BODY_BYTES_MAX);
     let result = timeout(check.timeout.max(INTERVAL_MIN), request).await;
     let result = result.unwrap_or_else(|_| Err(format!("no response within {:?}", check.timeout)));
@@ -55,7 +56,7 @@ async fn probe(check: &ReadinessCheck, host: &str, port: u16) -> ReadinessResult
         }
         Err(why) => {
             let scheme = if check.is_https { "https" } else { "http" };
-            let url = format!("{scheme}://{host}:{port}{}", check.path);
+            let url = format!("{scheme}://{}{}", port.describe(), check.path);
             let (content_type, body) = ("text/plain", format!("Marathon could not query {url}: {why}"));
             ReadinessResponse { status: NO_RESPONSE, content_type: content_type.to_owned(), body }
         }

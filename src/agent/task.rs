@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::check_target::TaskNetwork;
 use super::driver::{DriverError, Ended, TaskHandle};
 use super::effect::{Effect, Timer};
 use super::effect_batch::{EffectBatch, next_status};
@@ -293,6 +294,7 @@ impl Task {
                     .readiness_check
                     .clone()
                     .filter(|_| !self.has_passed_readiness_check()),
+                network: TaskNetwork::of(&self.record),
                 is_new_task,
             });
         }

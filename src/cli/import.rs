@@ -225,7 +225,8 @@ impl Plan {
         remove_empty_operands(&mut app);
         let decoded = decode(&app)
             .map_err(|error| error.violations().iter().map(ToString::to_string).collect::<Vec<_>>())?;
-        let violations = validate::run_spec(&id, &decoded.spec);
+        let mut violations = validate::run_spec(&id, &decoded.spec);
+        violations.extend(validate::docker_parameters([], &decoded.spec));
         if !violations.is_empty() {
             return Err(violations.iter().map(ToString::to_string).collect());
         }
@@ -342,7 +343,9 @@ fn needed_settings(spec: &RunSpec) -> Vec<String> {
         let paths: BTreeSet<&str> = paths.filter(|path| path.starts_with('/')).collect();
         let image = container.docker.as_ref();
         let is_privileged = image.is_some_and(|it| it.privileged);
-        let has_parameters = image.is_some_and(|it| !it.parameters.is_empty());
+        let has_parameters = image.is_some_and(|it| {
+            it.parameters.iter().any(|(key, _)| crate::domain::container::parameter::needs_permission(key))
+        });
         let options = [(is_privileged, "privileged"), (has_parameters, "parameters")];
         let options =
             options.into_iter().filter(|(is_needed, _)| *is_needed).map(|(_, name)| name.to_owned());

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::{pod, task_env};
 use crate::domain::{
     Container, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck, LaunchContainer,
-    LaunchReadinessCheck, LaunchVolume, MIN_READY, Network, PortBinding, Process, Resources, RunSpec,
-    TaskLaunch, Volume, VolumeSource,
+    LaunchReadinessCheck, LaunchVolume, MIN_READY, Network, PortBinding, PortMapping, Process, Resources,
+    RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -155,36 +155,47 @@ fn bindings(spec: &RunSpec, ports: &[u16]) -> Vec<PortBinding> {
 /// The port index of a check counts host ports in a pod, and all port mappings in an app.
 fn checks(spec: &RunSpec, ports: &[u16], is_pod: bool) -> Vec<LaunchCheck> {
     let mut host_ports = ports.iter().copied();
-    let ports: Vec<Option<u16>> = if is_pod || spec.is_host_network() {
-        host_ports.map(Some).collect()
+    // The host port, or else the container port.
+    let indexed: Vec<(Option<u16>, Option<u16>)> = if is_pod || spec.is_host_network() {
+        host_ports.map(|port| (Some(port), None)).collect()
     } else {
         let mappings = spec.container.iter().flat_map(|container| &container.port_mappings);
-        mappings.map(|mapping| mapping.host_port.and_then(|_| host_ports.next())).collect()
+        let port = |mapping: &PortMapping| match mapping.host_port {
+            Some(_) => (host_ports.next(), None),
+            None => (None, Some(mapping.container_port)),
+        };
+        mappings.map(port).collect()
     };
-    let numbered = (0u32..).zip(&spec.health_checks);
-    numbered
-        .map(|(index, check)| LaunchCheck { index, check: check.clone(), host_port: port_of(check, &ports) })
-        .collect()
+    let launch = |(index, check): (u32, &HealthCheck)| {
+        let (host_port, port) = match check.port {
+            _ if check.protocol == HealthProtocol::Command => (None, check.port),
+            Some(port) if spec.is_host_network() => (Some(port), check.port),
+            Some(port) => {
+                let binding = PortBinding::find(&bindings(spec, ports), port, check.protocol.is_mesos());
+                (binding.map(|binding| binding.host), check.port)
+            }
+            None => {
+                let at = usize::try_from(check.port_index.unwrap_or(0)).unwrap_or(usize::MAX);
+                indexed.get(at).copied().unwrap_or_default()
+            }
+        };
+        LaunchCheck { index, check: HealthCheck { port, ..check.clone() }, host_port }
+    };
+    (0u32..).zip(&spec.health_checks).map(launch).collect()
 }
 
 fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck> {
-    let check = spec.readiness_checks.first()?;
-    let host_port = *ports.get(spec.host_port_index(&check.port_name)?)?;
-    Some(LaunchReadinessCheck { check: check.clone(), host_port })
-}
-
-fn port_of(check: &HealthCheck, ports: &[Option<u16>]) -> Option<u16> {
-    if check.protocol == HealthProtocol::Command {
-        return None;
-    }
-    let by_index = || ports.get(usize::try_from(check.port_index.unwrap_or(0)).ok()?).copied()?;
-    check.port.or_else(by_index)
+    let (check, container_port) = (spec.readiness_checks.first()?, spec.unpublished_readiness_port());
+    let host_port = match container_port {
+        Some(_) => 0,
+        None => *ports.get(spec.host_port_index(&check.port_name)?)?,
+    };
+    Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::PortMapping;
     use crate::testkit::an_app;
 
     #[test]

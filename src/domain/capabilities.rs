@@ -30,7 +30,13 @@ impl RunSpec {
             Some(pod) => pod.containers.iter().any(|container| container.spec.image().is_none()),
             None => self.image().is_none(),
         };
-        Capabilities { containers: self.image().is_some(), processes, level: Level::INITIAL }
+        let docker = self.container.iter().filter_map(|container| container.docker.as_ref());
+        let levels = docker
+            .flat_map(|docker| &docker.parameters)
+            .map(|(key, _)| super::container::parameter::level(key));
+        let level =
+            levels.chain(self.unpublished_readiness_port().map(|_| Level::V0_2)).max().unwrap_or_default();
+        Capabilities { containers: self.image().is_some(), processes, level }
     }
 }
 

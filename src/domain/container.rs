@@ -1,5 +1,7 @@
 //! Containers, volumes, networks and ports of an app.
 
+pub mod parameter;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};

@@ -50,6 +50,14 @@ impl HealthProtocol {
         Self::MesosTcp,
     ];
 
+    /// Whether Mesos runs such checks in a Marathon cluster. They have other rules than Marathon's own.
+    pub fn is_mesos(self) -> bool {
+        match self {
+            Self::Http | Self::Https | Self::Tcp => false,
+            Self::Command | Self::MesosHttp | Self::MesosHttps | Self::MesosTcp => true,
+        }
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "HTTP",

@@ -199,12 +199,23 @@ pub struct PortBinding {
     pub transport: PortProtocol,
 }
 
+impl PortBinding {
+    /// The TCP binding that the fixed `port` of a health check names. If the number is both a container port and a host
+    /// port, a check of Mesos means the former, and a check of Marathon the latter.
+    pub fn find(bindings: &[Self], port: u16, is_mesos_check: bool) -> Option<Self> {
+        let tcp = || bindings.iter().copied().filter(|binding| binding.transport != PortProtocol::Udp);
+        let (inside, outside) = (tcp().find(|it| it.container == port), tcp().find(|it| it.host == port));
+        if is_mesos_check { inside.or(outside) } else { outside.or(inside) }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchCheck {
     /// Index of the check in the app definition.
     pub index: u32,
     pub check: HealthCheck,
-    /// Port to check on the host. `None` for COMMAND checks.
+    /// Port to check on the host. `None` for COMMAND checks, and for a port of a container that is not published, which is
+    /// then in `check.port`.
     #[serde(default)]
     pub host_port: Option<u16>,
 }
@@ -212,6 +223,9 @@ pub struct LaunchCheck {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaunchReadinessCheck {
     pub check: ReadinessCheck,
-    /// Port to check on the host.
+    /// Port to check on the host, or 0.
     pub host_port: u16,
+    /// Port to check in the container, if it has no host port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_port: Option<u16>,
 }

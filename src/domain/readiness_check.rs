@@ -49,6 +49,14 @@ impl RunSpec {
         let mappings = self.container.iter().flat_map(|container| &container.port_mappings);
         mappings.filter(|port| port.host_port.is_some()).position(|port| port.name.as_deref() == Some(name))
     }
+
+    /// The container port of the readiness check, if its mapping has no host port.
+    pub fn unpublished_readiness_port(&self) -> Option<u16> {
+        let name = &self.readiness_checks.first().filter(|_| !self.is_host_network())?.port_name;
+        let mapping =
+            self.container.as_ref()?.port_mappings.iter().find(|port| port.name.as_ref() == Some(name))?;
+        Some(mapping.container_port).filter(|port| *port != 0 && mapping.host_port.is_none())
+    }
 }
 
 /// Validates readiness checks by Marathon's rules.
@@ -61,7 +69,7 @@ pub(super) fn violations(spec: &RunSpec) -> Vec<Violation> {
         let mut add = |field: &str, message: String| {
             violations.push(Violation::new(format!("/readinessChecks({at})/{field}"), message));
         };
-        if spec.host_port_index(&check.port_name).is_none() {
+        if spec.host_port_index(&check.port_name).is_none() && spec.unpublished_readiness_port().is_none() {
             add("portName", format!("No port definition reference for portName {}", check.port_name));
         }
         if check.timeout >= check.interval {

@@ -4,10 +4,12 @@
 //! supported yet are rejected, never ignored (docs/decisions/gaps.md).
 
 mod inputs;
+mod parameters;
 mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::parameters::docker_parameters;
 use super::agent_limits::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX};
 use super::readiness_check;
 use super::violation::Violations;

@@ -134,6 +134,8 @@ pub(super) fn plan(
             return Err(ServiceError::Violations(vec![too_many_patterns()]));
         }
         let mut violations = validate::run_spec(app, &spec);
+        violations
+            .extend(validate::docker_parameters(state.app_versions(app).map(|(_, it)| &it.spec), &spec));
         violations.extend(current.and_then(|current| validate::forbidden_change(&current.spec, &spec)));
         if !violations.is_empty() {
             return Err(invalid(app, violations, edits.include_app_in_errors));

@@ -1,7 +1,7 @@
 //! Builds small Docker images for tests without a registry.
 //!
-//! An image contains some programs of the host, and `/probe` (`probe.c`) as its entrypoint. Building
-//! needs `docker`, `cc` and `tar`.
+//! An image contains some programs of the host, and `/probe` (`probe.c`) as its entrypoint. It has the user `app`, and
+//! its `/init` is the shell. Building needs `docker`, `cc` and `tar`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 const PROBE: &str = include_str!("probe.c");
-const PROGRAMS: [&str; 5] = ["/bin/sh", "/bin/sleep", "/bin/cat", "/usr/bin/env", "/usr/bin/tail"];
+const PROGRAMS: [&str; 7] =
+    ["/bin/sh", "/bin/mkdir", "/bin/chmod", "/bin/sleep", "/bin/cat", "/usr/bin/env", "/usr/bin/tail"];
+const PASSWD: &str = "root:x:0:0::/:/bin/sh\napp:x:1002:1003::/:/bin/sh\n";
 /// Port of the HTTP server that the image runs by default.
 pub const PORT: u16 = 8080;
 
@@ -54,6 +56,20 @@ impl TestImage {
         })
     }
 
+    /// An image with further instructions of a Dockerfile, such as `USER 1001`. Returns `None` without a Docker engine.
+    ///
+    /// # Panics
+    /// As [`TestImage::shared`].
+    pub fn with_instructions(version: &str, instructions: &[&str]) -> Option<Self> {
+        let name = format!("platformd-test-{}:{version}", std::process::id());
+        has_docker().then(|| {
+            build(&name, version, None);
+            let image = Self { name };
+            assert_eq!(extend(&image.name, instructions), Ok(()), "test image {}", image.name);
+            image
+        })
+    }
+
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -81,6 +97,13 @@ pub fn has_docker() -> bool {
         }
         has_docker
     })
+}
+
+/// The socket that the `docker` command uses. `DOCKER_HOST` lets the tests run with another engine, such as Podman.
+pub fn socket() -> String {
+    let chosen =
+        std::env::var("DOCKER_HOST").ok().and_then(|host| Some(host.strip_prefix("unix://")?.to_owned()));
+    chosen.unwrap_or_else(|| "/var/run/docker.sock".to_owned())
 }
 
 /// Runs the `docker` command and returns its standard output.
@@ -114,6 +137,8 @@ fn fill(root: &Path, version: &str, program: Option<&Path>) -> Result<(), String
         std::fs::create_dir_all(root.join(dir)).map_err(|error| error.to_string())?;
     }
     std::fs::write(root.join("version"), version).map_err(|error| error.to_string())?;
+    std::fs::write(root.join("etc/passwd"), PASSWD).map_err(|error| error.to_string())?;
+    std::os::unix::fs::symlink("bin/sh", root.join("init")).map_err(|error| error.to_string())?;
     let source = root.join("tmp/probe.c");
     std::fs::write(&source, PROBE).map_err(|error| error.to_string())?;
     let compiled =
@@ -160,6 +185,20 @@ fn import(root: &Path, name: &str) -> Result<(), String> {
     let imported = output_text(&output.map_err(|error| error.to_string())?);
     tar.wait().map_err(|error| error.to_string())?;
     imported.map(drop)
+}
+
+/// `docker import` does not know all instructions.
+fn extend(name: &str, instructions: &[&str]) -> Result<(), String> {
+    let context = std::env::temp_dir().join(format!("{}-context", name.replace(':', "-")));
+    let build = || {
+        std::fs::create_dir_all(&context)?;
+        std::fs::write(context.join("Dockerfile"), format!("FROM {name}\n{}\n", instructions.join("\n")))?;
+        let mut command = Command::new("docker");
+        command.args(["build", "--quiet", "--tag", name]).arg(&context).env("DOCKER_BUILDKIT", "0").output()
+    };
+    let output = build().map_err(|error| error.to_string());
+    let _ = std::fs::remove_dir_all(&context);
+    output_text(&output?).map(drop)
 }
 
 fn output_text(output: &Output) -> Result<String, String> {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use platformd::agent::driver::docker::DEFAULT_SOCKET;
+use platformd::testkit::image;
 
 /// A request to the engine: its method, and the end of its path.
 pub type Call = (&'static str, &'static str);
@@ -96,7 +96,7 @@ impl Shared {
         if fault == Some(Fault::NotReceived) {
             return Ok(());
         }
-        let mut engine = UnixStream::connect(DEFAULT_SOCKET)?;
+        let mut engine = UnixStream::connect(image::socket())?;
         self.streams.lock().unwrap().extend([client.try_clone()?, engine.try_clone()?]);
         engine.write_all(&request)?;
         let (mut upload, mut to_engine) = (client.try_clone()?, engine.try_clone()?);

@@ -1,5 +1,7 @@
 //! Runs containers with one driver and plain processes with another.
 
+use std::net::IpAddr;
+use std::path::Path;
 #[cfg(not(feature = "sim"))]
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -244,6 +246,14 @@ impl TaskDriver for CombinedDriver {
         }
     }
 
+    fn addresses<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Vec<IpAddr>, DriverError>> {
+        async move {
+            let (driver, handle) = self.resolve(handle)?;
+            driver.addresses(&handle).await
+        }
+        .boxed()
+    }
+
     fn output<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -275,6 +285,13 @@ impl TaskDriver for CombinedDriver {
         match self.resolve(handle) {
             Ok((driver, handle)) => async move { driver.run_command(&handle, request).await }.boxed(),
             Err(error) => std::future::ready(Err(error)).boxed(),
+        }
+    }
+
+    fn delete_container_files<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), DriverError>> {
+        match &self.containers {
+            Some(containers) => containers.delete_container_files(dir),
+            None => std::future::ready(Ok(())).boxed(),
         }
     }
 
@@ -312,7 +329,13 @@ impl TaskDriver for CombinedDriver {
     fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
         let Some(inputs) = &self.inputs else { return std::future::ready(Ok(())).boxed() };
         let (volumes, instance) = (inputs.volumes.clone(), instance.clone());
-        crate::env::blocking(move || volumes.remove(&instance).map_err(DriverError::Failed)).boxed()
+        async move {
+            let Some(dir) = crate::env::blocking(move || volumes.find(&instance)).await else {
+                return Ok(());
+            };
+            super::task_dir::remove_with(self, dir).await
+        }
+        .boxed()
     }
 }
 

@@ -41,6 +41,8 @@ pub mod task_inputs;
 pub mod volumes;
 
 use std::io;
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,6 +110,12 @@ pub trait TaskDriver: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<i32, DriverError>>;
 
+    /// Addresses of the task's own network to which the agent can connect. Empty if the task uses the host's network, or
+    /// if only its published ports can be reached.
+    fn addresses<'a>(&'a self, _handle: &'a TaskHandle) -> BoxFuture<'a, Result<Vec<IpAddr>, DriverError>> {
+        std::future::ready(Ok(Vec::new())).boxed()
+    }
+
     /// Returns what the task has written to stdout and stderr.
     fn output<'a>(
         &'a self,
@@ -133,6 +141,11 @@ pub trait TaskDriver: Send + Sync + 'static {
 
     /// Removes the files or the container of an ended task.
     fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>>;
+
+    /// Deletes what users of containers have created below `dir`, so that an agent that is not root can delete the rest.
+    fn delete_container_files<'a>(&'a self, _dir: &'a Path) -> BoxFuture<'a, Result<(), DriverError>> {
+        std::future::ready(Ok(())).boxed()
+    }
 
     /// Lists all tasks of this agent, running or ended, whether or not the agent has a record of them. Includes
     /// tasks that this agent started under an earlier id, before it lost its data.

@@ -3,6 +3,7 @@
 //! To the wrapped driver, each container is a task, whose id consists of the pod's task id and the container's name.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,6 @@ use super::{
 use crate::agent::exit_text::describe_exit;
 use crate::agent::record::DEFAULT_KILL_GRACE;
 use crate::domain::{InstanceId, PodContainer, TaskLaunch};
-use crate::env;
 use crate::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
@@ -228,6 +228,12 @@ impl TaskDriver for PodDriver {
         self.driver.run_check(main_container(handle), command, timeout)
     }
 
+    fn addresses<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Vec<IpAddr>, DriverError>> {
+        // The first Docker container has the network of a pod.
+        let mut containers = handle.pod.iter().flat_map(|pod| &pod.containers);
+        self.driver.addresses(containers.find(|container| container.needs_runtime()).unwrap_or(handle))
+    }
+
     fn output<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -268,8 +274,7 @@ impl TaskDriver for PodDriver {
         async move {
             let removals = pod.containers.iter().map(|container| self.driver.remove(container));
             join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
-            let dir = task_dir(&self.tasks, &handle.task)?;
-            env::blocking(move || task_dir::remove(&dir)).await
+            task_dir::remove_with(&*self.driver, task_dir(&self.tasks, &handle.task)?).await
         }
         .boxed()
     }

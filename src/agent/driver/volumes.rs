@@ -79,6 +79,10 @@ impl VolumeDirs {
         }
         let parent = self.persistent.join(instance.as_str());
         fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&parent)?;
+        if launch.container.is_none() {
+            // The instance may have been a container, for which the directory is private.
+            fs::set_permissions(&parent, Permissions::from_mode(TRAVERSABLE))?;
+        }
         let dir = parent.join(&volume.container_path);
         match fs::create_dir(&dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
@@ -92,12 +96,9 @@ impl VolumeDirs {
         entries.filter_map(|entry| Some(InstanceId::new(entry.file_name().to_str()?))).collect()
     }
 
-    pub(super) fn remove(&self, instance: &InstanceId) -> Result<(), String> {
-        if !self.list().contains(instance) {
-            return Ok(());
-        }
-        let dir = self.persistent.join(instance.as_str());
-        fs::remove_dir_all(&dir).map_err(|error| format!("cannot delete {}: {error}", dir.display()))
+    /// The parent of the instance's persistent volumes, if it has any.
+    pub(super) fn find(&self, instance: &InstanceId) -> Option<PathBuf> {
+        self.list().contains(instance).then(|| self.persistent.join(instance.as_str()))
     }
 }
 
@@ -120,14 +121,10 @@ fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !["", ".", ".."].contains(&name)
 }
 
-/// User and group id for the files. Containers have their own users, so only numeric ids work there.
+/// User and group id for the files of a process. The Docker driver takes care of containers, whose users only it knows.
 fn owner(launch: &TaskLaunch) -> Result<Option<(u32, u32)>, String> {
-    let Some(name) = &launch.user else { return Ok(None) };
-    if launch.container.is_none() {
-        return User::find(name).map(|user| Some((user.uid.as_raw(), user.gid.as_raw())));
-    }
-    let (user, group) = name.split_once(':').unwrap_or((name, name));
-    Ok(user.parse().ok().zip(group.parse().ok()))
+    let Some(name) = launch.user.as_ref().filter(|_| launch.container.is_none()) else { return Ok(None) };
+    User::find(name).map(|user| Some((user.uid.as_raw(), user.gid.as_raw())))
 }
 
 /// Path of the file of a secret. In Marathon, `source` may begin with a slash.
@@ -180,6 +177,8 @@ pub(super) fn write_key_files(task_dir: &Path, volumes: &[LaunchVolume]) -> io::
             continue;
         }
         fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&dir)?;
+        // The agent's umask may have removed the access of other users.
+        fs::set_permissions(&dir, Permissions::from_mode(TRAVERSABLE))?;
         let new = path.with_extension("new");
         fs::write(&new, content.as_bytes())?;
         fs::set_permissions(&new, Permissions::from_mode(0o444))?;
@@ -242,8 +241,8 @@ mod tests {
         let mut listed = dirs.list();
         listed.sort();
         assert_eq!(listed, [InstanceId::new("db.instance-1"), InstanceId::new("db.instance-2")]);
-        dirs.remove(&InstanceId::new("../volumes")).unwrap();
-        dirs.remove(&InstanceId::new("db.instance-1")).unwrap();
+        assert_eq!(dirs.find(&InstanceId::new("../volumes")), None);
+        fs::remove_dir_all(dirs.find(&InstanceId::new("db.instance-1")).unwrap()).unwrap();
         assert_eq!(dirs.list(), [InstanceId::new("db.instance-2")]);
     }
 

@@ -1,7 +1,10 @@
 //! Tests of whole clusters, with each master and agent as a separate process.
 
 mod agents;
+mod check_targets;
 mod cli;
+mod container_settings;
+mod container_stops;
 mod dev;
 mod dns;
 mod docker;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use platformd::agent::driver::combined::CombinedDriver;
-use platformd::agent::driver::docker::{Allow, DEFAULT_SOCKET, DockerDriver, DockerSettings};
+use platformd::agent::driver::docker::{Allow, DockerDriver, DockerSettings};
 use platformd::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
 use platformd::domain::{
     AgentId, LaunchContainer, PortBinding, PortProtocol, Process, Scalar, TaskId, TaskLaunch, Volume,
@@ -97,7 +97,7 @@ async fn runtime() -> Option<Containers> {
     let dir = tempfile::tempdir().unwrap();
     let connect = async || {
         let settings = settings(&agent, dir.path().join("tasks"));
-        Arc::new(DockerDriver::connect(DEFAULT_SOCKET, settings).await.unwrap())
+        Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap())
     };
     let (driver, second) = (connect().await, connect().await);
     Some(Containers { image, agent, dir, driver, second, was_restarted: false.into() })
@@ -255,7 +255,7 @@ async fn names_missing_image_or_command_in_error() {
     let mut settings = runtime.settings();
     settings.allow.parameters = true;
     let allowing: Arc<dyn TaskDriver> =
-        Arc::new(DockerDriver::connect(DEFAULT_SOCKET, settings).await.unwrap());
+        Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap());
     let handle = start(&allowing, &launch).await;
     let ended = wait_for_end(&allowing, &handle).await;
     assert!(ended.exit.code == Some(127) && ended.message.contains("/no/such/program"), "{ended:?}");
@@ -335,7 +335,9 @@ async fn mounts_allowed_volumes_and_sandbox() {
     std::fs::write(shared.join("given"), "from outside").unwrap();
     let allow = Allow { host_volumes: vec![shared.clone()], ..Allow::default() };
     let driver: Arc<dyn TaskDriver> = Arc::new(
-        DockerDriver::connect(DEFAULT_SOCKET, DockerSettings { allow, ..runtime.settings() }).await.unwrap(),
+        DockerDriver::connect(&image::socket(), DockerSettings { allow, ..runtime.settings() })
+            .await
+            .unwrap(),
     );
     let mut launch = runtime.launch("cat /data/given; echo kept > $MESOS_SANDBOX/mine; echo no > /data/mine");
     container(&mut launch).volumes.push(Volume {
@@ -499,7 +501,7 @@ async fn does_not_list_tasks_of_other_agents() {
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
     let dir = tempfile::tempdir().unwrap();
     let other = settings(&AgentId::new("another"), dir.path().join("tasks"));
-    let other = DockerDriver::connect(DEFAULT_SOCKET, other).await.unwrap();
+    let other = DockerDriver::connect(&image::socket(), other).await.unwrap();
     assert_eq!(within(other.list()).await.unwrap(), []);
     assert!(matches!(within(other.wait(&handle)).await, Err(DriverError::Missing)));
     let other_task = TaskHandle { task: TaskId::new("t"), ..handle.clone() };
@@ -517,7 +519,7 @@ async fn finds_containers_of_agent_that_lost_its_data_directory() {
     std::fs::remove_dir_all(runtime.dir.path().join("tasks")).unwrap();
     let settings = DockerSettings { agent: AgentId::new("new"), ..runtime.settings() };
     let driver: Arc<dyn TaskDriver> =
-        Arc::new(DockerDriver::connect(DEFAULT_SOCKET, settings).await.unwrap());
+        Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap());
     let found = TaskHandle { previous_agent: Some(runtime.agent.clone()), ..lost };
     assert_eq!(within(driver.list()).await.unwrap(), std::slice::from_ref(&found));
     clean_up(&driver, &found).await;

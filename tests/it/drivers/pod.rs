@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use platformd::agent::driver::artifacts::Fetcher;
 use platformd::agent::driver::combined::CombinedDriver;
-use platformd::agent::driver::docker::{DEFAULT_SOCKET, DockerDriver, DockerSettings};
+use platformd::agent::driver::docker::{DockerDriver, DockerSettings};
 use platformd::agent::driver::pod::PodDriver;
 use platformd::agent::driver::process::{ProcessDriver, ProcessSettings};
 use platformd::agent::driver::task_inputs::TaskInputs;
@@ -79,7 +79,7 @@ impl Pods {
         let mut containers: Option<Arc<dyn TaskDriver>> = None;
         if self.image.is_some() {
             let settings = DockerSettings::with_defaults(self.agent.clone(), self.tasks());
-            containers = Some(Arc::new(DockerDriver::connect(DEFAULT_SOCKET, settings).await.unwrap()));
+            containers = Some(Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap()));
         }
         CombinedDriver::new(containers, Some(processes)).with_inputs(TaskInputs {
             fetcher: Fetcher::new(self.tasks(), self.dir.path().join("artifacts"), Vec::new()),

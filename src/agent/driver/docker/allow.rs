@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use crate::agent::driver::DriverError;
 use crate::agent::driver::task_dir::resolve_in_sandbox;
 use crate::domain::LaunchContainer;
+use crate::domain::container::parameter::needs_permission;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allow {
@@ -22,7 +23,7 @@ impl Allow {
         if container.privileged && !self.privileged {
             return Err(not_allowed("privileged containers", "privileged"));
         }
-        if !container.parameters.is_empty() && !self.parameters {
+        if container.parameters.iter().any(|(key, _)| needs_permission(key)) && !self.parameters {
             return Err(not_allowed("docker parameters", "parameters"));
         }
         Ok(())

@@ -13,6 +13,8 @@ use super::engine::{CallError, Engine};
 use crate::agent::driver::command::{CommandControl, RunningCommand};
 use crate::agent::driver::{DriverError, TaskHandle};
 use crate::agent::process_identity::ProcessIdentity;
+use crate::agent::task_processes::is_in_container;
+use crate::domain::TaskId;
 use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
 /// Maximum wait for the exit code, which the engine reports shortly after the output ends.
@@ -31,9 +33,17 @@ impl DockerDriver {
     }
 }
 
+/// Kills a command of `task` with its children, since the engine has no API for it. The engine may run in another
+/// namespace or machine, so here `pid` may belong to an unrelated process, which is left alone. Returns
+/// whether the command was found.
+pub(super) fn kill_command(pid: Option<i32>, task: &TaskId) -> bool {
+    let process = pid.and_then(ProcessIdentity::find).filter(|process| is_in_container(process.pid, task));
+    process.inspect(ProcessIdentity::kill_session).is_some()
+}
+
 pub(super) async fn start(
     engine: Engine,
-    container: &str,
+    (task, container): (&TaskId, &str),
     request: &ExecRequest,
 ) -> Result<RunningCommand, DriverError> {
     let (exec, input, output) = match engine.start_command(container, request).await {
@@ -48,13 +58,14 @@ pub(super) async fn start(
     Ok(RunningCommand {
         input: request.has_input.then(|| Box::new(input) as Box<_>),
         output: output.boxed(),
-        control: Box::new(Control { engine, exec }),
+        control: Box::new(Control { engine, exec, task: task.clone() }),
     })
 }
 
 struct Control {
     engine: Engine,
     exec: String,
+    task: TaskId,
 }
 
 impl CommandControl for Control {
@@ -82,13 +93,13 @@ impl CommandControl for Control {
         .boxed()
     }
 
-    /// Kills the process directly, since the engine has no API for it. Waits if the command is still starting.
+    /// Waits if the command is still starting.
     fn kill(&self) -> BoxFuture<'_, ()> {
         async {
             let until = Instant::now() + START_TIMEOUT;
             while let Ok((None, pid)) = self.engine.inspect_command(&self.exec).await {
-                if let Some(process) = pid.and_then(ProcessIdentity::find) {
-                    return process.kill_session();
+                if kill_command(pid, &self.task) {
+                    return;
                 }
                 if Instant::now() >= until {
                     return tracing::warn!(

@@ -1,11 +1,11 @@
 //! Converts a task launch to a request for the engine to create a container.
 
 use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use bollard::models::{
-    ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, PortBinding as EngineBinding,
-    PortMap,
+    ContainerCreateBody, HostConfig, Mount, MountType, PortBinding as EngineBinding, PortMap,
 };
 
 use super::{DockerSettings, LABEL_AGENT, LABEL_APP, LABEL_TASK, container_name, parameters};
@@ -13,12 +13,12 @@ use crate::agent::driver::DriverError;
 use crate::agent::driver::limits::Limits;
 use crate::domain::{LaunchContainer, PortBinding, PortProtocol, Process, TaskLaunch};
 
-pub(super) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
+pub(crate) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
 /// Marathon sets this label too.
 const LABEL_MESOS: &str = "MESOS_TASK_ID";
-/// Size at which container logs are rotated.
-const LOG_SIZE_MAX: &str = "10m";
-const LOG_FILES_MAX: &str = "2";
+const SHELL: &str = "/bin/sh";
+/// Runs the `cmd` of an app, and passes a stop on to everything that it has started.
+const SUPERVISOR: &str = include_str!("supervisor.sh");
 
 /// Builds the request, and creates missing host directories of volumes.
 ///
@@ -32,12 +32,12 @@ pub(super) fn create_request(
 ) -> Result<ContainerCreateBody, DriverError> {
     settings.allow.check(container)?;
     let (entrypoint, cmd) = match &launch.process {
-        Process::Shell(line) => (Some(vec!["/bin/sh".to_owned()]), Some(vec!["-c".to_owned(), line.clone()])),
+        Process::Shell(line) => (Some(vec![SHELL.to_owned()]), Some(vec!["-c".to_owned(), line.clone()])),
         Process::Args(args) => (None, Some(args.clone())),
         Process::Image => (None, None),
     };
     let mut host = host_config(launch, container, settings);
-    host.mounts = Some(mounts(launch, container, sandbox, settings)?);
+    add_mounts(&mut host, mounts(launch, container, sandbox, settings)?, sandbox, launch);
     let mut body = ContainerCreateBody {
         image: Some(container.image.clone()),
         entrypoint,
@@ -55,7 +55,43 @@ pub(super) fn create_request(
     }
     parameters::apply(&container.parameters, &mut body, &mut host)?;
     body.host_config = Some(host);
+    if let Process::Shell(line) = &launch.process {
+        supervise(line, &mut body);
+    }
     Ok(body)
+}
+
+/// Runs `line` under [`SUPERVISOR`], unless a parameter has replaced the shell or the stop signal.
+fn supervise(line: &str, body: &mut ContainerCreateBody) {
+    let has_shell = body.entrypoint.as_ref().is_some_and(|entrypoint| entrypoint == &[SHELL]);
+    let signal = body.stop_signal.as_deref().map(str::to_uppercase);
+    if has_shell && matches!(signal.as_deref(), None | Some("SIGTERM" | "TERM" | "15")) {
+        let code =
+            SUPERVISOR.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let script = code.collect::<Vec<_>>().join("; ");
+        body.cmd = Some(["-c", &script, SHELL, line].map(str::to_owned).to_vec());
+        // The image's stop signal is meant for the entrypoint that the shell replaces.
+        body.stop_signal = Some("SIGTERM".to_owned());
+    }
+}
+
+/// Asks the engine to label the agent's own files for SELinux, which only the older syntax for mounts can express. Other
+/// directories of the host keep their labels.
+fn add_mounts(host: &mut HostConfig, mounts: Vec<Mount>, sandbox: &Path, launch: &TaskLaunch) {
+    let is_own = |source: &Path| {
+        source.starts_with(sandbox) || launch.mounts.iter().any(|mount| mount.source == source)
+    };
+    for mount in mounts {
+        match (&mount.source, &mount.target) {
+            (Some(source), Some(target))
+                if is_own(Path::new(source)) && !source.contains(':') && !target.contains(':') =>
+            {
+                let mode = if mount.read_only == Some(true) { "ro" } else { "rw" };
+                host.binds.get_or_insert_default().push(format!("{source}:{target}:{mode},z"));
+            }
+            _ => host.mounts.get_or_insert_default().push(mount),
+        }
+    }
 }
 
 fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &DockerSettings) -> HostConfig {
@@ -66,8 +102,6 @@ fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &Dock
         None => settings.bridge.as_str(),
     };
     let signed = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
-    let log_options = [("max-size", LOG_SIZE_MAX), ("max-file", LOG_FILES_MAX)];
-    let log_options = log_options.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let name_servers =
         settings.name_servers.iter().filter(|_| container.host_network || has_own_network(container));
     let name_servers: Vec<String> = name_servers.map(ToString::to_string).collect();
@@ -79,12 +113,6 @@ fn host_config(launch: &TaskLaunch, container: &LaunchContainer, settings: &Dock
         memory: limits.memory_bytes.map(signed),
         pids_limit: Some(signed(limits.pids)),
         privileged: Some(container.privileged),
-        // Reaps zombies and forwards TERM. Many programs do neither when they run as process 1.
-        init: Some(true),
-        log_config: Some(HostConfigLogConfig {
-            typ: Some("json-file".to_owned()),
-            config: Some(HashMap::from(log_options)),
-        }),
         ..HostConfig::default()
     }
 }
@@ -147,6 +175,9 @@ fn mounts(
 
 fn port_map(ports: &[PortBinding], settings: &DockerSettings) -> PortMap {
     let mut map = PortMap::new();
+    // For the engine, `::` does not include the IPv4 addresses.
+    let is_dual_stack = settings.publish_on.is_ipv6() && settings.publish_on.is_unspecified();
+    let addresses = [is_dual_stack.then_some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), Some(settings.publish_on)];
     for port in ports {
         let protocols: &[&str] = match port.transport {
             PortProtocol::Tcp => &["tcp"],
@@ -155,10 +186,9 @@ fn port_map(ports: &[PortBinding], settings: &DockerSettings) -> PortMap {
         };
         for protocol in protocols {
             let bindings = map.entry(format!("{}/{protocol}", port.container)).or_default();
-            bindings.get_or_insert_default().push(EngineBinding {
-                host_ip: Some(settings.publish_on.to_string()),
-                host_port: Some(port.host.to_string()),
-            });
+            bindings.get_or_insert_default().extend(addresses.iter().flatten().map(|address| {
+                EngineBinding { host_ip: Some(address.to_string()), host_port: Some(port.host.to_string()) }
+            }));
         }
     }
     map
@@ -239,7 +269,16 @@ mod tests {
     #[test]
     fn maps_command_forms_to_entrypoint_and_cmd() {
         let shell = body(Process::Shell("serve $PORT0".to_owned()), |_| {}).unwrap();
-        assert_eq!((shell.entrypoint, shell.cmd), (strings(&["/bin/sh"]), strings(&["-c", "serve $PORT0"])));
+        assert_eq!(
+            (shell.entrypoint, shell.stop_signal.as_deref()),
+            (strings(&["/bin/sh"]), Some("SIGTERM"))
+        );
+        assert_eq!(shell.cmd.unwrap()[2..], ["/bin/sh", "serve $PORT0"]);
+        for (key, value) in [("entrypoint", "/bin/bash"), ("stop-signal", "SIGQUIT")] {
+            let parameter = (key.to_owned(), value.to_owned());
+            let plain = body(Process::Shell("serve".to_owned()), |c| c.parameters.push(parameter)).unwrap();
+            assert_eq!(plain.cmd, strings(&["-c", "serve"]));
+        }
         let args = body(Process::Args(vec!["-v".to_owned()]), |_| {}).unwrap();
         assert_eq!((args.entrypoint, args.cmd), (None, strings(&["-v"])));
         let image = body(Process::Image, |_| {}).unwrap();
@@ -251,7 +290,8 @@ mod tests {
         let request = body(Process::Image, |_| {}).unwrap();
         let host = request.host_config.unwrap();
         assert_eq!((host.cpu_shares, host.memory), (Some(512), Some(64 << 20)));
-        assert_eq!((host.auto_remove, host.init), (None, Some(true)));
+        assert_eq!(host.auto_remove, None);
+        assert_eq!(host.binds, strings(&["/tasks/t/sandbox:/mnt/mesos/sandbox:rw,z"]));
         let labels = request.labels.unwrap();
         assert_eq!(labels["platformd.agent"], "agent-1");
         assert_eq!(labels["MESOS_TASK_ID"], "web.instance-1._app.1");
@@ -276,6 +316,19 @@ mod tests {
         }
         let host = body(Process::Image, |c| c.host_network = true).unwrap().host_config.unwrap();
         assert_eq!((host.network_mode.as_deref(), host.port_bindings), (Some("host"), None));
+    }
+
+    #[test]
+    fn publishes_ports_on_both_families_if_agent_has_ipv6_address() {
+        let settings = DockerSettings {
+            publish_on: "::".parse().unwrap(),
+            ..DockerSettings::with_defaults(AgentId::new("agent-1"), "/tasks".into())
+        };
+        let bindings = port_map(&launch(Process::Image).ports, &settings).remove("80/tcp").flatten().unwrap();
+        assert_eq!(
+            bindings.into_iter().map(|it| it.host_ip).collect::<Option<_>>(),
+            strings(&["0.0.0.0", "::"])
+        );
     }
 
     #[test]

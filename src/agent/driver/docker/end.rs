@@ -13,6 +13,9 @@ use crate::domain::{Exit, Timestamp};
 
 /// The engine may report an out-of-memory kill shortly after the end of the container.
 const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);
+/// Exit status after KILL, which is the signal that the kernel sends for lack of memory.
+const KILLED: i64 = 128 + 9;
+const INIT_HINT: &str = r#"; if the image must run as process 1, add {"key": "init", "value": "false"} to container.docker.parameters"#;
 
 impl DockerDriver {
     /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
@@ -58,7 +61,7 @@ impl DockerDriver {
 
     async fn describe_end(&self, handle: &TaskHandle, found: ContainerInfo) -> Ended {
         let mut state = found.inspect.state.unwrap_or_default();
-        if state.exit_code == Some(137) && state.oom_killed != Some(true) {
+        if state.exit_code == Some(KILLED) && state.oom_killed != Some(true) {
             sleep(OOM_EVENT_DELAY).await;
             if let Ok(ContainerInfo {
                 inspect: ContainerInspectResponse { state: Some(later), .. }, ..
@@ -71,20 +74,38 @@ impl DockerDriver {
             Some(0) => String::new(),
             _ => self.engine.last_stderr_line(&found.id).await,
         };
-        ended(&state, &last_stderr_line)
+        let mut ended = ended(&state, &last_stderr_line);
+        let has_init = found.inspect.host_config.is_some_and(|host| host.init == Some(true));
+        if has_init && mentions_process_1(&last_stderr_line) {
+            ended.message.push_str(INIT_HINT);
+        }
+        ended
     }
 }
 
 fn ended(state: &ContainerState, last_stderr_line: &str) -> Ended {
     let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
-    let out_of_memory = state.oom_killed == Some(true);
+    // The engine sets the flag if the kernel has killed any process of the container at any time.
+    let had_oom_kill = state.oom_killed == Some(true);
+    let out_of_memory = had_oom_kill && state.exit_code == Some(KILLED);
     let detail = state.error.as_deref().filter(|text| !text.is_empty()).unwrap_or(last_stderr_line);
     let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
     let message = match code {
         _ if out_of_memory => "Killed by the kernel: used more memory than the app's 'mem' allows".to_owned(),
+        Some(code) if had_oom_kill => format!(
+            "Container exited with status {code}{detail}; earlier, the kernel killed one of its processes for using more \
+             memory than the app's 'mem' allows"
+        ),
         Some(code) => format!("Container exited with status {code}{detail}"),
         None => format!("Container ended{detail}"),
     };
     let at = state.finished_at.as_deref().filter(|at| *at != UNSET_TIME).and_then(Timestamp::parse);
     Ended { exit: Exit { code, signal: None, out_of_memory }, at, message }
+}
+
+/// s6-overlay, for example, ends with "can only run as pid 1". No exit status has this meaning.
+fn mentions_process_1(line: &str) -> bool {
+    let line = line.to_lowercase();
+    let words: Vec<&str> = line.split(|letter: char| !letter.is_alphanumeric()).collect();
+    words.contains(&"pid1") || words.windows(2).any(|pair| matches!(pair, ["pid" | "process", "1"]))
 }

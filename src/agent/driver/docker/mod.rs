@@ -3,7 +3,10 @@
 //! Containers are named after their task and labelled with the agent's id. The driver never changes containers without this
 //! label. Ended containers exist until [`TaskDriver::remove`], since Docker stores the exit status with them.
 
+mod adapt;
+mod addresses;
 mod allow;
+mod archive;
 mod command;
 mod create;
 mod credential_helper;
@@ -12,10 +15,13 @@ mod end;
 mod engine;
 mod engine_images;
 mod images;
+mod leftovers;
+mod ownership;
 mod parameters;
 mod pull;
 mod pull_progress;
 mod pulled_images;
+pub mod socket;
 mod start;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -30,7 +36,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use self::adapt::CachedInfo;
 pub use self::allow::Allow;
+pub(crate) use self::create::SANDBOX_INSIDE;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, ExecResult, unavailable};
 use self::images::Images;
@@ -40,7 +48,6 @@ use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
-use crate::agent::process_identity::ProcessIdentity;
 use crate::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use crate::env;
 use crate::protocol::ExecRequest;
@@ -49,8 +56,6 @@ use crate::protocol::ExecRequest;
 const PROCESS_RECORD: &str = crate::agent::shim::records::LAUNCH;
 
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
-/// Apps cannot set labels with this prefix.
-const LABEL_PREFIX: &str = "platformd.";
 const LABEL_AGENT: &str = "platformd.agent";
 const LABEL_TASK: &str = "platformd.task";
 const LABEL_APP: &str = "platformd.app";
@@ -105,6 +110,7 @@ pub struct DockerDriver {
     starts: Semaphore,
     images: Arc<Images>,
     kill_deadlines: KillDeadlines,
+    info: CachedInfo,
 }
 
 impl DockerDriver {
@@ -139,6 +145,7 @@ impl DockerDriver {
             settings,
             starts: Semaphore::new(STARTS_PER_PROCESSOR * processors),
             kill_deadlines: KillDeadlines::default(),
+            info: CachedInfo::default(),
         })
     }
 
@@ -209,8 +216,9 @@ impl DockerDriver {
     async fn create(
         &self,
         name: &str,
-        body: bollard::models::ContainerCreateBody,
+        mut body: bollard::models::ContainerCreateBody,
     ) -> Result<String, CallError> {
+        self.adapt(&mut body).await?;
         let _permit = self.starts.acquire().await;
         self.engine.create(name, body).await
     }
@@ -223,10 +231,12 @@ impl DockerDriver {
         container: &LaunchContainer,
     ) -> Result<Started, DriverError> {
         let task = &launch.task;
-        let permit = self.starts.acquire().await;
-        let outcome = start::link_files_and_start(&self.engine, id, launch).await;
-        drop(permit);
-        let reason = match outcome {
+        let start = async {
+            self.share_files(id, launch).await?;
+            let _permit = self.starts.acquire().await;
+            start::link_files_and_start(&self.engine, id, launch).await
+        };
+        let reason = match start.await {
             Ok(()) => return self.started(id, task, container).await,
             Err(CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason)) => {
                 reason
@@ -327,10 +337,7 @@ impl DockerDriver {
         match self.engine.execute(&found.id, shell_command, limit).await {
             Ok(ExecResult::Exited(code)) => Ok(code),
             Ok(ExecResult::TimedOut { pid }) => {
-                // The engine has no API to stop a command in a container.
-                if let Some(process) = pid.and_then(ProcessIdentity::find) {
-                    process.kill_session();
-                }
+                command::kill_command(pid, &handle.task);
                 Err(DriverError::Failed(format!("health check timed out after {limit:?}")))
             }
             Err(CallError::NotFound(_) | CallError::Conflict(_)) => Err(DriverError::Missing),
@@ -357,9 +364,7 @@ impl DockerDriver {
         if dir.join(PROCESS_RECORD).exists() {
             return Ok(());
         }
-        tokio::task::spawn_blocking(move || task_dir::remove(&dir))
-            .await
-            .unwrap_or_else(|error| Err(DriverError::Failed(format!("cannot remove the sandbox: {error}"))))
+        task_dir::remove_with(self, dir).await
     }
 
     async fn list_tasks(&self) -> Result<Vec<TaskHandle>, DriverError> {
@@ -437,6 +442,10 @@ impl TaskDriver for DockerDriver {
         self.check(handle, command, timeout).boxed()
     }
 
+    fn addresses<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<Vec<IpAddr>, DriverError>> {
+        self.direct_addresses(handle).boxed()
+    }
+
     fn output<'a>(
         &'a self,
         handle: &'a TaskHandle,
@@ -460,7 +469,15 @@ impl TaskDriver for DockerDriver {
         handle: &'a TaskHandle,
         request: &'a ExecRequest,
     ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
-        async move { command::start(self.engine.clone(), &self.find(handle).await?.id, request).await }
+        async move {
+            command::start(self.engine.clone(), (&handle.task, &self.find(handle).await?.id), request).await
+        }
+        .boxed()
+    }
+
+    fn delete_container_files<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), DriverError>> {
+        let context = format!("cannot delete the files of a container in {}", dir.display());
+        async move { self.replace_entries(dir).await.map_err(|error| error.into_driver_error(context)) }
             .boxed()
     }
 

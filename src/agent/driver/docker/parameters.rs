@@ -1,14 +1,15 @@
-//! Translates raw `docker run` options of an app (`parameters`) to fields of the engine's API.
+//! Translates the `docker run` options of an app (`parameters`) to fields of the engine's API.
 
-use bollard::models::{ContainerCreateBody, HostConfig, ResourcesUlimits};
+use std::collections::HashMap;
+
+use bollard::models::{
+    ContainerCreateBody, DeviceMapping, DeviceRequest, EndpointSettings, HostConfig, Mount,
+    MountTmpfsOptions, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig, NetworkingConfig,
+    ResourcesUlimits,
+};
 
 use crate::agent::driver::DriverError;
-
-/// Listed in the error message for unsupported options.
-const SUPPORTED: &str = "add-host, cap-add, cap-drop, cpu-shares, cpus, dns, dns-option, dns-search, entrypoint, env, \
-                         group-add, hostname, init, ipc, label, log-driver, log-opt, memory-swap, net, network, pid, \
-                     pids-limit, privileged, read-only, security-opt, shm-size, stop-signal, sysctl, tmpfs, ulimit, \
-                     user, userns, uts, volume, workdir";
+use crate::domain::container::parameter::{DockerParameter, Gpus, MountKind, MountParameter};
 
 /// An option replaces the value that the launch or an earlier option has set. Repeatable options add to it.
 ///
@@ -19,123 +20,137 @@ pub(super) fn apply(
     body: &mut ContainerCreateBody,
     host: &mut HostConfig,
 ) -> Result<(), DriverError> {
-    // Docker refuses the default options for log rotation with drivers that write no files.
-    if parameters
-        .iter()
-        .any(|(key, value)| key == "log-driver" && !["json-file", "local"].contains(&value.as_str()))
-    {
-        host.log_config = None;
+    let mut aliases = None;
+    for (key, value) in parameters {
+        let parameter = DockerParameter::parse(key, value)
+            .map_err(|error| DriverError::Refused(format!("docker parameter '{key}' {error}")))?;
+        apply_one(parameter, body, host, &mut aliases);
     }
-    parameters.iter().try_for_each(|(key, value)| apply_one(key, value, body, host))
-}
-
-fn apply_one(
-    key: &str,
-    value: &str,
-    body: &mut ContainerCreateBody,
-    host: &mut HostConfig,
-) -> Result<(), DriverError> {
-    let invalid = || DriverError::Refused(format!("docker parameter {key}={value} has an invalid value"));
-    let pair = || value.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned()));
-    let number = || value.parse::<i64>().map_err(|_| invalid());
-    let flag = || value.parse::<bool>().map_err(|_| invalid());
-    let text = || Some(value.to_owned());
-    match key {
-        "hostname" => body.hostname = text(),
-        "user" => body.user = text(),
-        "workdir" => body.working_dir = text(),
-        "stop-signal" => body.stop_signal = text(),
-        "entrypoint" => body.entrypoint = Some(vec![value.to_owned()]),
-        "env" => push(&mut body.env, value),
-        "label" => {
-            let (name, content) = pair().unwrap_or((value.to_owned(), String::new()));
-            if name.starts_with(super::LABEL_PREFIX) {
-                return Err(DriverError::Refused(format!(
-                    "docker parameter label={value}: labels that start with '{}' are reserved",
-                    super::LABEL_PREFIX
-                )));
-            }
-            body.labels.get_or_insert_default().insert(name, content);
-        }
-        "add-host" => push(&mut host.extra_hosts, value),
-        "cap-add" => push(&mut host.cap_add, value),
-        "cap-drop" => push(&mut host.cap_drop, value),
-        "dns" => push(&mut host.dns, value),
-        "dns-option" => push(&mut host.dns_options, value),
-        "dns-search" => push(&mut host.dns_search, value),
-        "group-add" => push(&mut host.group_add, value),
-        "security-opt" => push(&mut host.security_opt, value),
-        "volume" => push(&mut host.binds, value),
-        "sysctl" => {
-            let (name, content) = pair().ok_or_else(invalid)?;
-            host.sysctls.get_or_insert_default().insert(name, content);
-        }
-        "tmpfs" => {
-            let (path, options) = value.split_once(':').unwrap_or((value, ""));
-            host.tmpfs.get_or_insert_default().insert(path.to_owned(), options.to_owned());
-        }
-        "ulimit" => host.ulimits.get_or_insert_default().push(ulimit(value).ok_or_else(invalid)?),
-        "log-driver" => {
-            host.log_config.get_or_insert_default().typ = text();
-        }
-        "log-opt" => {
-            let (name, content) = pair().ok_or_else(invalid)?;
-            host.log_config.get_or_insert_default().config.get_or_insert_default().insert(name, content);
-        }
-        "net" | "network" => host.network_mode = text(),
-        "ipc" => host.ipc_mode = text(),
-        "pid" => host.pid_mode = text(),
-        "uts" => host.uts_mode = text(),
-        "userns" => host.userns_mode = text(),
-        "init" => host.init = Some(flag()?),
-        "privileged" => host.privileged = Some(flag()?),
-        "read-only" => host.readonly_rootfs = Some(flag()?),
-        "cpu-shares" => host.cpu_shares = Some(number()?),
-        "pids-limit" => host.pids_limit = Some(number()?),
-        "cpus" => host.nano_cpus = Some(nano_cpus(value).ok_or_else(invalid)?),
-        "shm-size" => host.shm_size = Some(bytes(value).ok_or_else(invalid)?),
-        "memory-swap" => host.memory_swap = Some(bytes(value).ok_or_else(invalid)?),
-        _ => {
-            return Err(DriverError::Refused(format!(
-                "docker parameter '{key}' is not supported; use one of {SUPPORTED}"
-            )));
-        }
+    // Aliases belong to the network, which a later option may have set.
+    if let Some(network) = host.network_mode.clone().filter(|_| aliases.is_some()) {
+        let endpoint = EndpointSettings { aliases, ..EndpointSettings::default() };
+        body.networking_config =
+            Some(NetworkingConfig { endpoints_config: Some([(network, endpoint)].into()) });
     }
     Ok(())
 }
 
-fn push(list: &mut Option<Vec<String>>, value: &str) {
-    list.get_or_insert_default().push(value.to_owned());
+fn apply_one(
+    parameter: DockerParameter,
+    body: &mut ContainerCreateBody,
+    host: &mut HostConfig,
+    aliases: &mut Option<Vec<String>>,
+) {
+    use DockerParameter as P;
+    match parameter {
+        P::AddHost(entry) => push(&mut host.extra_hosts, entry),
+        P::BlkioWeight(weight) => host.blkio_weight = Some(weight),
+        P::CapAdd(name) => push(&mut host.cap_add, name),
+        P::CapDrop(name) => push(&mut host.cap_drop, name),
+        P::CgroupParent(path) => host.cgroup_parent = Some(path),
+        // The engine refuses a number of CPUs together with a period or a quota.
+        P::CpuPeriod(micros) => (host.cpu_period, host.nano_cpus) = (Some(micros), None),
+        P::CpuQuota(micros) => (host.cpu_quota, host.nano_cpus) = (Some(micros), None),
+        P::CpuShares(shares) => host.cpu_shares = Some(shares),
+        P::Cpus(cpus) => host.nano_cpus = i64::try_from(cpus.thousandths() * 1_000_000).ok(),
+        P::CpusetCpus(list) => host.cpuset_cpus = Some(list),
+        P::CpusetMems(list) => host.cpuset_mems = Some(list),
+        P::Device { on_host, in_container, permissions } => {
+            let device = DeviceMapping {
+                path_on_host: Some(on_host),
+                path_in_container: Some(in_container),
+                cgroup_permissions: Some(permissions),
+            };
+            push(&mut host.devices, device);
+        }
+        P::Dns(server) => push(&mut host.dns, server),
+        P::DnsOption(option) => push(&mut host.dns_options, option),
+        P::DnsSearch(domain) => push(&mut host.dns_search, domain),
+        P::Domainname(name) => body.domainname = Some(name),
+        P::Entrypoint(program) => body.entrypoint = Some(vec![program]),
+        P::Env(variable) => push(&mut body.env, variable),
+        P::Gpus(gpus) => push(&mut host.device_requests, gpu_request(gpus)),
+        P::GroupAdd(group) => push(&mut host.group_add, group),
+        P::Hostname(name) => body.hostname = Some(name),
+        P::Init(is_set) => host.init = Some(is_set),
+        P::Ipc(mode) => host.ipc_mode = Some(mode),
+        P::Label(name, value) => insert(&mut body.labels, name, value),
+        P::LogDriver(name) => host.log_config.get_or_insert_default().typ = Some(name),
+        P::LogOpt(name, value) => insert(&mut host.log_config.get_or_insert_default().config, name, value),
+        P::Memory(bytes) => host.memory = Some(bytes),
+        P::MemoryReservation(bytes) => host.memory_reservation = Some(bytes),
+        P::MemorySwap(bytes) => host.memory_swap = Some(bytes),
+        P::MemorySwappiness(percent) => host.memory_swappiness = Some(percent),
+        P::Mount(parameter) => push(&mut host.mounts, mount(parameter)),
+        P::Network(mode) => host.network_mode = Some(mode),
+        P::NetworkAlias(name) => push(aliases, name),
+        P::OomKillDisable(is_set) => host.oom_kill_disable = Some(is_set),
+        P::OomScoreAdj(score) => host.oom_score_adj = Some(score),
+        P::Pid(mode) => host.pid_mode = Some(mode),
+        P::PidsLimit(count) => host.pids_limit = Some(count),
+        P::Privileged(is_set) => host.privileged = Some(is_set),
+        P::ReadOnly(is_set) => host.readonly_rootfs = Some(is_set),
+        P::Runtime(name) => host.runtime = Some(name),
+        P::SecurityOpt(option) => push(&mut host.security_opt, option),
+        P::ShmSize(bytes) => host.shm_size = Some(bytes),
+        P::StopSignal(signal) => body.stop_signal = Some(signal),
+        P::Sysctl(name, value) => insert(&mut host.sysctls, name, value),
+        P::Tmpfs { path, options } => insert(&mut host.tmpfs, path, options),
+        P::Ulimit { name, soft, hard } => {
+            push(
+                &mut host.ulimits,
+                ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) },
+            );
+        }
+        P::User(user) => body.user = Some(user),
+        P::Userns(mode) => host.userns_mode = Some(mode),
+        P::Uts(mode) => host.uts_mode = Some(mode),
+        P::Volume(bind) => push(&mut host.binds, bind),
+        P::VolumeDriver(name) => host.volume_driver = Some(name),
+        P::VolumesFrom(container) => push(&mut host.volumes_from, container),
+        P::Workdir(path) => body.working_dir = Some(path),
+    }
 }
 
-/// `nofile=1024:2048`, or one number for both limits.
-fn ulimit(text: &str) -> Option<ResourcesUlimits> {
-    let (name, limits) = text.split_once('=')?;
-    let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-    Some(ResourcesUlimits {
-        name: Some(name.to_owned()),
-        soft: Some(soft.parse().ok()?),
-        hard: Some(hard.parse().ok()?),
-    })
+fn push<T>(list: &mut Option<Vec<T>>, value: T) {
+    list.get_or_insert_default().push(value);
 }
 
-fn nano_cpus(text: &str) -> Option<i64> {
-    let cpus: f64 = text.parse().ok()?;
-    #[expect(clippy::cast_possible_truncation, reason = "range checked below")]
-    let nanos = (cpus * 1e9) as i64;
-    (0.001..=4096.0).contains(&cpus).then_some(nanos)
+fn insert(map: &mut Option<HashMap<String, String>>, name: String, value: String) {
+    map.get_or_insert_default().insert(name, value);
 }
 
-/// `64m`, `1g`, `1024`, or -1 for unlimited.
-fn bytes(text: &str) -> Option<i64> {
-    let text = text.trim().trim_end_matches(['b', 'B']);
-    let (number, shift) = match text.char_indices().last()? {
-        (at, 'k' | 'K') => (text.get(..at)?, 10),
-        (at, 'm' | 'M') => (text.get(..at)?, 20),
-        (at, 'g' | 'G') => (text.get(..at)?, 30),
-        _ => (text, 0),
+fn gpu_request(gpus: Gpus) -> DeviceRequest {
+    let (count, device_ids) = match gpus {
+        Gpus::All => (Some(-1), None),
+        Gpus::Count(count) => (Some(count.into()), None),
+        Gpus::Devices(ids) => (None, Some(ids)),
     };
-    number.parse::<i64>().ok()?.checked_mul(1 << shift)
+    let capabilities = Some(vec![vec!["gpu".to_owned()]]);
+    DeviceRequest { count, device_ids, capabilities, ..DeviceRequest::default() }
+}
+
+fn mount(parameter: MountParameter) -> Mount {
+    let has_driver = parameter.volume_driver.is_some() || !parameter.volume_options.is_empty();
+    let driver = MountVolumeOptionsDriverConfig {
+        name: parameter.volume_driver,
+        options: Some(parameter.volume_options.into_iter().collect()),
+    };
+    let tmpfs = |bytes| MountTmpfsOptions { size_bytes: Some(bytes), ..MountTmpfsOptions::default() };
+    Mount {
+        typ: Some(match parameter.kind {
+            MountKind::Bind => MountType::BIND,
+            MountKind::Volume => MountType::VOLUME,
+            MountKind::Tmpfs => MountType::TMPFS,
+        }),
+        source: parameter.source,
+        target: Some(parameter.target),
+        read_only: Some(parameter.read_only),
+        volume_options: has_driver
+            .then(|| MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
+        tmpfs_options: parameter.tmpfs_bytes.map(tmpfs),
+        ..Mount::default()
+    }
 }
 
 #[cfg(test)]
@@ -169,21 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn supports_every_listed_docker_parameter() {
-        for key in SUPPORTED.split(", ") {
-            let values = ["1", "true", "a=1", "64m"];
-            assert!(values.iter().any(|value| applied(key, value).is_ok()), "{key}");
-        }
-    }
-
-    #[test]
-    fn keeps_default_log_options_only_for_drivers_with_files() {
-        for (driver, is_rotated) in [("json-file", true), ("syslog", false)] {
-            let (mut body, mut host) = applied("log-opt", "max-size=1m").unwrap();
-            let parameters = [("log-opt".into(), "tag=web".into()), ("log-driver".into(), driver.into())];
-            apply(&parameters, &mut body, &mut host).unwrap();
-            let options = host.log_config.unwrap().config.unwrap();
-            assert_eq!((options.contains_key("max-size"), options["tag"].as_str()), (is_rotated, "web"));
-        }
+    fn replaces_cpu_limit_with_quota() {
+        let (mut body, mut host) = applied("cpus", "2").unwrap();
+        apply(&[("cpu-quota".into(), "50000".into())], &mut body, &mut host).unwrap();
+        assert_eq!((host.nano_cpus, host.cpu_quota), (None, Some(50_000)));
     }
 }

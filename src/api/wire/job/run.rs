@@ -110,7 +110,8 @@ fn spec(app: Value, fields: &Fields) -> Option<RunSpec> {
         fields.problems().warn("unused secret", &format!("{}/secrets/{name}", fields.path()));
     }
     let owner = JobId::parse("job").ok().map(|job| AppId::of_run(&job, &RunId::new("X")))?;
-    let violations = validate::run_spec(&owner, &decoded);
+    let mut violations = validate::run_spec(&owner, &decoded);
+    violations.extend(validate::docker_parameters([], &decoded));
     violations.iter().for_each(|violation| report(&violation.path, &violation.message));
     Some(decoded)
 }

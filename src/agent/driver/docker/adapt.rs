@@ -1,0 +1,140 @@
+//! Completes the request for a container with the settings that depend on the engine and on the image.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, SystemInfo};
+use tokio::time::Instant;
+
+use super::DockerDriver;
+use super::engine::{CallError, QUERY_TIMEOUT, within};
+
+/// The engine is slow to describe itself, and its settings change only when it restarts.
+const INFO_AGE_MAX: Duration = Duration::from_secs(30);
+/// Log drivers whose files would grow without a limit. Podman does not name its driver, and ignores options that
+/// the driver does not have.
+const FILE_LOG_DRIVERS: [&str; 2] = ["json-file", ""];
+const LOG_ROTATION: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "2")];
+/// Entrypoints that work only as process 1: s6-overlay and systemd.
+const INIT_PROGRAMS: [&str; 5] =
+    ["/init", "/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd"];
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct EngineInfo {
+    log_driver: String,
+    cpus: Option<i64>,
+    /// Whether the engine runs without root. Its networks are then hidden from the host.
+    pub(super) is_rootless: bool,
+    /// Whether users in containers have other ids on the host.
+    pub(super) maps_users: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CachedInfo(Mutex<Option<(Instant, EngineInfo)>>);
+
+impl From<SystemInfo> for EngineInfo {
+    fn from(info: SystemInfo) -> Self {
+        let options = info.security_options.unwrap_or_default();
+        let has = |name: &str| options.iter().any(|option| option.split(',').any(|part| part == name));
+        Self {
+            log_driver: info.logging_driver.unwrap_or_default(),
+            cpus: info.ncpu.filter(|cpus| *cpus > 0),
+            is_rootless: has("name=rootless"),
+            maps_users: has("name=rootless") || has("name=userns"),
+        }
+    }
+}
+
+impl DockerDriver {
+    pub(super) async fn engine_info(&self) -> Result<EngineInfo, CallError> {
+        let cached = || self.info.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, info)) = cached().clone().filter(|(at, _)| at.elapsed() < INFO_AGE_MAX) {
+            return Ok(info);
+        }
+        let info = EngineInfo::from(within(QUERY_TIMEOUT, self.engine.docker()?.info()).await?);
+        *cached() = Some((Instant::now(), info.clone()));
+        Ok(info)
+    }
+
+    /// Returns [`CallError::NotFound`] if the engine does not have the image.
+    pub(super) async fn adapt(&self, body: &mut ContainerCreateBody) -> Result<(), CallError> {
+        let name = body.image.as_deref().unwrap_or_default();
+        // The name becomes a part of a URL. The engine rejects invalid names when the container is created.
+        let is_plain = !name.contains("..")
+            && !name.contains("//")
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-:/@".contains(&byte));
+        let mut image = None;
+        if is_plain {
+            image = within(QUERY_TIMEOUT, self.engine.docker()?.inspect_image(name)).await?.config;
+        }
+        adapt(body, &self.engine_info().await?, &image.unwrap_or_default());
+        Ok(())
+    }
+}
+
+fn adapt(body: &mut ContainerCreateBody, engine: &EngineInfo, image: &ImageConfig) {
+    let has_own_init = program(body, image).is_some_and(|program| INIT_PROGRAMS.contains(&program));
+    let host = body.host_config.get_or_insert_default();
+    // The engine's init reaps zombies and forwards TERM. Many programs do neither when they run as process 1.
+    host.init.get_or_insert(!has_own_init);
+    // The engine refuses a limit above its number of CPUs.
+    if let Some((nanos, cpus)) = host.nano_cpus.as_mut().zip(engine.cpus) {
+        *nanos = cpus.saturating_mul(1_000_000_000).min(*nanos);
+    }
+    rotate_logs(host, engine);
+}
+
+/// The program that the container runs first.
+fn program<'a>(body: &'a ContainerCreateBody, image: &'a ImageConfig) -> Option<&'a str> {
+    let candidates = [&body.entrypoint, &image.entrypoint, &body.cmd, &image.cmd];
+    candidates.into_iter().find_map(|words| words.as_ref()?.first()).map(String::as_str)
+}
+
+/// Other log drivers keep the engine's settings.
+fn rotate_logs(host: &mut HostConfig, engine: &EngineInfo) {
+    let chosen = host.log_config.as_ref().and_then(|log| log.typ.as_ref());
+    if FILE_LOG_DRIVERS.contains(&chosen.unwrap_or(&engine.log_driver).as_str()) {
+        let log = host.log_config.get_or_insert_default();
+        for (name, value) in LOG_ROTATION {
+            log.config.get_or_insert_default().entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::parameters;
+    use super::*;
+
+    fn adapted(log_driver: &str, given: &[(&str, &str)], entrypoint: &str) -> HostConfig {
+        let (mut body, mut host) = (ContainerCreateBody::default(), HostConfig::default());
+        let given: Vec<_> =
+            given.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        parameters::apply(&given, &mut body, &mut host).unwrap();
+        body.host_config = Some(host);
+        let engine = EngineInfo { log_driver: log_driver.to_owned(), ..EngineInfo::default() };
+        let image = ImageConfig { entrypoint: Some(vec![entrypoint.to_owned()]), ..ImageConfig::default() };
+        adapt(&mut body, &engine, &image);
+        body.host_config.unwrap()
+    }
+
+    #[test]
+    fn sets_log_options_only_for_files_without_rotation() {
+        let log = |engine, given| adapted(engine, given, "/app").log_config;
+        assert_eq!(log("journald", &[]), None);
+        assert_eq!(log("json-file", &[("log-driver", "syslog")]).unwrap().config, None);
+        assert_eq!(log("fluentd", &[("log-opt", "tag=web")]).unwrap().typ, None);
+        let options = log("journald", &[("log-opt", "max-size=1m"), ("log-driver", "json-file")]);
+        let options = options.unwrap().config.unwrap();
+        assert_eq!((options["max-size"].as_str(), options["max-file"].as_str()), ("1m", "2"));
+    }
+
+    #[test]
+    fn adds_init_unless_image_has_one_or_app_decides() {
+        assert_eq!(adapted("", &[], "/app").init, Some(true));
+        assert_eq!(adapted("", &[], "/init").init, Some(false));
+        assert_eq!(adapted("", &[("entrypoint", "/app")], "/init").init, Some(true));
+        assert_eq!(adapted("", &[("init", "true")], "/init").init, Some(true));
+        assert_eq!(adapted("", &[("init", "false")], "/app").init, Some(false));
+    }
+}
