@@ -41,7 +41,7 @@ struct State {
     #[serde(default, rename = "seen")]
     latest_fence: Option<Fence>,
     /// Random secret that proves the identity to masters.
-    #[serde(default)]
+    #[serde(default, alias = "proof")]
     identity_token: IdentityToken,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::driver::TaskHandle;
 use crate::domain::{Process, Resources, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
@@ -30,8 +30,29 @@ pub struct TaskRecord {
     #[serde(default)]
     pub unacknowledged: VecDeque<StatusUpdate>,
     /// Why the task has to stop. Set once the leader or the shutdown of the agent has requested it.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "stop_reason")]
     pub stop: Option<String>,
+}
+
+/// Reads the reason as a text, or as the enum that release fcb3dba stored.
+fn stop_reason<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    enum Cause {
+        Wanted { reason: String },
+        Unhealthy { cause: String },
+    }
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Text(String),
+        Cause(Cause),
+    }
+    Ok(Option::deserialize(deserializer)?.map(|stored| match stored {
+        Stored::Text(reason) | Stored::Cause(Cause::Wanted { reason }) => reason,
+        Stored::Cause(Cause::Unhealthy { cause }) => {
+            format!("Task was killed since health check failed. Reason: {cause}")
+        }
+    }))
 }
 
 impl TaskRecord {

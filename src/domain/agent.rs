@@ -68,7 +68,7 @@ pub struct Incarnation {
     pub run: u64,
     /// Device and inode of the lock file in the data directory, which differ in a copy of the directory.
     /// Empty if unknown.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty", alias = "place")]
     pub data_dir_id: String,
 }
 

@@ -9,10 +9,10 @@ pub const CONDITION_CHARS_MAX: usize = 400;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentConditions {
     /// The disk is full or nearly full: the agent accepts no new tasks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", alias = "tasks")]
     pub disk_pressure: Option<String>,
     /// The container runtime does not answer: the agent accepts no new containers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", alias = "containers")]
     pub runtime_unavailable: Option<String>,
 }
 

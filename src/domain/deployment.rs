@@ -21,7 +21,7 @@ pub struct Action {
     pub app: AppId,
     pub kind: ActionKind,
     /// Instances that a scale-down removes first.
-    #[serde(default)]
+    #[serde(default, alias = "sentenced")]
     pub tasks_to_kill: Vec<InstanceId>,
 }
 

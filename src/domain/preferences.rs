@@ -68,6 +68,7 @@ pub struct Preferences {
 pub struct AttributePreference {
     /// `hostname` or the name of an attribute.
     pub attribute: String,
+    #[serde(alias = "wanted")]
     pub value_match: ValueMatch,
     /// -100 to 100, but not 0. Negative weights avoid such agents.
     pub weight: i32,

@@ -79,7 +79,11 @@ pub enum FromAgent {
     /// All ports of the agent's ranges that other programs use. Sent when they change.
     HeldPorts { ports: PortRanges },
     /// Sent when the agent's conditions change, and after each registration.
-    Conditions { conditions: AgentConditions },
+    #[serde(alias = "Hindered")]
+    Conditions {
+        #[serde(alias = "hindrances")]
+        conditions: AgentConditions,
+    },
     /// Tasks that the agent has found on its host but has no record of. Sent repeatedly until the leader assigns or
     /// stops them, or they end.
     OrphanedTasks { tasks: Vec<OrphanedTask> },
@@ -131,11 +135,11 @@ pub struct Register {
     pub seen: Option<Fence>,
     pub agent: AgentInfo,
 
-    #[serde(default)]
+    #[serde(default, alias = "proof")]
     pub identity_token: IdentityToken,
     /// Whether a master has refused the agent since its last registration. If so, another agent with the same
     /// id takes precedence.
-    #[serde(default)]
+    #[serde(default, alias = "yields")]
     pub was_refused: bool,
     /// Ports of the agent's ranges that other programs use.
     #[serde(default)]

@@ -30,6 +30,9 @@ const MAGIC: &str = "PDSNP";
 /// know. This is the version of [`Level::INITIAL`].
 const FIRST_VERSION: u32 = 2;
 
+/// The format in which the whole state is one value with named fields. It is only read.
+const UNPACKED_FORMAT: [u8; 8] = *b"PDSNP001";
+
 /// Size of the magic, and of the length and checksum of the metadata.
 const HEADER_BYTES: u64 = 16;
 
@@ -188,6 +191,9 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> io::Result<[u8; N]> {
 }
 
 fn level_of_format(header: [u8; 8]) -> Option<Level> {
+    if header == UNPACKED_FORMAT {
+        return Some(Level::INITIAL);
+    }
     let version: u32 = str::from_utf8(&header).ok()?.strip_prefix(MAGIC)?.parse().ok()?;
     version.checked_sub(FIRST_VERSION).map(Level)
 }
@@ -224,8 +230,16 @@ pub(crate) fn read_meta(path: &Path) -> io::Result<SnapshotMetaRecord> {
 /// Reads and verifies a snapshot.
 pub(crate) fn read(path: &Path) -> io::Result<(SnapshotMetaRecord, ClusterState)> {
     let (mut file, meta, body) = open_file(path)?;
-    let state = read_state(&mut file, body).map_err(|error| corrupt(path, error))?;
-    Ok((meta, state))
+    let is_unpacked = read_array(&mut File::open(path)?)? == UNPACKED_FORMAT;
+    let state = if is_unpacked { read_unpacked_state(&mut file, body) } else { read_state(&mut file, body) };
+    Ok((meta, state.map_err(|error| corrupt(path, error))?))
+}
+
+fn read_unpacked_state(file: &mut impl Read, body: u64) -> io::Result<ClusterState> {
+    let mut read = Checksummed::new(Vec::new());
+    io::copy(&mut file.by_ref().take(body), &mut read)?;
+    let bytes = verify_trailer(file, read, body)?;
+    packed::decode_unpacked(&bytes).map_err(|error| io::Error::other(error.source))
 }
 
 /// Reads the state from parts of `body` bytes in total, and verifies the trailer after them.
@@ -249,10 +263,16 @@ fn read_state(file: &mut impl Read, body: u64) -> io::Result<ClusterState> {
             None => unpacker = Some(Unpacker::begin(&part).map_err(|error| io::Error::other(error.source))?),
         }
     }
+    verify_trailer(file, read, body)?;
+    unpacker.map(Unpacker::end).ok_or_else(|| io::Error::other("state is missing"))
+}
+
+/// Compares the trailer with what was `read`, and returns the writer that has received it.
+fn verify_trailer<W>(file: &mut impl Read, read: Checksummed<W>, body: u64) -> io::Result<W> {
     let bytes = u64::from_le_bytes(read_array(file)?);
     let checksum = u32::from_le_bytes(read_array(file)?);
     if bytes != body || read.bytes != body || read.checksum.finalize() != checksum {
         return Err(io::Error::other("checksum of the state does not match"));
     }
-    unpacker.map(Unpacker::end).ok_or_else(|| io::Error::other("state is missing"))
+    Ok(read.inner)
 }

@@ -27,6 +27,7 @@ pub struct LogEntry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Gives a new cluster its identity. Proposed by `controllers::manager`; ignored if the cluster has an id.
+    #[serde(alias = "FoundCluster")]
     InitializeCluster {
         cluster: ClusterId,
         /// Raised when a cluster is recovered from a backup.
@@ -51,13 +52,18 @@ pub enum Command {
         /// Ports of its ranges that other processes use.
         held_ports: PortRanges,
         /// Digest of a secret that the agent keeps in its data directory.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none", alias = "proof")]
         identity_token: Option<String>,
     },
     /// Records which ports other processes use. Proposed by `dispatcher::sessions`.
     SetHeldPorts { agent: AgentId, ports: PortRanges },
     /// Records the conditions of an agent, such as a full disk. Proposed by `dispatcher::sessions`.
-    SetAgentConditions { agent: AgentId, conditions: AgentConditions },
+    #[serde(alias = "SetHindrances")]
+    SetAgentConditions {
+        agent: AgentId,
+        #[serde(alias = "hindrances")]
+        conditions: AgentConditions,
+    },
     /// Records that an agent sent no messages or was disconnected for too long. Proposed by
     /// `controllers::agent_liveness`. Refused when a later run of the agent has registered.
     MarkAgentUnreachable {
@@ -175,17 +181,21 @@ pub enum Command {
     Expunge { instances: Vec<InstanceId> },
     /// Undoes `Expunge` for instances whose agent returned and that are still needed. Proposed by
     /// `controllers::instances`. Ignores unreachable instances.
+    #[serde(alias = "Readmit")]
     RestoreInstances { instances: Vec<InstanceId> },
     /// Marks instances, each with a reason, to be replaced by instances on other agents. Each runs until
     /// its replacement serves. Proposed by `service`. Ignores instances that are not running, not
     /// reachable or not desired.
+    #[serde(alias = "MoveInstances")]
     RelocateInstances { instances: Vec<(InstanceId, String)> },
     /// Cancels relocations, except those from draining agents. Proposed by `service`.
+    #[serde(alias = "KeepInstances")]
     CancelRelocation { instances: Vec<InstanceId> },
     /// Ends the backoff of an app. Proposed by `service`.
     ResetDelay { app: AppId },
     /// Deletes old idempotency keys and unused versions of apps. Proposed by
     /// `controllers::garbage_collector`.
+    #[serde(alias = "Reap")]
     CollectGarbage { requests_before: Timestamp },
     /// Carries out all operations on the key/value store, or none. Proposed by `service`. Refused when one fails.
     ChangeKeys { operations: Vec<KvOperation> },
@@ -336,7 +346,7 @@ pub struct Placement {
     pub ports: Vec<u16>,
     pub resources: Resources,
     /// Part of `resources` that comes from reservations.
-    #[serde(default, skip_serializing_if = "Reserved::is_empty")]
+    #[serde(default, skip_serializing_if = "Reserved::is_empty", alias = "drawn")]
     pub reserved_part: Reserved,
 }
 

@@ -5,11 +5,14 @@
 //! other row with named fields. When rows gain a field, [`compact`] must return `None` if it is set, so that the
 //! row is written with named fields.
 
+mod first_release;
+
 use std::collections::BTreeMap;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
+pub use self::first_release::decode_unpacked;
 use super::codec::{self, DecodeError};
 use super::index::Index;
 use super::{ClusterState, InstanceRow, Table, TaskRow};
@@ -269,7 +272,9 @@ impl Unpacker {
     /// # Errors
     /// When it cannot be decoded, or refers to a missing definition, amount, agent or row.
     pub fn add(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
-        let Chunk { mut definitions, amounts, rows, other_rows } = codec::decode("instances", chunk)?;
+        let decoded = codec::decode("instances", chunk)
+            .or_else(|error| first_release::decode_chunk(chunk).ok_or(error));
+        let Chunk { mut definitions, amounts, rows, other_rows } = decoded?;
         for (app, _) in &mut definitions {
             if let Some(row) = self.state.apps.get(app) {
                 *app = row.id.clone();
@@ -380,6 +385,7 @@ impl Unpacker {
         let by_agent = agents.into_iter().zip(live).map(|((agent, _), ids)| (agent, ids));
         state.by_agent = Index::from_sorted(by_agent.filter(|(_, ids)| !ids.is_empty()));
         other_live.into_iter().for_each(|(agent, id)| state.by_agent.insert(&agent, id));
+        first_release::complete_deployments(&mut state);
         state
     }
 }

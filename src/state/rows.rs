@@ -23,13 +23,13 @@ pub struct AgentRow {
     #[serde(rename = "presence")]
     pub availability: AgentAvailability,
     /// Digest of a secret that the agent keeps in its data directory (`RegisterAgent`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", alias = "proof")]
     pub identity_token: Option<String>,
     /// Ports of its ranges that other processes use (`RegisterAgent`, `SetHeldPorts`).
     #[serde(default)]
     pub held_ports: PortRanges,
     /// Problems such as a full disk (`SetAgentConditions`).
-    #[serde(default, skip_serializing_if = "AgentConditions::is_empty")]
+    #[serde(default, skip_serializing_if = "AgentConditions::is_empty", alias = "hindrances")]
     pub conditions: AgentConditions,
     /// Resources of live tasks, plus those that stay allocated to instances with volumes (`LaunchTasks`,
     /// `RecordStatuses`).
@@ -40,7 +40,7 @@ pub struct AgentRow {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub freed_ports: Vec<u16>,
     /// Part of `used` that comes from reservations (`LaunchTasks`, `RecordStatuses`).
-    #[serde(default, skip_serializing_if = "Reserved::is_empty")]
+    #[serde(default, skip_serializing_if = "Reserved::is_empty", alias = "drawn")]
     pub reserved_part: Reserved,
 }
 
@@ -202,6 +202,7 @@ pub struct InstanceRow {
     /// From `CreateInstances`.
     pub created_at: Timestamp,
     /// Only meaningful while the instance is pending.
+    #[serde(alias = "waiting_since")]
     pub pending_since: Timestamp,
     /// Latest task, live or ended (`LaunchTasks`).
     #[serde(default)]
@@ -211,7 +212,7 @@ pub struct InstanceRow {
     pub expunged: bool,
     /// Why an instance on another agent will replace it (`RelocateInstances`, `DrainAgent`). It
     /// runs until the replacement serves. Cleared when its task ends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", alias = "shall_move")]
     pub relocation_reason: Option<String>,
     /// Whether the agent of its latest task has the data of its persistent volumes (`RecordStatuses`). The instance runs
     /// only there. Between its tasks, the agent keeps the resources allocated; after a scale-down, it keeps only the disk
@@ -233,7 +234,7 @@ pub struct TaskRow {
     /// Used on the agent until the task ends.
     pub resources: Resources,
     /// Part of `resources` that comes from reservations.
-    #[serde(default, skip_serializing_if = "Reserved::is_empty")]
+    #[serde(default, skip_serializing_if = "Reserved::is_empty", alias = "drawn")]
     pub reserved_part: Reserved,
     /// Time of the placement.
     pub staged_at: Timestamp,

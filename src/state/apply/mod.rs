@@ -13,6 +13,7 @@ mod tasks;
 
 use std::sync::Arc;
 
+pub(super) use self::rollouts::begin_step;
 use crate::domain::Timestamp;
 use crate::state::event::{AgentChange, AgentEvent, InstanceChange, InstanceEvent, TaskLocation};
 use crate::state::{

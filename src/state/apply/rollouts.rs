@@ -49,7 +49,7 @@ pub(super) fn adopt_instances(
 }
 
 /// Begins the upgrades in the current step of a deployment.
-pub(super) fn begin_step(state: &mut ClusterState, id: &DeploymentId) {
+pub(in crate::state) fn begin_step(state: &mut ClusterState, id: &DeploymentId) {
     let Some(deployment) = state.deployments.get(id).map(Arc::clone) else { return };
     let step = usize::try_from(deployment.steps_done).ok().and_then(|at| deployment.plan.steps.get(at));
     for app in step.into_iter().flat_map(Step::upgraded_apps) {

@@ -4,6 +4,8 @@
 //! not exist yet:
 //! `PLATFORMD_WRITE_GOLDEN=1 cargo test --test it golden`.
 
+mod first_release;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

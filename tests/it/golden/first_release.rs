@@ -1,0 +1,79 @@
+//! Reads the golden files of release fcb3dba, in which commands and fields have other names.
+
+use platformd::agent::TaskRecord;
+use platformd::domain::{AgentConditions, AgentId, TaskId, Timestamp};
+use platformd::protocol::FromAgent;
+use platformd::state::{Command, LogEntry, codec};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{an_agent, copy, golden, later_commands, roles_and_preferences, start, version_1_commands};
+use platformd::store::StateStore;
+
+fn entry(name: &str) -> LogEntry {
+    codec::decode("log entry", &std::fs::read(golden("fcb3dba").join(name)).unwrap()).unwrap()
+}
+
+#[test]
+fn reads_log_entries() {
+    assert_eq!(entry("entry-1.bin"), version_1_commands());
+    assert_eq!(entry("entry-2.bin"), roles_and_preferences());
+    assert_eq!(entry("entry-moves.bin"), later_commands());
+    let conditions =
+        AgentConditions { disk_pressure: Some("its disk is full".into()), runtime_unavailable: None };
+    let commands = [Command::SetAgentConditions { agent: AgentId::new("agent-1"), conditions }];
+    assert_eq!(entry("entry-hindrances.bin").commands, commands);
+    assert_eq!(entry("entry-may-run.bin").commands, commands);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starts_from_data_directory() {
+    let dir = TempDir::new().unwrap();
+    copy(&golden("fcb3dba/data-1"), dir.path());
+    let raft = start(dir.path()).await;
+    let state = raft.store().consistent_snapshot().await.unwrap();
+    for name in (0..10).flat_map(|n| [format!("before-{n}"), format!("after-{n}")]) {
+        let row = state.agents.get(&AgentId::new(name.as_str()));
+        assert_eq!(row.map(|row| &*row.info), Some(&an_agent(&name)), "{name}");
+    }
+    raft.shutdown().await;
+}
+
+fn decode<T: serde::de::DeserializeOwned>(value: &Value) -> T {
+    codec::decode("value", &codec::encode(value)).unwrap()
+}
+
+#[test]
+fn reads_why_task_has_to_stop() {
+    let record = TaskRecord::with_id_only(&TaskId::new("web.1"), "boot", Timestamp::from_millis(1));
+    let mut stored = serde_json::to_value(record).unwrap();
+    for (stop, reason) in [
+        (json!(null), None),
+        (json!("scaled down"), Some("scaled down")),
+        (json!({"Wanted": {"reason": "scaled down"}}), Some("scaled down")),
+        (
+            json!({"Unhealthy": {"cause": "500"}}),
+            Some("Task was killed since health check failed. Reason: 500"),
+        ),
+    ] {
+        stored["stop"] = stop;
+        assert_eq!(decode::<TaskRecord>(&stored).stop.as_deref(), reason);
+    }
+}
+
+#[test]
+fn reads_messages_of_agent() {
+    let hindered = json!({"Hindered": {"hindrances": {"containers": "no answer", "may_run": ["web.1"]}}});
+    let conditions = AgentConditions { disk_pressure: None, runtime_unavailable: Some("no answer".into()) };
+    assert_eq!(decode::<FromAgent>(&hindered), FromAgent::Conditions { conditions });
+
+    let mut agent = serde_json::to_value(an_agent("agent-1")).unwrap();
+    agent["incarnation"]["place"] = json!("801:2a");
+    let register = json!({"Register": {"protocol": 1, "agent": agent, "proof": "secret", "yields": true}});
+    let FromAgent::Register(register) = decode(&register) else { panic!("{register}") };
+    let data_dir_id = register.agent.incarnation.data_dir_id.as_str();
+    assert_eq!(
+        (register.identity_token.expose(), register.was_refused, data_dir_id),
+        ("secret", true, "801:2a")
+    );
+}
