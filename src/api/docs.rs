@@ -61,6 +61,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "configuration" "docs/configuration.md"
             "operations" "docs/operations.md"
             "metrics" "docs/metrics.md"
+            "compatibility" "docs/reference/compatibility.md"
             "gaps" "docs/decisions/gaps.md"
             "changes" "CHANGELOG.md"
         },

@@ -168,7 +168,14 @@ const OPERATIONS: &[Operation] = &[
     operation("POST /v1/members/replace", "Replace a lost master", "", "ReplaceRequest", 200, "Message"),
     operation("GET /v1/offers", "List free resources", "stale", "", 200, "Offers"),
     operation("GET /v1/rebalance", "Plan moves", "maxMoves maxMovesPerApp stale", "", 200, "MovePlan"),
-    operation("POST /v1/rebalance", "Start moves", "maxMoves maxMovesPerApp", "", 200, "MovePlan"),
+    operation(
+        "POST /v1/rebalance",
+        "Start moves",
+        "maxMoves maxMovesPerApp",
+        "DeprecatedMoveLimits",
+        200,
+        "MovePlan",
+    ),
     operation("DELETE /v1/rebalance", "Cancel moves", "", "", 200, "Cancelled"),
     operation(
         "GET /v1/resilience",
@@ -546,7 +553,8 @@ fn operation_json(operation: &Operation, path: &str) -> Value {
         ("responses".to_owned(), Value::Object(responses)),
     ]);
     if !operation.body.is_empty() {
-        let body = json!({ "required": true, "content": content(operation.body) });
+        let is_required = !operation.body.starts_with("Deprecated");
+        let body = json!({ "required": is_required, "content": content(operation.body) });
         fields.insert("requestBody".to_owned(), body);
     }
     Value::Object(fields)

@@ -28,6 +28,7 @@ use super::error::ApiError;
 use super::extract::{JsonBytes, Query};
 use super::write_request::change_response;
 use crate::api::wire;
+use crate::api::wire::deprecated;
 use crate::api::wire::drain::drain_json;
 use crate::domain::{AgentId, Reserved, Resources, Violation};
 use crate::env::blocking;
@@ -60,7 +61,9 @@ pub(super) async fn offers(State(context): State<Context>, query: Query) -> Resu
     allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let offers = scheduler::make_offers(&view, &context.ineligible_agents(&view));
-    Ok(Json(wire::offer::offers_json(view.index, &offers)).into_response())
+    let mut body = wire::offer::offers_json(view.index, &offers);
+    deprecated::extend_offers(&mut body);
+    Ok(Json(body).into_response())
 }
 
 /// `GET /v1/agents`: every agent that ever registered.
@@ -84,7 +87,9 @@ async fn agents_json(context: &Context, view: View, only: Option<AgentId>) -> Ve
             let blocked = blocked.map(BlockedRelocation::message).collect();
             let drain = drains.get(id).map(|drain| drain_json(drain, drain_status(&view, id)));
             let tasks = view.live_instances_on(id).count();
-            agent_json(row, agent_status(row, &ineligible_agents), tasks, drain, blocked)
+            let mut agent = agent_json(row, agent_status(row, &ineligible_agents), tasks, drain, blocked);
+            deprecated::extend_agent(&mut agent);
+            agent
         };
         match &only {
             Some(agent) => view.agents.get(agent).map(|row| to_json(row)).into_iter().collect(),
@@ -155,7 +160,7 @@ pub(super) async fn members(State(context): State<Context>, query: Query) -> Res
     // This master does not report itself as the leader if it was elected but has lost contact with the majority.
     let leader = leadership.leader.map(|leader| leader.node);
     let leader = leader.filter(|node| leadership.is_leader || *node != context.local_master.node);
-    let members: Vec<Value> = context
+    let mut members: Vec<Value> = context
         .members
         .list()
         .await
@@ -175,6 +180,7 @@ pub(super) async fn members(State(context): State<Context>, query: Query) -> Res
             })
         })
         .collect();
+    members.iter_mut().for_each(deprecated::extend_member);
     let level = context.store().snapshot().level();
     Ok(Json(json!({ "term": leadership.term, "level": level, "members": members })).into_response())
 }
@@ -258,6 +264,6 @@ impl From<ReplaceError> for ApiError {
     }
 }
 
-fn invalid(error: impl std::fmt::Display) -> ApiError {
+pub(super) fn invalid(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("invalid request: {error}"))
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::{ExitError, WhatIfFlags, exit_code};
+use crate::domain::PortRanges;
 
 /// Maximum number of printed entries per list. Further entries are only counted.
 const LINES_MAX: usize = 50;
@@ -56,6 +57,12 @@ fn added_agents(count: &str, text: &str) -> Result<Value, ExitError> {
         } else {
             attributes.insert(name.to_owned(), json!(value));
         }
+    }
+    // Only the request form with `resources` has ports. They are also an attribute, like every other name.
+    let are_ranges = |ports: &&Value| ports.as_str().and_then(PortRanges::parse).is_some();
+    if let Some(ports) = attributes.get("ports").filter(are_ranges) {
+        agents.insert("ports".to_owned(), ports.clone());
+        agents = Map::from_iter([("resources".to_owned(), Value::Object(agents))]);
     }
     agents.insert("count".to_owned(), json!(number::<u32>("--add", count)?));
     agents.insert("attributes".to_owned(), Value::Object(attributes));

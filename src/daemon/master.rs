@@ -78,6 +78,7 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft);
+    registry.add_source(super::resilience_metrics::source(Arc::clone(&service), eligibility.clone()));
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| sources::leader_metrics(&stats, samples)));

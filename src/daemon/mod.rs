@@ -24,6 +24,7 @@ pub mod master;
 #[cfg(not(feature = "sim"))]
 mod process;
 #[cfg(not(feature = "sim"))]
+mod resilience_metrics;
 mod runtimes;
 #[cfg(not(feature = "sim"))]
 mod secrets;

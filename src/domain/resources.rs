@@ -109,6 +109,16 @@ impl PortRanges {
         Self::new(ports.into_iter().map(|port| (port, port)))
     }
 
+    /// Reads ranges as they are displayed, such as `[1-3,7]`. The brackets are optional.
+    pub fn parse(text: &str) -> Option<Self> {
+        let list = text.trim().trim_start_matches('[').trim_end_matches(']');
+        let range = |part: &str| {
+            let (from, to) = part.split_once('-').unwrap_or((part, part));
+            Some((from.trim().parse().ok()?, to.trim().parse().ok()?))
+        };
+        list.split_terminator(',').map(range).collect::<Option<Vec<_>>>().map(Self::new)
+    }
+
     pub fn ranges(&self) -> &[(u16, u16)] {
         &self.0
     }

@@ -164,7 +164,7 @@ pub fn explain(
 
 impl InfeasibleAgent {
     /// Sort key for how far the agent is from eligible: the number of unmet requirements, then the largest shortage.
-    fn distance(&self) -> (usize, u64) {
+    pub fn distance(&self) -> (usize, u64) {
         (self.unmet.len(), self.unmet.iter().map(UnmetRequirement::shortage).max().unwrap_or(0))
     }
 }

@@ -37,6 +37,7 @@ pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};
 pub use misplaced::{load, misplaced, share};
 pub use offer_funnel::{Funnel, ReasonCount, UnusedOffer, funnel};
 pub use offers::{Offers, WithheldOffer, make_offers};
+pub use rank::tie_breaker;
 pub use rejection::RejectionReason;
 pub use scorer::ScoreComponent;
 pub use view::{

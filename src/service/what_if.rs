@@ -43,12 +43,13 @@ pub struct WhatIf {
     pub force: bool,
 }
 
-/// Identical new agents that can run containers.
+/// Identical new agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddedAgents {
     pub count: u32,
     pub resources: Resources,
     pub attributes: Attributes,
+    pub has_docker: bool,
 }
 
 impl ClusterService {
@@ -194,7 +195,7 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             reserved: Reserved::default(),
             attributes: added.attributes.clone(),
             incarnation,
-            has_docker: true,
+            has_docker: added.has_docker,
             has_proxy: false,
             version: String::new(),
             level: crate::domain::Level::LATEST,

@@ -7,6 +7,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
+use super::deprecated;
 use super::metrics::{Kind, Metric, TABLE};
 use super::registry::{Source, unit};
 
@@ -46,7 +47,7 @@ impl Samples {
         self.histograms.insert(metric.name, histogram);
     }
 
-    fn series(&self, metric: &Metric) -> impl Iterator<Item = (&Vec<String>, f64)> {
+    pub(super) fn series(&self, metric: &Metric) -> impl Iterator<Item = (&Vec<String>, f64)> {
         let from = (metric.name, Vec::new());
         let name = metric.name;
         self.values
@@ -74,7 +75,8 @@ impl Collector for SourceCollector {
                 source(&mut samples);
             }
         }
-        for metric in TABLE {
+        deprecated::derive(&mut samples);
+        for metric in TABLE.iter().chain(deprecated::TABLE) {
             encode_metric(&mut encoder, metric, &samples)?;
         }
         Ok(())
@@ -99,8 +101,9 @@ fn encode_metric(
     let mut metric_encoder =
         encoder.encode_descriptor(metric.base_name(), metric.meaning, unit.as_ref(), kind)?;
     for (labels, value) in series {
-        let named: Vec<(&str, &str)> =
+        let mut named: Vec<(&str, &str)> =
             metric.labels.iter().copied().zip(labels.iter().map(String::as_str)).collect();
+        named.extend(deprecated::label(metric, labels));
         if named.is_empty() {
             encode_value(&mut metric_encoder, kind, value)?;
         } else {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use super::Simulation;
 use crate::domain::{AgentId, AppId, DeploymentId, Goal, PortRanges, Resources, TaskId};
-use crate::scheduler::{IneligibleAgents, count_pending};
+use crate::scheduler::{Explanation, IneligibleAgents, count_pending};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow};
 
 /// Maximum number of apps for which the outcome explains why instances are pending. Each reason requires a check of
 /// every agent.
 const REASONS_MAX: usize = 20;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     /// State index at which the simulation started.
     pub index: u64,
@@ -27,6 +27,7 @@ pub struct Outcome {
     pub deployments: Vec<DeploymentId>,
     pub free_before: FreeResources,
     pub free_after: FreeResources,
+    pub final_state: ClusterState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub struct AppOutcome {
     pub newly_unplaced: usize,
     /// Why instances are pending, for the first [`REASONS_MAX`] apps with pending instances.
     pub reason: Option<String>,
+    /// The details behind `reason`.
+    pub explanation: Option<Explanation>,
 }
 
 /// Instances of one app that are missing, still to be relocated, or outdated.
@@ -81,6 +84,10 @@ pub struct FreeResources {
     pub agents: usize,
     /// Without ports, because adding them up has no meaning.
     pub total: Resources,
+    /// Number of host ports.
+    pub ports: u64,
+    /// The largest amount of each resource that one agent has, without ports.
+    pub largest: Resources,
 }
 
 impl Outcome {
@@ -100,12 +107,13 @@ impl Outcome {
             deployments: Vec::new(),
             free_before: FreeResources::of(before, ineligible_agents),
             free_after: FreeResources::of(after, simulation.ineligible_agents()),
+            final_state: after.clone(),
         };
         let apps: BTreeSet<&AppId> =
             before.apps.iter().chain(after.apps.iter()).map(|(app, _)| app).collect();
         let mut reasons = 0;
         for app in apps {
-            let (old, new) = (running(before, app), running(after, app));
+            let (old, new) = (running_instances(before, app), running_instances(after, app));
             let (unplaced_before, unplaced) =
                 (Unplaced::of(before, app, &old), Unplaced::of(after, app, &new));
             let pending_after = pending(after, app);
@@ -115,6 +123,7 @@ impl Outcome {
             }
             let needs_reason = pending_after > 0 && reasons < REASONS_MAX;
             reasons += usize::from(needs_reason);
+            let explanation = if needs_reason { simulation.explain(app) } else { None };
             outcome.apps.push(AppOutcome {
                 app: app.clone(),
                 desired: after.current(app).map_or(0, |app_version| app_version.spec.instances),
@@ -125,7 +134,8 @@ impl Outcome {
                 not_relocated: unplaced.not_relocated,
                 not_updated: unplaced.not_updated,
                 newly_unplaced: unplaced.increase_since(unplaced_before),
-                reason: if needs_reason { simulation.pending_reason(app) } else { None },
+                reason: explanation.as_ref().and_then(Explanation::why_no_agent_fits),
+                explanation,
             });
             let stopped = old.iter().filter(|(task, _)| !new.contains_key(*task)).map(|(_, row)| *row);
             let started = new.iter().filter(|(task, _)| !old.contains_key(*task)).map(|(_, row)| *row);
@@ -145,7 +155,7 @@ impl Outcome {
 }
 
 impl Unplaced {
-    /// The argument `running` must be the result of the function [`running`] for `app` in `state`.
+    /// The argument `running` must be the result of [`running_instances`] for `app` in `state`.
     fn of(state: &ClusterState, app: &AppId, running: &BTreeMap<&TaskId, &InstanceRow>) -> Self {
         if !state.apps.contains(app) {
             return Self::default();
@@ -167,7 +177,10 @@ impl Unplaced {
 }
 
 /// Instances by task, without stopping and unreachable ones.
-fn running<'a>(state: &'a ClusterState, app: &'a AppId) -> BTreeMap<&'a TaskId, &'a InstanceRow> {
+pub fn running_instances<'a>(
+    state: &'a ClusterState,
+    app: &'a AppId,
+) -> BTreeMap<&'a TaskId, &'a InstanceRow> {
     let rows = state.app_instances(app).filter(|row| row.goal == Goal::Running && !row.expunged);
     rows.filter_map(|row| {
         let task = row.task.as_ref().filter(|task| task.is_live() && task.unreachable_since.is_none())?;
@@ -243,7 +256,13 @@ impl FreeResources {
         let mut free = Self::default();
         for agent in eligible_agents(state, ineligible_agents) {
             free.agents += 1;
-            free.total = free.total.plus(&Resources { ports: PortRanges::default(), ..agent.available() });
+            let available = agent.available();
+            free.ports += u64::from(available.ports.count());
+            let largest = &mut free.largest;
+            (largest.cpus, largest.mem) = (largest.cpus.max(available.cpus), largest.mem.max(available.mem));
+            (largest.disk, largest.gpus) =
+                (largest.disk.max(available.disk), largest.gpus.max(available.gpus));
+            free.total = free.total.plus(&Resources { ports: PortRanges::default(), ..available });
         }
         free
     }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::simulated_agent_updates;
 use crate::domain::{AgentId, AppId, InstanceId, Strategy, Timestamp};
 use crate::planner;
-use crate::scheduler::{CycleReport, IneligibleAgents, IneligibleReason, PlacementIndex, explain};
+use crate::scheduler::{
+    CycleReport, Explanation, IneligibleAgents, IneligibleReason, PlacementIndex, explain,
+};
 use crate::state::{Applied, ClusterState, Command, LogEntry, apply};
 
 /// Maximum number of rounds per simulation: enough to place a million instances, or for hundreds of upgrade steps. A
@@ -100,7 +102,11 @@ impl Simulation {
 
     /// Why no agent is eligible for one more instance of `app`; `None` if one is.
     pub fn pending_reason(&self, app: &AppId) -> Option<String> {
-        explain(&self.state, app, &self.ineligible_agents, self.now, self.strategy)?.why_no_agent_fits()
+        self.explain(app)?.why_no_agent_fits()
+    }
+
+    pub(super) fn explain(&self, app: &AppId) -> Option<Explanation> {
+        explain(&self.state, app, &self.ineligible_agents, self.now, self.strategy)
     }
 
     /// Advances deployments and reconciles all other apps. Returns the number of commands and the time of the next

@@ -10,6 +10,7 @@ use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
+use crate::api::wire::deprecated::{self, MoveLimitsBody};
 use crate::api::wire::what_if::agent_name_json;
 use crate::service::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 use crate::what_if::{MoveLimits, RebalancePlan, Relocation};
@@ -17,11 +18,11 @@ use crate::what_if::{MoveLimits, RebalancePlan, Relocation};
 /// `GET`: plans moves.
 pub(in crate::api) async fn plan(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     allow_only(&query, &["maxMoves", "maxMovesPerApp", "stale"])?;
-    let limits = limits(&query)?;
+    let limits = limits(&query, &MoveLimitsBody::default())?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let plan = context.service.plan_rebalance(view, limits, ineligible_agents).await?;
-    Ok(plan_response(&plan))
+    Ok(plan_response(&context, &plan))
 }
 
 /// `POST`: plans moves and starts them.
@@ -31,14 +32,10 @@ pub(in crate::api) async fn apply(
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
     allow_only(&query, &["maxMoves", "maxMovesPerApp"])?;
-    if !body.is_empty() {
-        let message = "unexpected body; pass maxMoves and maxMovesPerApp as query parameters";
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
-    }
-    let limits = limits(&query)?;
+    let limits = limits(&query, &MoveLimitsBody::decode(&body)?)?;
     let ineligible_agents = context.ineligible_agents(&context.store().snapshot());
     let plan = context.service.rebalance(limits, ineligible_agents).await?;
-    Ok(plan_response(&plan))
+    Ok(plan_response(&context, &plan))
 }
 
 /// `DELETE`: cancels moves that are not finished.
@@ -48,10 +45,13 @@ pub(in crate::api) async fn cancel(
 ) -> Result<Response, ApiError> {
     allow_only(&query, &[])?;
     let cancelled = context.service.cancel_rebalance().await?;
-    Ok(Json(json!({ "cancelled": cancelled })).into_response())
+    let mut body = json!({ "cancelled": cancelled });
+    deprecated::extend_cancelled(&mut body);
+    Ok(Json(body).into_response())
 }
 
-fn limits(query: &Query) -> Result<MoveLimits, ApiError> {
+/// The query takes precedence over the body.
+fn limits(query: &Query, body: &MoveLimitsBody) -> Result<MoveLimits, ApiError> {
     let limit = |name: &str, default: u32| {
         let text = query.get(name).map_or_else(|| default.to_string(), str::to_owned);
         let limit = text.parse().ok().filter(|limit| (1..=MOVES_MAX).contains(limit));
@@ -61,20 +61,21 @@ fn limits(query: &Query) -> Result<MoveLimits, ApiError> {
         })
     };
     Ok(MoveLimits {
-        total: limit("maxMoves", MOVES_DEFAULT)?,
-        per_app: limit("maxMovesPerApp", MOVES_PER_APP_DEFAULT)?,
+        total: limit("maxMoves", body.max_moves.unwrap_or(MOVES_DEFAULT))?,
+        per_app: limit("maxMovesPerApp", body.max_moves_per_app.unwrap_or(MOVES_PER_APP_DEFAULT))?,
     })
 }
 
-fn plan_response(plan: &RebalancePlan) -> Response {
+fn plan_response(context: &Context, plan: &RebalancePlan) -> Response {
     let list = |all: &[Relocation]| all.iter().map(relocation_json).collect::<Vec<_>>();
-    let body = json!({
+    let mut body = json!({
         "index": plan.index,
         "isComplete": plan.is_complete,
         "moves": list(&plan.moves),
         "ongoing": list(&plan.ongoing),
         "blocked": list(&plan.blocked),
     });
+    deprecated::extend_move_plan(&mut body, plan, &context.store().snapshot());
     Json(body).into_response()
 }
 

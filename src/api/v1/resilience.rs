@@ -6,11 +6,13 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
+use tokio::time::Instant;
 
 use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
+use crate::api::wire::deprecated;
 use crate::domain::AppId;
 use crate::what_if::CriticalAgent;
 
@@ -18,14 +20,16 @@ pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -
     allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
+    let started = Instant::now();
     let report = context.service.resilience(view, ineligible_agents).await?;
-    let body = json!({
+    let mut body = json!({
         "index": report.index,
         "agents": report.agents,
         "checked": report.checked,
         "pending": pending_json(&report.pending),
         "critical": report.critical.iter().map(critical_json).collect::<Vec<_>>(),
     });
+    deprecated::extend_resilience(&mut body, &report, context.now(), started.elapsed());
     Ok(Json(body).into_response())
 }
 

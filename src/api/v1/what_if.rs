@@ -1,6 +1,7 @@
 //! `POST /v1/what-if`: simulates changes of the cluster. Records nothing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
@@ -12,8 +13,10 @@ use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::v2::app_writes::parse_listed_app;
 use crate::api::wire::decode::parse_body;
+use crate::api::wire::deprecated;
 use crate::api::wire::what_if::{WhatIfRequest, outcome_json};
 use crate::domain::AppId;
+use crate::env::blocking;
 use crate::service::{Edit, WhatIf};
 
 pub(in crate::api) async fn simulate(
@@ -22,7 +25,9 @@ pub(in crate::api) async fn simulate(
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
     allow_only(&query, &["force", "stale"])?;
-    let request: WhatIfRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
+    let mut body = parse_body(&bytes)?;
+    let mut add = deprecated::take_added_agents(&mut body)?;
+    let request: WhatIfRequest = serde_json::from_value(body).map_err(invalid)?;
     let view = context.read(query.is_stale()).await?;
     let mut edits: Vec<(AppId, Edit)> = Vec::new();
     for (app, instances) in request.scale {
@@ -38,17 +43,17 @@ pub(in crate::api) async fn simulate(
     if let Some((app, _)) = edits.iter().find(|(app, _)| !seen.insert(app)) {
         return Err(invalid(format!("app '{app}' changes more than once")));
     }
-    let add = request.add.into_iter().map(|added| {
-        added.into_agents().ok_or_else(|| invalid("resources of added agents must be from 0 to 1e12"))
-    });
-    let scenario = WhatIf {
-        lose: request.lose,
-        drain: request.drain,
-        add: add.collect::<Result<_, _>>()?,
-        edits,
-        force: query.flag("force", false),
-    };
+    for added in request.add {
+        add.push(added.into_agents().map_err(invalid)?);
+    }
+    let scenario =
+        WhatIf { lose: request.lose, drain: request.drain, add, edits, force: query.flag("force", false) };
     let ineligible_agents = context.ineligible_agents(&view);
-    let outcome = context.service.what_if(view, scenario, ineligible_agents).await?;
-    Ok(Json(outcome_json(&outcome)).into_response())
+    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await?;
+    let respond = move || {
+        let mut body = outcome_json(&outcome);
+        deprecated::extend_outcome(&mut body, &outcome, &view);
+        Json(body).into_response()
+    };
+    Ok(blocking(respond).await)
 }

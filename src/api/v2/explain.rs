@@ -10,6 +10,7 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::api::v1::endpoints::{marathon_lb_note, proxy_notes};
+use crate::api::wire::deprecated;
 use crate::api::wire::explain::explanation_json;
 use crate::api::wire::failure::failed_task_json;
 use crate::env::blocking;
@@ -54,7 +55,9 @@ pub(super) async fn show(
             "lastFailure".to_owned(),
             failure.map(|failure| failed_task_json(&view, failure)).unwrap_or_default(),
         );
-        Some(Json(fields).into_response())
+        let mut body = fields.into();
+        deprecated::extend_explanation(&mut body, &explanation, &view);
+        Some(Json(body).into_response())
     };
     blocking(work).await.ok_or_else(missing)
 }

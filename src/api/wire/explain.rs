@@ -22,7 +22,7 @@ pub fn explanation_json(explanation: &Explanation) -> Map<String, Value> {
 }
 
 /// Like [`explanation_json`], but without the list of ineligible agents.
-pub(super) fn summary_json(explanation: &Explanation) -> Map<String, Value> {
+pub fn summary_json(explanation: &Explanation) -> Map<String, Value> {
     let instances = &explanation.instances;
     let mut requested: Map<String, Value> = ResourceKind::ALL
         .into_iter()

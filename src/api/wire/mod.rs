@@ -6,6 +6,7 @@ pub mod app;
 pub mod counts;
 pub mod decode;
 pub mod deployment;
+pub(super) mod deprecated;
 pub mod drain;
 pub mod event;
 pub mod explain;

@@ -33,29 +33,32 @@ pub struct WhatIfRequest {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddRequest {
-    count: u32,
-    cpus: f64,
-    mem: f64,
+    pub count: u32,
+    pub cpus: f64,
+    pub mem: f64,
     #[serde(default)]
-    disk: f64,
+    pub disk: f64,
     #[serde(default)]
-    gpus: f64,
+    pub gpus: f64,
     #[serde(default)]
-    attributes: BTreeMap<String, String>,
+    pub attributes: BTreeMap<String, String>,
 }
 
 impl AddRequest {
-    /// `None` if an amount is negative or too large.
-    pub fn into_agents(self) -> Option<AddedAgents> {
+    /// # Errors
+    /// If an amount is negative or too large.
+    pub fn into_agents(self) -> Result<AddedAgents, &'static str> {
+        let amount =
+            |value| Scalar::from_f64(value).ok_or("resources of added agents must be from 0 to 1e12");
         let resources = Resources {
-            cpus: Scalar::from_f64(self.cpus)?,
-            mem: Scalar::from_f64(self.mem)?,
-            disk: Scalar::from_f64(self.disk)?,
-            gpus: Scalar::from_f64(self.gpus)?,
+            cpus: amount(self.cpus)?,
+            mem: amount(self.mem)?,
+            disk: amount(self.disk)?,
+            gpus: amount(self.gpus)?,
             ports: PortRanges::new([PORTS]),
         };
         let attributes = self.attributes.into_iter().map(|(name, text)| (name, AttributeValue::parse(&text)));
-        Some(AddedAgents { count: self.count, resources, attributes: attributes.collect() })
+        Ok(AddedAgents { count: self.count, resources, attributes: attributes.collect(), has_docker: true })
     }
 }
 

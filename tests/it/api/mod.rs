@@ -6,6 +6,7 @@ mod bad_input;
 mod common;
 mod conformance;
 mod deployments;
+mod deprecated;
 mod discovery;
 mod drain;
 mod endpoints;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::test_api::{TestApi, master};
 
 /// Two agents with 4 CPUs each, and two instances of `/web` on the first.
-async fn api() -> TestApi {
+pub(super) async fn api() -> TestApi {
     let api = TestApi::default();
     api.app("/web", 2).await;
     api.run("/web", "a1");
@@ -16,7 +16,7 @@ async fn api() -> TestApi {
     api
 }
 
-async fn what_if(api: &TestApi, request: Value) -> Value {
+pub(super) async fn what_if(api: &TestApi, request: Value) -> Value {
     let before = api.state();
     let answer = api.post("/v1/what-if", request).await.expect_status(200).json();
     assert_eq!(*before, *api.state(), "nothing is recorded");
@@ -139,6 +139,14 @@ async fn any_master_answers_stale_requests() {
     api.get("/v1/resilience?stale=true").await.expect_status(200);
 }
 
+/// The report without deprecated fields.
+async fn resilience(api: &TestApi) -> Value {
+    let mut report = api.get("/v1/resilience").await.expect_status(200).json();
+    let schema = &super::openapi::DOCUMENT["components"]["schemas"]["Resilience"]["properties"];
+    report.as_object_mut().unwrap().retain(|name, _| schema[name]["deprecated"] != true);
+    report
+}
+
 #[tokio::test]
 async fn resilience_lists_critical_agents() {
     let api = TestApi::default();
@@ -147,18 +155,18 @@ async fn resilience_lists_critical_agents() {
     let critical = json!([{"id": "a1", "hostname": "a1", "pending": {"/web": 2}}]);
     let body =
         json!({"index": api.state().index, "agents": 1, "checked": 1, "pending": {}, "critical": critical});
-    api.get("/v1/resilience").await.expect(200, body);
+    assert_eq!(resilience(&api).await, body);
     api.agent("a2");
     api.app("/new", 1).await;
     api.create_pending("/new");
     let pending = json!({"/new": 1});
     let body =
         json!({"index": api.state().index, "agents": 2, "checked": 2, "pending": pending, "critical": []});
-    api.get("/v1/resilience").await.expect(200, body);
+    assert_eq!(resilience(&api).await, body);
 }
 
 /// Four instances with one CPU each on `a1`, and an empty `a2`.
-async fn unbalanced() -> TestApi {
+pub(super) async fn unbalanced() -> TestApi {
     let api = TestApi::default();
     let body = json!({"id": "/web", "cmd": "sleep 100", "instances": 4, "cpus": 1, "mem": 64});
     api.post("/v2/apps", body).await.expect_status(201);
@@ -200,7 +208,7 @@ async fn get_previews_rebalance_and_post_applies_it() {
     let again = api.send_text("POST", "/v1/rebalance", &[], "").await.expect_status(200).json();
     assert_eq!((again["moves"].as_array().unwrap().len(), moving(&api)), (0, 2));
     assert_eq!(again["ongoing"].as_array().unwrap().len(), 2);
-    api.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2}));
+    api.delete("/v1/rebalance").await.expect(200, json!({"cancelled": 2, "stopped": 2}));
     assert_eq!(moving(&api), 0);
 }
 
@@ -212,5 +220,4 @@ async fn rebalance_rejects_invalid_limits() {
         api.get(&path).await.expect_status(400);
         api.send_text("POST", &path, &[], "").await.expect_status(400);
     }
-    api.post("/v1/rebalance", json!({"maxMoves": 1})).await.expect_status(400);
 }

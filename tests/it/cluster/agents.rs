@@ -22,7 +22,7 @@ fn keeps_tasks_after_agent_restart() {
     cluster.start_agent(0);
     eventually("the agent is registered again", || {
         let metrics = get(&cluster.http[0], "/metrics")?.body;
-        metrics.contains("platformd_agents{status=\"ready\"} 1").then_some(())
+        metrics.contains("platformd_agents{status=\"ready\",presence=\"connected\"} 1").then_some(())
     });
     let after = cluster.running("/a", 1);
     assert_eq!(before[0]["id"], after[0]["id"]);
