@@ -30,6 +30,8 @@ mod open_files;
 mod proxy;
 #[cfg(not(feature = "sim"))]
 mod quorum;
+#[cfg(not(feature = "sim"))]
+mod releases;
 mod schedules;
 #[cfg(not(feature = "sim"))]
 mod spawned;

@@ -305,3 +305,24 @@ pub fn hello_app(dir: &Path) -> String {
     std::fs::write(&file, example.replace("\"port\": 0", &port)).unwrap();
     file.to_string_lossy().into_owned()
 }
+
+/// Kills all processes with a working directory or argument below `dir`: the shims and their tasks.
+pub fn kill_tasks_below(dir: &Path) {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned()).to_string_lossy().into_owned();
+    let is_below = |path: &Path| {
+        let read = |name: &str| std::fs::read(path.join(name)).unwrap_or_default();
+        let link = std::fs::read_link(path.join("cwd")).unwrap_or_else(|_| PathBuf::new());
+        String::from_utf8_lossy(&read("cmdline")).contains(&dir) || link.to_string_lossy().starts_with(&dir)
+    };
+    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
+            continue;
+        };
+        if pid != rustix::process::getpid().as_raw_nonzero().get()
+            && is_below(&entry.path())
+            && let Some(pid) = rustix::process::Pid::from_raw(pid)
+        {
+            let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! Starts clusters whose masters and agents are separate processes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use platformd::testkit::image::docker;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::spawned::free_addresses;
 pub use crate::spawned::task_ports;
-pub use crate::spawned::{DEADLINE, Process, Response, apply, eventually, get, http, put};
+pub use crate::spawned::{DEADLINE, Process, Response, apply, eventually, get, http, kill_tasks_below, put};
 
 pub struct Cluster {
     pub dir: tempfile::TempDir,
@@ -264,27 +264,6 @@ fn remove_containers_below(dir: &Path) {
     for (id, mounts) in listed.lines().filter_map(|line| line.split_once(' ')) {
         if mounts.split(',').any(|mount| Path::new(mount).starts_with(dir)) {
             let _ = docker(&["rm", "--force", "--volumes", id]);
-        }
-    }
-}
-
-/// Kills all processes with a working directory or argument below `dir`: the shims and their tasks.
-pub fn kill_tasks_below(dir: &Path) {
-    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned()).to_string_lossy().into_owned();
-    let is_below = |path: &Path| {
-        let read = |name: &str| std::fs::read(path.join(name)).unwrap_or_default();
-        let link = std::fs::read_link(path.join("cwd")).unwrap_or_else(|_| PathBuf::new());
-        String::from_utf8_lossy(&read("cmdline")).contains(&dir) || link.to_string_lossy().starts_with(&dir)
-    };
-    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
-            continue;
-        };
-        if pid != rustix::process::getpid().as_raw_nonzero().get()
-            && is_below(&entry.path())
-            && let Some(pid) = rustix::process::Pid::from_raw(pid)
-        {
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }
     }
 }

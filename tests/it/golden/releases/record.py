@@ -1,0 +1,412 @@
+#!/usr/bin/env python3
+"""Records a release, for the tests in `tests/it/releases`.
+
+Usage: record.py COMMIT BINARY
+
+BINARY must be built from COMMIT. Runs a small cluster on loopback for some minutes, and writes to the directory COMMIT
+beside this script:
+
+data.tar.xz     data directories of the master (a snapshot and a log) and of one agent
+answers.json    what the release answers from this data while no agent is connected
+interfaces.txt  commands, flags, variables, TOML keys, routes, fields and metrics, one per line
+
+Parts of the scenario for which the release has no route are left out. When a release stores something new, extend the
+scenario. Never record a release again.
+"""
+
+import contextlib
+import http.client
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+# A master writes a snapshot after this many log entries, and then deletes segments without any of the last KEPT_ENTRIES.
+SNAPSHOT_ENTRIES = 50_000
+KEPT_ENTRIES = 10_000
+TIMEOUT_SECONDS = 180
+METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+
+# Resources and attributes by host name. tests/it/releases/cluster.rs has the same.
+AGENTS = {
+    "node-a": ("cpus:4;cpus(snapshot):0.5;cpus(log):0.5;mem:2048;disk:1000;ports:[30100-30199]", "rack:r1;disk:ssd"),
+    "node-b": ("cpus:1;mem:512;disk:1000;ports:[30200-30299]", "rack:r2"),
+    "node-c": ("cpus:4;mem:2048;disk:1000;ports:[30300-30399]", "rack:r3"),
+}
+SLEEP = {"cmd": "exec sleep 3600", "cpus": 0.1, "mem": 16}
+ON_A = [["rack", "CLUSTER", "r1"]]
+# Stays pending. Resetting its backoff writes a log entry and changes nothing.
+PENDING = "/" + "/".join(["pending"] * 19)
+
+# Requests whose answers follow from the stored data alone.
+STORED = [
+    "/v2/apps?embed=apps.tasks&embed=apps.counts&embed=apps.deployments&embed=apps.lastTaskFailure",
+    "/v2/apps/snapshot/web/versions",
+    "/v2/apps/log/web/versions",
+    "/v2/groups",
+    "/v2/groups/versions",
+    "/v2/tasks",
+    "/v2/deployments",
+    "/v2/pods",
+    "/v2/pods/::status",
+    "/v1/agents",
+    "/v1/deployments?ended=true",
+    "/v1/events?app=/snapshot/web",
+    "/v1/events?app=/log/web",
+    "/v1/flags",
+    "/v1/jobs?embed=schedules&embed=history&embed=activeRuns",
+    "/v1/kv/?recurse",
+    "/v1/session/list",
+]
+# Requests of which only the names and types of fields are recorded.
+COMPUTED: list[tuple[str, str, Any]] = [
+    *[("GET", f"/v1/{name}", None) for name in ["agents", "members", "offers", "rebalance", "resilience", "status"]],
+    *[("GET", f"/v2/{name}", None) for name in ["info", "leader", "queue", "plugins", "apps/log/web"]],
+    *[("GET", f"/v2/apps{app}/explain", None) for app in ["/log/web", "/log/db", PENDING]],
+    ("POST", "/v1/what-if", {"drain": ["node-a"], "scale": {"/log/web": 0}}),
+    ("POST", "/v1/what-if", {"put": [{"id": "/large", "cmd": "true", "cpus": 6, "instances": 2}]}),
+    ("POST", "/v1/what-if", {"add": [{"resources": {"cpus": 8, "mem": 64, "ports": "[1-9]"}, "docker": False}]}),
+    ("POST", "/v1/what-if", {"add": [{"count": 1, "cpus": 8, "mem": 64}]}),
+    ("POST", "/v1/rebalance", {"maxMoves": 1}),
+    ("POST", "/v1/rebalance?maxMoves=1", None),
+    ("DELETE", "/v1/rebalance", None),
+]
+
+
+def wait_for(what: str, check: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if found := check():
+                return found
+        time.sleep(0.1)
+    sys.exit(f"error: timed out: {what}")
+
+
+def free_address() -> str:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def send(address: str, method: str, path: str, body: Any = None) -> tuple[int, str]:
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=60)) as connection:
+        headers = {} if body is None else {"Content-Type": "application/json"}
+        connection.request(method, path, None if body is None else json.dumps(body), headers)
+        response = connection.getresponse()
+        return response.status, response.read().decode(errors="replace")
+
+
+class Cluster:
+    """One master and its agents, with data directories below `root`."""
+
+    def __init__(self, binary: Path, root: Path) -> None:
+        self.binary, self.root = binary, root
+        self.api, self.cluster = free_address(), free_address()
+        self.agent_api = {name: free_address() for name in AGENTS}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def output(self, *arguments: str) -> str:
+        done = subprocess.run([self.binary, *arguments], env={}, cwd=self.root, capture_output=True, check=False)
+        return (done.stdout + done.stderr).decode()
+
+    def spawn(self, name: str, role: str, flags: dict[str, str]) -> None:
+        known = self.output(role, "--help")
+        flags |= {flag: "off" for flag in ["--dns", "--proxy"] if flag in known}
+        arguments = [word for flag in flags.items() for word in flag]
+        with (self.root / f"{name}.log").open("a") as log:
+            command = [str(self.binary), role, "--data-dir", name, *arguments]
+            environment = {"PATH": "/usr/bin:/bin"}
+            self.processes[name] = subprocess.Popen(command, env=environment, cwd=self.root, stdout=log, stderr=log)
+
+    def start_master(self) -> None:
+        timeouts = {"--agent-timeout": "3600s", "--agent-restart-grace": "3600s"}
+        self.spawn("master", "master", {"--http": self.api, "--cluster": self.cluster, **timeouts})
+        wait_for("the master leads", lambda: send(self.api, "GET", "/v2/apps")[0] == 200)
+
+    def start_agent(self, name: str) -> None:
+        resources, attributes = AGENTS[name]
+        flags = {"--http": self.agent_api[name], "--masters": self.cluster, "--runtime": "process"}
+        self.spawn(name, "agent", flags | {"--hostname": name, "--resources": resources, "--attributes": attributes})
+        wait_for(f"{name} is ready", lambda: any(it["hostname"] == name for it in self.get("/v1/offers")["offers"]))
+
+    def stop(self, name: str) -> None:
+        process = self.processes.pop(name)
+        process.terminate()
+        process.wait()
+
+    def kill_all(self) -> None:
+        """Tasks and their shims outlive the agents."""
+        for name in list(self.processes):
+            self.stop(name)
+        for run in self.root.glob("*/tasks/*/run"):
+            for process in json.loads(run.read_text()).values():
+                with contextlib.suppress(OSError):
+                    started = Path(f"/proc/{process['pid']}/stat").read_text().rpartition(")")[2].split()[19]
+                    if int(started) == process["started"]:
+                        os.kill(process["pid"], signal.SIGTERM)
+
+    def write(self, method: str, path: str, body: Any = None) -> Any:
+        status, text = send(self.api, method, path, body)
+        if status >= 300:
+            sys.exit(f"error: {method} {path}: {status} {text}")
+        return json.loads(text) if text else None
+
+    def get(self, path: str) -> Any:
+        return self.write("GET", path)
+
+    def has(self, path: str) -> bool:
+        return send(self.api, "GET", path)[0] == 200
+
+    def put_app(self, app: str, body: Any) -> str:
+        return str(self.write("PUT", f"/v2/apps{app}", body)["deploymentId"])
+
+    def deploy(self, app: str, body: Any) -> None:
+        deployment = self.put_app(app, body)
+        wait_for(f"{app} is deployed", lambda: all(it["id"] != deployment for it in self.get("/v2/deployments")))
+
+    def abandon(self, app: str, body: Any, check: Callable[[Any], Any]) -> None:
+        """Creates an app, and cancels its deployment without a rollback once `check` accepts its explanation."""
+        deployment = self.put_app(app, body)
+        wait_for(f"{app} is stuck", lambda: check(self.get(f"/v2/apps{app}/explain")))
+        send(self.api, "DELETE", f"/v2/deployments/{deployment}?force=true")
+
+    def fill_log(self, index: int) -> None:
+        while (missing := index - self.get("/v1/agents")["index"]) > 0:
+            with ThreadPoolExecutor(8) as pool:
+                list(pool.map(lambda _: self.write("DELETE", f"/v2/queue{PENDING}/delay"), range(missing)))
+
+
+def store_everything(cluster: Cluster, group: str) -> None:
+    """Creates one of everything that the release stores, with ids that start with `group`."""
+    placement = {
+        "preferences": [{"attribute": "disk", "value": "ssd", "weight": 30}],
+        "spread": [{"attribute": "rack", "weight": 10}],
+    }
+    web = SLEEP | {
+        "instances": 3,
+        "labels": {"team": "shop"},
+        "portDefinitions": [{"port": 0, "name": "http"}],
+        "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}, "intervalSeconds": 600}],
+        "placement": placement,
+        "upgradeStrategy": {"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0.5},
+    }
+    cluster.deploy(f"/{group}/web", web)
+    cluster.deploy(f"/{group}/web", {"env": {"GREETING": "hello"}})
+    task = cluster.get(f"/v2/apps/{group}/web")["app"]["tasks"][0]["id"]
+    cluster.write("DELETE", f"/v2/apps/{group}/web/tasks/{task}?scale=true")
+    role = {"role": group, "acceptedResourceRoles": [group, "*"], "constraints": ON_A}
+    cluster.deploy(f"/{group}/db", SLEEP | role)
+    cluster.deploy(f"/{group}/worker", SLEEP | {"cpus": 0.5, "instances": 2, "portDefinitions": []})
+    failing = SLEEP | {"cmd": "exit 3", "constraints": ON_A, "backoffSeconds": 3600}
+    cluster.abandon(f"/{group}/failing", failing, lambda it: it["lastTaskFailure"])
+    cluster.deploy(f"/{group}/failing", {"instances": 0})
+    if not cluster.has("/v2/pods"):
+        return
+    cluster.write("PUT", f"/v2/groups/{group}/empty", {"dependencies": [f"/{group}/db"]})
+    container = {"exec": {"command": {"shell": SLEEP["cmd"]}}, "resources": {"cpus": 0.05, "mem": 32}}
+    containers = [container | {"name": name} for name in ["main", "sidecar"]]
+    cluster.write("POST", "/v2/pods", {"id": f"/{group}/pod", "containers": containers})
+    wait_for("the pod runs", lambda: cluster.get(f"/v2/pods/{group}/pod::status")["status"] == "STABLE")
+    cluster.write("PUT", f"/v1/kv/{group}/settings?flags=7", {"debug": True})
+    session = cluster.write("PUT", "/v1/session/create", {"Name": group, "Node": "node-a", "Checks": []})["ID"]
+    cluster.write("PUT", f"/v1/kv/{group}/lock?acquire={session}", "holder")
+    cluster.write("PUT", f"/v1/flags/{group}", {"type": "bool", "value": True})
+    volumes = [
+        {"containerPath": "data", "mode": "RW", "persistent": {"size": 8}},
+        {"containerPath": "settings", "kv": f"{group}/settings"},
+    ]
+    volume = {"constraints": ON_A, "portDefinitions": [], "container": {"type": "MESOS", "volumes": volumes}}
+    cluster.deploy(f"/{group}/volume", SLEEP | volume)
+    job = f"/v1/jobs/{group}.backup"
+    cluster.write("POST", "/v1/jobs", {"id": f"{group}.backup", "run": {"cmd": "true", "cpus": 0.1, "mem": 32, "disk": 0}})
+    cluster.write("POST", f"{job}/schedules", {"id": "nightly", "cron": "0 3 * * *", "enabled": False})
+    cluster.write("POST", f"{job}/runs")
+    wait_for("the job has run", lambda: cluster.get(f"{job}?embed=history")["history"]["successCount"])
+
+
+def write_data(cluster: Cluster) -> None:
+    """Leaves a master whose snapshot has the group /snapshot and an upgrade that waits, and whose log has /log."""
+    cluster.start_master()
+    cluster.start_agent("node-b")
+    cluster.stop("node-b")
+    cluster.start_agent("node-a")
+    cluster.abandon(PENDING, SLEEP | {"cpus": 100}, lambda it: it.get("waiting") or it.get("pending"))
+    # Fills the first segment of the log, so that the master deletes it after the snapshot.
+    cluster.fill_log(SNAPSHOT_ENTRIES - KEPT_ENTRIES - 1_000)
+    while len(list(cluster.root.glob("master/log/*.wal"))) < 2:
+        cluster.deploy("/padding", SLEEP | {"instances": 0, "env": {"PADDING": f"{time.time():<100000}"}})
+    cluster.write("DELETE", "/v2/apps/padding")
+    cluster.fill_log(SNAPSHOT_ENTRIES - 1_000)
+    store_everything(cluster, "snapshot")
+    cluster.deploy("/upgrading", SLEEP | {"constraints": ON_A, "portDefinitions": []})
+    cluster.put_app("/upgrading", {"constraints": [["rack", "CLUSTER", "r9"]]})
+    cluster.fill_log(SNAPSHOT_ENTRIES + 10)
+    wait_for("the snapshot is written", lambda: not (cluster.root / "master/log/0000000000000000.wal").exists())
+    store_everything(cluster, "log")
+
+
+def pack_data(cluster: Cluster, archive: Path) -> None:
+    """Leaves out the directories of tasks, which contain absolute paths."""
+    patterns = ["master/identity.json", "master/log/*.wal", "master/snapshots/*", "node-a/agent.state*"]
+    files = sorted(file for pattern in [*patterns, "node-a/checkpoints/*.task"] for file in cluster.root.glob(pattern))
+    with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT) as tar:
+        for file in files:
+            check_is_neutral(cluster, file)
+            info = tarfile.TarInfo(str(file.relative_to(cluster.root)))
+            info.size, info.mode = file.stat().st_size, 0o600
+            with file.open("rb") as content:
+                tar.addfile(info, content)
+
+
+def check_is_neutral(cluster: Cluster, file: Path) -> None:
+    content = file.read_bytes()
+    for text in [str(cluster.root), str(cluster.binary.parent), socket.gethostname()]:
+        # Random bytes contain every short text.
+        if len(text) > 4 and text != "localhost" and text.encode() in content:
+            sys.exit(f"error: {file} contains '{text}'")
+
+
+def command_lines(cluster: Cluster, command: list[str]) -> Iterator[str]:
+    text = cluster.output(*command, "--help")
+    name = " ".join(["platformd", *command])
+    yield f"command {name}"
+    for short, long in re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+)", text, re.MULTILINE):
+        yield from (f"flag {name} {flag}" for flag in [short, long] if flag)
+    variables = re.findall(r"\[env:\s+(\w+)", text)
+    if "Every flag can also be set by an environment variable" in text:
+        flags = re.findall(r"^ {6}--([\w-]+)", text, re.MULTILINE)
+        variables += [f"PLATFORMD_{flag.upper().replace('-', '_')}" for flag in flags]
+    yield from (f"variable {name} {variable}" for variable in dict.fromkeys(variables))
+    # The commands are the indented words before the options.
+    for word in re.findall(r"^  ([a-z][\w-]*)  ", text.partition("\nOptions:")[0], re.MULTILINE):
+        if word != "help":
+            yield from command_lines(cluster, [*command, word])
+
+
+def toml_lines(cluster: Cluster) -> Iterator[str]:
+    """The error about an unknown key lists all keys."""
+    for table in ["master", "agent", "dev"]:
+        (cluster.root / "unknown.toml").write_text(f"[{table}]\nunknown = 1\n")
+        expected = cluster.output(table, "--config", "unknown.toml").partition("expected one of")[2]
+        yield from (f"toml {table} {key}" for key in re.findall(r"`([\w-]+)`", expected))
+
+
+def field_lines(value: Any, path: str = "") -> set[str]:
+    kinds = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
+    lines = {f"field {path} {kinds.get(type(value), 'null')}"} if path else set()
+    if isinstance(value, dict):
+        # Keys that start with a slash are ids of apps.
+        lines.update(*(field_lines(item, f"{path}.{name}") for name, item in value.items() if not name.startswith("/")))
+    elif isinstance(value, list):
+        lines.update(*(field_lines(item, f"{path}[]") for item in value))
+    return lines
+
+
+def response_lines(cluster: Cluster) -> Iterator[str]:
+    requests = [("master", *request) for request in COMPUTED] + [("agent", "GET", "/v1/tasks", None)]
+    for role, method, path, body in requests:
+        status, text = send(cluster.api if role == "master" else cluster.agent_api["node-a"], method, path, body)
+        if status == 200:
+            yield f"response {role} {method} {path} {'' if body is None else json.dumps(body)}".rstrip()
+            # The lists in the response to a change depend on how far earlier changes are.
+            is_change = method != "GET" and path != "/v1/what-if"
+            yield from sorted(line for line in field_lines(json.loads(text)) if not (is_change and "[]" in line))
+
+
+def metric_lines(cluster: Cluster, documentation: str) -> Iterator[str]:
+    """`metric` lines are from the documentation. `series` lines are those that this cluster exports."""
+    for name, kind, labels in re.findall(r"^\| `(\w+)` \| (\w+) \| \w+ \|([^|]*)\|", documentation, re.MULTILINE):
+        yield " ".join(["metric", name, kind, *re.findall(r"\w+", labels)])
+    for role, address in [("master", cluster.api), ("agent", cluster.agent_api["node-c"])]:
+        series = re.findall(r"^(\w+)(\{.*\})? ", send(address, "GET", "/metrics")[1], re.MULTILINE)
+        lines = {" ".join(["series", role, name, *re.findall(r'(\w+)="', labels)]) for name, labels in series}
+        yield from sorted(lines)
+
+
+def openapi_lines(document: Any) -> Iterator[str]:
+    for path, operations in document["paths"].items():
+        for method in METHODS:
+            if operation := operations.get(method.lower()):
+                yield " ".join(["operation", method, path, *(it["name"] for it in operation["parameters"])])
+    for name, schema in document["components"]["schemas"].items():
+        yield " ".join(["schema", name, *schema.get("properties", {})])
+
+
+def route_lines(cluster: Cluster, source: Callable[[str], str]) -> Iterator[str]:
+    """Tries each path with each method. This changes the cluster, so it has to be the last step."""
+    for path in re.findall(r'\.route\("([^"]+)"', source("src/agent/routes.rs")):
+        yield f"route agent {re.sub(r'{[^}]*}', 'x', path)}"
+    # The router has one route for all paths below an app, so the OpenAPI document of the working tree adds those.
+    documented = re.findall(r'"[A-Z]+ (/\S*)"', (HERE.parents[3] / "src/api/openapi.rs").read_text())
+    paths = re.findall(r'"(/\S*)"', source("src/api/mod.rs")) + documented
+    for path in sorted({re.sub(r"{[^}]*}", "x", path) for path in paths}):
+        for method in METHODS:
+
+            def answer(method: str = method, path: str = path) -> tuple[int, str] | None:
+                status, text = send(cluster.api, method, path)
+                return None if status == 503 and "leader" in text and "looked" not in text else (status, text)
+
+            status, text = wait_for(f"{method} {path}", answer)
+            is_unknown = status == 404 and (not text or "URI not found" in text or "Unknown route" in text)
+            if status not in [405, 501] and not is_unknown:
+                yield f"route master {method} {path}"
+
+
+def record(cluster: Cluster, commit: str, target: Path) -> None:
+    def source(path: str) -> str:
+        return subprocess.check_output(["git", "show", f"{commit}:{path}"], cwd=HERE, text=True)
+
+    lines = [*command_lines(cluster, []), *toml_lines(cluster)]
+    write_data(cluster)
+    cluster.stop("node-a")
+    cluster.stop("master")
+    target.mkdir()
+    pack_data(cluster, target / "data.tar.xz")
+    cluster.start_master()
+    answers = {path: cluster.get(path) for path in STORED if cluster.has(path)}
+    (target / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
+
+    cluster.start_agent("node-a")
+    # fcb3dba finds critical agents only while no deployment runs.
+    for deployment in cluster.get("/v2/deployments"):
+        cluster.write("DELETE", f"/v2/deployments/{deployment['id']}?force=true")
+    cluster.start_agent("node-c")
+    wait_for("critical agents are known", lambda: cluster.has("/v1/resilience"))
+    lines += metric_lines(cluster, source("docs/metrics.md"))
+    lines += response_lines(cluster)
+    if cluster.has("/v2/openapi.json"):
+        lines += openapi_lines(cluster.get("/v2/openapi.json"))
+    lines += route_lines(cluster, source)
+    (target / "interfaces.txt").write_text("".join(f"{line}\n" for line in lines))
+    for name in ["answers.json", "interfaces.txt"]:
+        check_is_neutral(cluster, target / name)
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    commit, binary = sys.argv[1], Path(sys.argv[2]).resolve()
+    if (HERE / commit).exists():
+        sys.exit(f"error: {commit} is already recorded")
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
+        cluster = Cluster(binary, Path(root).resolve())
+        try:
+            record(cluster, commit, HERE / commit)
+        finally:
+            cluster.kill_all()
+
+
+if __name__ == "__main__":
+    main()

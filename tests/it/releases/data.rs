@@ -1,0 +1,73 @@
+//! Stored data of a release opens whole.
+
+use serde_json::{Map, Value};
+
+use super::cluster::RecordedCluster;
+use super::recording;
+use crate::spawned::eventually;
+
+/// Every recorded field has an equal value. Answers may have further fields.
+pub fn check_answers(cluster: &RecordedCluster, release: &str) {
+    let text = std::fs::read_to_string(recording(release, "answers.json")).unwrap();
+    let answers: Map<String, Value> = serde_json::from_str(&text).unwrap();
+    let mut differences = Vec::new();
+    for (path, mut recorded) in answers {
+        // Each election adds entries to the log.
+        recorded.as_object_mut().map(|fields| fields.remove("index"));
+        let found = eventually(&format!("the master answers {path}"), || cluster.get(&path));
+        compare(&format!("{path} "), &recorded, Some(&found), &mut differences);
+    }
+    assert!(differences.is_empty(), "answers differ from those of {release}:\n{}", differences.join("\n"));
+}
+
+fn compare(path: &str, recorded: &Value, found: Option<&Value>, differences: &mut Vec<String>) {
+    match (recorded, found) {
+        (Value::Object(fields), Some(Value::Object(found))) => {
+            for (name, value) in fields {
+                compare(&format!("{path}.{name}"), value, found.get(name), differences);
+            }
+        }
+        (Value::Array(items), Some(Value::Array(found))) if items.len() == found.len() => {
+            for (at, item) in items.iter().enumerate() {
+                compare(&format!("{path}[{at}]"), item, found.get(at), differences);
+            }
+        }
+        (_, Some(found)) if recorded == found => {}
+        (_, Some(found)) => differences.push(format!("{path}: was {recorded}, is {found}")),
+        (_, None) => differences.push(format!("{path}: was {recorded}, is missing")),
+    }
+}
+
+/// The master accepts the agent's identity token, and the agent reads its task records. The processes of the recording are
+/// gone, so it reports their end and gets new tasks. Returns its HTTP address.
+pub fn check_agent_returns(cluster: &mut RecordedCluster) -> String {
+    let list =
+        |cluster: &RecordedCluster, name: &str, path: &str| cluster.get(path)?[name].as_array().cloned();
+    let old_tasks = list(cluster, "tasks", "/v2/tasks").unwrap();
+    let address = cluster.start_agent("node-a");
+    assert_eq!(list(cluster, "agents", "/v1/agents").unwrap().len(), 2, "node-a has kept its id");
+    assert!(!cluster.output("node-a").contains("damaged"), "{}", cluster.output("node-a"));
+    // Instances of this app wait for its upgrade.
+    let is_replaced = |task: &&Value| task["appId"] != "/upgrading";
+    eventually("all tasks run again", || {
+        let tasks = list(cluster, "tasks", "/v2/tasks")?;
+        let is_new = |task: &&Value| {
+            task["state"] == "TASK_RUNNING" && old_tasks.iter().all(|old| old["id"] != task["id"])
+        };
+        let running = tasks.iter().filter(is_replaced).filter(is_new).count();
+        (running == old_tasks.iter().filter(is_replaced).count()).then_some(())
+    });
+    address
+}
+
+/// The snapshot has an upgrade that waits for an agent in rack `r9`.
+pub fn check_upgrade_continues(cluster: &mut RecordedCluster) {
+    let app = |cluster: &RecordedCluster| Some(cluster.get("/v2/apps/upgrading")?["app"].clone());
+    assert_eq!(app(cluster).unwrap()["deployments"].as_array().unwrap().len(), 1);
+    cluster.start_agent("node-d");
+    eventually("the upgrade finishes", || {
+        let app = app(cluster)?;
+        let hosts: Vec<&Value> = app["tasks"].as_array()?.iter().map(|task| &task["host"]).collect();
+        (app["deployments"].as_array()?.is_empty() && hosts == ["node-d"]).then_some(())
+    });
+}

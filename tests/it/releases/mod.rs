@@ -1,0 +1,53 @@
+//! Checks the promises of `docs/reference/compatibility.md` against what each release wrote and answered.
+//!
+//! `golden/releases/record.py` records a release. Recordings never change.
+
+mod cluster;
+mod data;
+mod interfaces;
+
+use std::path::{Path, PathBuf};
+
+fn recording(release: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release).join(file)
+}
+
+macro_rules! releases {
+    ($($release:ident)*) => {
+        const RELEASES: &[&str] = &[$(stringify!($release)),*];
+        $(mod $release {
+            #[test]
+            fn opens_data_and_keeps_api() {
+                super::check_data_and_api(stringify!($release));
+            }
+
+            #[test]
+            fn keeps_commands_settings_and_metrics() {
+                super::interfaces::check_without_cluster(stringify!($release));
+            }
+        })*
+    };
+}
+
+releases!(fcb3dba a0f98b4);
+
+/// One test, because tasks of the recorded cluster have fixed ids, which name their cgroups.
+fn check_data_and_api(release: &str) {
+    let mut cluster = cluster::RecordedCluster::open(release);
+    data::check_answers(&cluster, release);
+    let agent = data::check_agent_returns(&mut cluster);
+    // An empty agent, to which tasks could move.
+    cluster.start_agent("node-c");
+    interfaces::check_responses(&cluster, release, &agent);
+    data::check_upgrade_continues(&mut cluster);
+    interfaces::check_routes(&cluster, release, &agent);
+}
+
+#[test]
+fn checks_every_recorded_release() {
+    let entries = std::fs::read_dir(recording("", "")).unwrap().map(|entry| entry.unwrap().path());
+    for path in entries.filter(|path| path.join("interfaces.txt").exists()) {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        assert!(RELEASES.contains(&name), "add {name} to releases! in tests/it/releases/mod.rs");
+    }
+}
