@@ -71,6 +71,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "architecture" "docs/architecture.md"
             "agent" "docs/agent.md"
+            "containers" "docs/containers.md"
             "state-machine" "docs/state-machine.md"
             "reliability" "docs/reliability.md"
             "performance" "docs/performance.md"
