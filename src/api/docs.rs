@@ -37,6 +37,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         "Start",
         pages! {
             "" "README.md"
+            "concepts" "docs/concepts.md"
             "getting-started" "docs/getting-started.md"
             "cli" "docs/cli.md"
             "web-ui" "docs/web-ui.md"
@@ -45,6 +46,7 @@ const GROUPS: &[(&str, &[Page])] = &[
     (
         "Run apps",
         pages! {
+            "app-definition" "docs/reference/app-definition.md"
             "upgrades" "docs/upgrades.md"
             "traffic" "docs/traffic.md"
             "discovery" "docs/discovery.md"
@@ -99,14 +101,11 @@ fn pages() -> impl Iterator<Item = &'static Page> {
 }
 
 impl Page {
-    /// The text to render. Omits the README's product comparison, and its list of pages, which repeats the navigation.
-    fn markdown(&self) -> String {
-        if !self.name.is_empty() {
-            return self.text.to_owned();
-        }
-        let end = self.text.find("\n## Documentation").unwrap_or(self.text.len());
-        let blocks = self.text.get(..end).unwrap_or_default().split("\n\n");
-        blocks.filter(|block| !block.starts_with('|')).collect::<Vec<_>>().join("\n\n")
+    /// The text to render. Omits the end of the README: the product comparison, and the list of pages, which repeats
+    /// the navigation.
+    fn markdown(&self) -> &'static str {
+        let parts = self.text.split_once("\n## Comparison").filter(|_| self.name.is_empty());
+        parts.map_or(self.text, |(start, _)| start)
     }
 
     fn title(&self) -> &'static str {

@@ -27,8 +27,7 @@ pub(super) struct Section {
 impl Document {
     pub(super) fn parse(page: &Page) -> Self {
         let mut document = Self::default();
-        let markdown = page.markdown();
-        let parsed: Vec<Event> = Parser::new_ext(&markdown, Options::ENABLE_TABLES).collect();
+        let parsed: Vec<Event> = Parser::new_ext(page.markdown(), Options::ENABLE_TABLES).collect();
         let mut events = Vec::with_capacity(parsed.len());
         let mut ids: BTreeMap<String, usize> = BTreeMap::new();
         let (mut is_heading, mut is_link) = (false, true);

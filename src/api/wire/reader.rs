@@ -29,6 +29,8 @@ struct Lists {
     json: Vec<Violation>,
     semantic: Vec<Violation>,
     warnings: Vec<String>,
+    #[cfg(test)]
+    known_paths: Vec<String>,
 }
 
 impl Problems {
@@ -85,6 +87,12 @@ impl Problems {
     /// Returns the warnings and ignores all errors.
     pub(super) fn into_only_warnings(self) -> Vec<String> {
         self.0.into_inner().warnings
+    }
+
+    /// Paths of all fields that the decoder has asked for, whether the document has them or not.
+    #[cfg(test)]
+    pub(super) fn into_known_paths(self) -> Vec<String> {
+        self.0.into_inner().known_paths
     }
 
     /// Returns the warnings and ignores violated rules.
@@ -271,9 +279,15 @@ impl<'v, 'p> Fields<'v, 'p> {
         }
     }
 
+    fn unknown_names(&self) -> impl Iterator<Item = &String> {
+        #[cfg(test)]
+        self.problems.0.borrow_mut().known_paths.extend(self.known.iter().map(|name| self.path_of(name)));
+        self.map.keys().filter(|name| !self.known.contains(&name.as_str()))
+    }
+
     /// Rejects unknown fields. For objects that Marathon does not have.
     pub(super) fn finish_strictly(self) {
-        for name in self.map.keys().filter(|name| !self.known.contains(&name.as_str())) {
+        for name in self.unknown_names() {
             let short: String = name.chars().take(WARNING_PATH_CHARS_MAX).collect();
             let message = format!("is unknown; expected {}", self.known.join(", "));
             self.problems.violation(&self.path_of(&short), message);
@@ -282,7 +296,7 @@ impl<'v, 'p> Fields<'v, 'p> {
 
     /// Warns about unknown fields.
     pub(super) fn finish(self) {
-        for name in self.map.keys().filter(|name| !self.known.contains(&name.as_str())) {
+        for name in self.unknown_names() {
             self.problems.warn_unknown(&self.path, name, &self.known);
         }
     }

@@ -16,6 +16,7 @@ mod generated;
 mod golden;
 mod merging;
 mod placement;
+mod reference;
 
 const NOW: SpecVersion = SpecVersion(Timestamp::from_millis(1_577_836_800_000));
 
