@@ -11,6 +11,7 @@ use super::headers::FORMER_LEADER;
 use super::write_request::warn;
 use crate::api::wire::decode::{AppError, BodyError};
 use crate::api::wire::deployment::locked_json;
+use crate::domain::Level;
 use crate::service::ServiceError;
 use crate::store::ReadError;
 
@@ -25,6 +26,8 @@ pub struct ApiError {
     /// This master lost leadership before it handled the request, so the master that forwarded it can safely
     /// resend it to the new leader.
     lost_leadership: bool,
+    /// Becomes an extension of the response, so that the masters to upgrade can be named.
+    needed_level: Option<Level>,
     warnings: Vec<String>,
 }
 
@@ -35,7 +38,7 @@ impl ApiError {
     }
 
     pub fn with_body(status: StatusCode, body: Value) -> Self {
-        Self { status, body, lost_leadership: false, warnings: Vec::new() }
+        Self { status, body, lost_leadership: false, needed_level: None, warnings: Vec::new() }
     }
 
     /// Uses the standard name of the status as message, like Marathon's servlet.
@@ -118,6 +121,10 @@ impl From<ServiceError> for ApiError {
                     "All service ports from {from} to {to} are in use. Set a service port outside this range, or remove an app."
                 ),
             ),
+            ServiceError::NeedsLevel(level) => Self {
+                needed_level: Some(level),
+                ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
+            },
             ServiceError::NotLeader => Self {
                 lost_leadership: true,
                 ..Self::new(
@@ -160,6 +167,9 @@ impl IntoResponse for ApiError {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
         }
         warn(&mut response, &self.warnings);
+        if let Some(level) = self.needed_level {
+            response.extensions_mut().insert(level);
+        }
         if self.lost_leadership {
             response.headers_mut().insert(FORMER_LEADER, HeaderValue::from_static("true"));
         }

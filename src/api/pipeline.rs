@@ -1,5 +1,7 @@
 //! The steps that every request to a master passes before and after its handler.
 
+mod old_masters;
+
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -52,7 +54,7 @@ async fn respond(context: &Context, request: Request, handler: Next) -> Response
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
         return response_memory::limit(handler.run(request).await, connection, /* is_read */ true).await;
     }
-    let locally = |request| respond_locally(request, handler.clone());
+    let locally = |request| respond_locally(context, request, handler.clone());
     // Boxed, since this future is large, and thousands of blocking queries would each hold its memory.
     Box::pin(leader_proxy::forward_unless_leader(context, request, locally)).await
 }
@@ -67,13 +69,14 @@ fn check_head(request: &Request) -> Result<(), ApiError> {
 
 /// Runs the handler within the limits of time and memory. Warns about boolean query parameters such as `force=1`, which
 /// count as false.
-async fn respond_locally(request: Request, handler: Next) -> Response {
+async fn respond_locally(context: &Context, request: Request, handler: Next) -> Response {
     let is_consul = consul::is_consul_path(request.uri().path());
     let warnings = if is_consul { Vec::new() } else { Query::of(request.uri()).invalid_flags() };
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let is_read = leader_proxy::is_read(&request);
     let responding = tokio::time::timeout(leader_proxy::WORK_TIMEOUT, handler.run(request));
-    let mut response = responding.await.unwrap_or_else(|_| timed_out(is_read));
+    let response = responding.await.unwrap_or_else(|_| timed_out(is_read));
+    let mut response = old_masters::name_in(context, response).await;
     write_request::warn(&mut response, &warnings);
     response_memory::limit(response, connection, is_read).await
 }

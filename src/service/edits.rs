@@ -140,6 +140,7 @@ pub(super) fn plan(
         if !violations.is_empty() {
             return Err(invalid(app, violations, edits.include_app_in_errors));
         }
+        super::level::check(state, current.map(|current| &current.spec), &spec)?;
         if let Edit::Create(_) = edit {
             let (app, spec) = (app.clone(), spec.clone());
             planned.requested = Some(AppVersion {

@@ -1,6 +1,6 @@
 //! Errors of client requests.
 
-use crate::domain::{AppId, DeploymentId, Violation};
+use crate::domain::{AppId, DeploymentId, Level, Violation};
 use crate::state::Refusal;
 use crate::store::{ProposeError, ReadError};
 
@@ -30,6 +30,9 @@ pub enum ServiceError {
     CannotPromote(DeploymentId, &'static str),
     #[error("{0} deployments are running")]
     TooManyDeployments(usize),
+    /// Not all masters have this level yet. Nothing was recorded.
+    #[error("the request needs level {0}")]
+    NeedsLevel(Level),
     #[error("idempotency key was used for another request")]
     IdempotencyKeyReused,
     #[error("all service ports from {from} to {to} are in use")]

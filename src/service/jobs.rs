@@ -190,6 +190,7 @@ impl ClusterService {
             let known = state.jobs.get(id);
             let content = plan(known.map(|row| &**row))?;
             check_dependencies(&state, id, &content)?;
+            super::level::check(&state, known.map(|row| &row.definition.spec), &content.definition.spec)?;
             if self.put(id, known.map(|row| row.changed_at), Some(content)).await? {
                 let state = self.store.snapshot();
                 return state.jobs.get(id).cloned().ok_or_else(|| JobError::UnknownJob(id.clone()));

@@ -12,6 +12,7 @@ mod groups;
 mod jobs;
 mod key_status;
 mod kv;
+mod level;
 mod rebalance;
 mod rollouts;
 mod service_ports;

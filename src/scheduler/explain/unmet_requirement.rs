@@ -22,6 +22,10 @@ pub enum UnmetRequirement {
     CannotStartContainers(String),
     /// The app runs as a process, and the agent has `--runtime docker`.
     CannotStartProcesses,
+    /// The app needs a higher level than that of the agent, which has this version.
+    TooOld {
+        version: String,
+    },
     Constraint {
         position: usize,
         violation: String,
@@ -114,6 +118,9 @@ impl<'a> AgentCheck<'a> {
         if needed.processes && info.refuses_processes {
             unmet.push(UnmetRequirement::CannotStartProcesses);
         }
+        if needed.level > info.level {
+            unmet.push(UnmetRequirement::TooOld { version: info.version.clone() });
+        }
         if needed.containers && !agent.can_run_containers() {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
@@ -186,6 +193,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(_) => "cannotStartTasks",
             Self::CannotStartContainers(_) => "cannotStartContainers",
             Self::CannotStartProcesses => "cannotStartProcesses",
+            Self::TooOld { .. } => "tooOld",
             Self::Constraint { .. } => "constraint",
             Self::Relocating => "relocating",
             Self::HasInstance => "hasInstance",
@@ -218,6 +226,7 @@ impl UnmetRequirement {
             Self::Unreachable { .. } | Self::Ineligible(_) => return format!("{is} {}", self.name()),
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
+            Self::TooOld { .. } => return format!("{is} too old for this definition"),
             Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
             Self::Constraint { has_own_instance: true, .. } => {
                 let run = if agents == 1 { "runs" } else { "run" };
@@ -264,6 +273,7 @@ impl UnmetRequirement {
             }
             Self::Unreachable { since } => format!("since {since}"),
             Self::CannotStartTasks(why) | Self::CannotStartContainers(why) => why.clone(),
+            Self::TooOld { version } => format!("version {version}; upgrade the masters, then the agents"),
             Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),
             Self::Constraint { violation, .. } => violation.clone(),
             Self::Reserved { accepted } => format!("the app accepts only {accepted}"),
