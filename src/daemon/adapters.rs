@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use crate::agent::HostDns;
 use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::{AgentEligibility, MemberLevels};
 use crate::dispatcher::{MasterAddresses, Proxies};
 use crate::domain::{AgentId, Level};
-use crate::endpoints::{ClosedPort, SharedCatalog};
+use crate::endpoints::ClosedPort;
 use crate::env;
-use crate::protocol::{CatalogChanges, MasterAddress};
+use crate::protocol::MasterAddress;
 use crate::raft::{self, MasterNode, Membership, MembershipError, MembershipStatus, RaftHandle};
 use crate::scheduler::IneligibleAgents;
 use crate::state::ClusterState;
@@ -135,12 +134,6 @@ pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
         };
         members.into_iter().filter_map(address).collect()
     })
-}
-
-impl HostDns for SharedCatalog {
-    fn update_catalog(&self, changes: CatalogChanges) {
-        self.merge(changes);
-    }
 }
 
 pub(super) struct StepDown {

@@ -7,6 +7,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::agent::{self, RunningAgent};
 use super::dev_dir;
+use super::dns::AgentDns;
 use super::listen::bind;
 use super::process::runtime_parts;
 use super::runtimes::{self, RuntimeOptions, Runtimes};
@@ -54,7 +55,14 @@ async fn start_agent(
     // Each agent has its own loopback address, which is also its host name (`localhost` for the first), so that
     // constraints can distinguish the agents.
     let publish_on = Ipv4Addr::from(u32::from(Ipv4Addr::LOCALHOST) + u32::from(n));
-    let options = runtime_options(settings, &agent_dir, &data_dir, publish_on);
+    let proxy = proxy.map(|proxy| &proxy.client);
+    // The DNS server of `dev` answers from a master. Only the proxy needs an agent's copy of the catalog.
+    let dns =
+        settings.dns.as_ref().filter(|_| n == 0 && proxy.is_some()).map(|dns| AgentDns::new(dns, proxy));
+    let options = RuntimeOptions {
+        proxy: proxy.map(|proxy| &**proxy),
+        ..runtime_options(settings, &agent_dir, &data_dir, publish_on)
+    };
     let Runtimes { driver, has_docker, why_no_docker } = runtimes::connect(&options).await?;
     let unreserved = unreserved(settings, (n, count), &data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
@@ -72,8 +80,7 @@ async fn start_agent(
         updates_proxy: n == 0,
         ..runtimes::settings(masters.to_vec(), hostname, resources, runtimes::boot_id()?)
     };
-    let running =
-        agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy.map(|proxy| &proxy.client)))?;
+    let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))?;
     let shutdown = CancellationToken::new();
     // The server stops when `shutdown` is cancelled.
     let _server =
@@ -130,6 +137,7 @@ pub(super) fn runtime_options<'a>(
         secrets_dir: None,
         publish_on: IpAddr::V4(publish_on),
         name_server: None,
+        proxy: None,
         log_budget: KEPT_OUTPUT_BYTES,
     }
 }

@@ -1,4 +1,4 @@
-//! Binds and starts the DNS server of a master, an agent or `dev`.
+//! Binds and starts the DNS server of a master, an agent or `dev`, and sets up the resolver for containers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,10 +10,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::listen::bind_error;
 use super::master::RunningMaster;
+use crate::agent::{HostDns, ProxyClient};
 use crate::cli::ExitError;
 use crate::dns::{CatalogSource, DnsServer};
-use crate::endpoints::SharedCatalog;
+use crate::endpoints::{Catalog, SharedCatalog};
 use crate::env;
+use crate::protocol::CatalogChanges;
 use crate::settings::DnsSettings;
 
 /// Interval at which the default address is tried again while another process has it.
@@ -81,7 +83,42 @@ pub(super) fn catalog_of_master(master: &RunningMaster) -> CatalogSource {
     Arc::new(move || catalog.at(&store.snapshot()))
 }
 
-/// The agent's copy of the catalog.
-pub(super) fn catalog_of_agent(catalog: Arc<SharedCatalog>) -> CatalogSource {
-    Arc::new(move || catalog.latest())
+/// An agent's copy of the catalog, and the resolver for containers that follows it.
+pub(super) struct AgentDns {
+    catalog: Arc<SharedCatalog>,
+    /// `None` unless the proxy is the name server of containers.
+    proxy: Option<Arc<ProxyClient>>,
+}
+
+impl AgentDns {
+    /// Call it before the proxy is started.
+    pub(super) fn new(settings: &DnsSettings, proxy: Option<&Arc<ProxyClient>>) -> Arc<Self> {
+        let catalog = Arc::<SharedCatalog>::default();
+        let proxy = proxy.filter(|_| settings.has_resolver).cloned();
+        if let Some(proxy) = &proxy {
+            let (catalog, mut sent) = (Arc::clone(&catalog), None::<Arc<Catalog>>);
+            let feed = move |is_full: bool| {
+                let latest = catalog.latest();
+                let changes = latest.copy_changes_since(sent.as_deref().filter(|_| !is_full))?;
+                sent = Some(latest);
+                Some(changes)
+            };
+            proxy.resolver().enable(Box::new(feed), settings.ttl);
+        }
+        Arc::new(Self { catalog, proxy })
+    }
+
+    pub(super) fn catalog(&self) -> CatalogSource {
+        let catalog = Arc::clone(&self.catalog);
+        Arc::new(move || catalog.latest())
+    }
+}
+
+impl HostDns for AgentDns {
+    fn update_catalog(&self, changes: CatalogChanges) {
+        self.catalog.merge(changes);
+        if let Some(proxy) = &self.proxy {
+            proxy.resolver().notify_catalog_changed();
+        }
+    }
 }

@@ -9,6 +9,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::agent::AgentRuntimeParts;
+use super::dns::AgentDns;
 use super::listen::{Bound, bind};
 use super::master::{MasterConfig, RunningMaster};
 use super::signals::Stop;
@@ -21,7 +22,6 @@ use crate::agent::{
 use crate::api;
 use crate::cli::{self, Command, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
-use crate::endpoints::SharedCatalog;
 use crate::env::{self, SystemClock, open_files};
 use crate::proxy::{self, ProxyError};
 use crate::raft::{RaftSettings, StartError};
@@ -266,6 +266,9 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let http = bind("--http", &settings.http).await?;
     let dns = dns::bind(settings.dns.clone()).await?;
     let agent_dir = AgentDataDir::open(&settings.data_dir, &SystemClock)?;
+    let proxy =
+        settings.proxy.map(|listen| runtimes::proxy_client(&settings.data_dir, listen)).transpose()?;
+    let agent_dns = settings.dns.as_ref().map(|dns| AgentDns::new(dns, proxy.as_ref()));
     let options = runtimes::RuntimeOptions {
         agent: agent_dir.agent_id(),
         data_dir: &settings.data_dir,
@@ -277,6 +280,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         secrets_dir: settings.secrets_dir.as_deref(),
         publish_on: publish_on(&settings),
         name_server: settings.name_server,
+        proxy: proxy.as_deref(),
         log_budget: settings.log_budget,
     };
     let probe_host = Some(options.publish_on).filter(|address| !address.is_unspecified());
@@ -305,14 +309,8 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         probe_host: probe_host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string(),
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };
-    let proxy =
-        settings.proxy.map(|listen| runtimes::proxy_client(&settings.data_dir, listen)).transpose()?;
-    let catalog = dns.is_some().then(Arc::<SharedCatalog>::default);
-    let _dns = dns.zip(catalog.clone()).map(|(dns, catalog)| dns.start(dns::catalog_of_agent(catalog)));
-    let parts = AgentRuntimeParts {
-        dns: catalog.map(|catalog| catalog as Arc<dyn HostDns>),
-        ..runtime_parts(runtimes.driver, proxy.as_ref())
-    };
+    let _dns = dns.zip(agent_dns.as_ref()).map(|(dns, agent_dns)| dns.start(agent_dns.catalog()));
+    let parts = runtime_parts(runtimes.driver, proxy.as_ref(), agent_dns);
     let running = agent::start(agent_dir, agent_settings, parts)?;
     // The proxy outlives this process, so nothing may fail after its start.
     let proxy = proxy.map(RunningProxy::start);
@@ -368,13 +366,14 @@ fn publish_on(settings: &settings::AgentSettings) -> IpAddr {
 pub(super) fn runtime_parts(
     driver: Arc<dyn TaskDriver>,
     proxy: Option<&Arc<ProxyClient>>,
+    dns: Option<Arc<AgentDns>>,
 ) -> AgentRuntimeParts {
     let proxy = proxy.map(|proxy| Arc::clone(proxy) as Arc<dyn HostProxy>);
     AgentRuntimeParts {
         driver,
         ports: Some(Arc::new(KernelPorts)),
         proxy,
-        dns: None,
+        dns: dns.map(|dns| dns as Arc<dyn HostDns>),
         clock: Arc::new(SystemClock),
     }
 }

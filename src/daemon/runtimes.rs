@@ -48,6 +48,8 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) publish_on: IpAddr,
     /// Name server that containers query before those of this machine.
     pub(super) name_server: Option<IpAddr>,
+    /// Its resolver is the name server of containers, if it is enabled.
+    pub(super) proxy: Option<&'a ProxyClient>,
     /// Disk space in bytes for the output of tasks that have ended.
     pub(super) log_budget: u64,
 }
@@ -142,6 +144,7 @@ fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
         pulled_images: Some(options.data_dir.join("pulled-images.json")),
         image_gc_percent: options.image_gc_percent,
         name_servers: name_servers(options.name_server),
+        resolver: options.proxy.map(|proxy| Arc::clone(proxy.resolver())),
         ..defaults
     }
 }

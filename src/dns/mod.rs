@@ -1,9 +1,11 @@
 //! DNS for apps: answers queries over UDP and TCP from the service catalog.
 //!
 //! Masters answer from their state, and agents from the copy that the leader sends them. So names resolve while no master
-//! is running.
+//! is running. Containers ask the [`Resolver`], which also forwards names of other zones.
 
+mod forward;
 mod lookup;
+mod resolver;
 mod respond;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::forward::with_length;
+pub use self::resolver::Resolver;
 use self::respond::{Transport, respond};
 use self::udp::QuerySocket;
 use crate::endpoints::Catalog;
@@ -145,9 +149,7 @@ impl RunningServer {
         loop {
             let query = timeout(TCP_TIMEOUT, read_query(&mut stream)).await??;
             let Some(response) = self.respond(&query, Transport::Tcp) else { return Ok(()) };
-            let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-            let message = [length.to_be_bytes().as_slice(), &response].concat();
-            timeout(TCP_TIMEOUT, stream.write_all(&message)).await??;
+            timeout(TCP_TIMEOUT, stream.write_all(&with_length(&response)?)).await??;
         }
     }
 }

@@ -190,6 +190,11 @@ impl Catalog {
         changes
     }
 
+    /// As [`Catalog::changes_since`], for passing a copy on. `None` until a full catalog was merged.
+    pub fn copy_changes_since(&self, old: Option<&Self>) -> Option<CatalogChanges> {
+        Some(self.changes_since(old, self.fence.clone()?))
+    }
+
     /// Ignores changes that are older than this copy, and incremental changes before the first full catalog.
     pub fn merge(&mut self, changes: CatalogChanges) {
         match &self.fence {

@@ -11,6 +11,7 @@
 
 mod catalog;
 mod exec;
+mod resolver;
 mod routes;
 mod traffic;
 
@@ -29,6 +30,10 @@ pub use catalog::{
     Node,
 };
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
+pub use resolver::{
+    ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
+    resolver_socket,
+};
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
 pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic, Traffic};
 

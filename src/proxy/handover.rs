@@ -1,13 +1,12 @@
 //! Replaces a proxy without losing requests, for example after an upgrade of the binary.
 //!
-//! A new proxy connects to the old proxy's handover socket. It gets the listeners and the routing table, and accepts
+//! A new proxy connects to the old proxy's handover socket. It gets the sockets and the routing table, and accepts
 //! connections from then on. The old proxy closes each of its connections after the next response. Until all of them have
 //! ended, it gets every table from the new proxy ([`PreviousProxy`]), which merges the reports of both.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::TcpListener;
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +34,9 @@ const LISTENERS_PER_MESSAGE_MAX: usize = 64;
 const LISTENERS: u8 = 1;
 const END: u8 = 0;
 
+/// A listener of a service port, or a socket of the resolver.
+pub type SharedSocket = Arc<dyn AsFd + Send + Sync>;
+
 /// Path of the socket to which the next proxy connects for a handover.
 pub fn socket_path(control_socket: &Path) -> PathBuf {
     control_socket.with_extension("next")
@@ -43,7 +45,7 @@ pub fn socket_path(control_socket: &Path) -> PathBuf {
 /// Sends everything that the next proxy needs. On success, the next proxy accepts connections.
 pub async fn hand_over(
     next: UnixStream,
-    listeners: Vec<Arc<TcpListener>>,
+    listeners: Vec<SharedSocket>,
     routes: Routes,
 ) -> io::Result<Connection> {
     let next = next.into_std()?;
@@ -56,7 +58,7 @@ pub async fn hand_over(
     }
 }
 
-fn send_listeners(next: StdUnixStream, listeners: &[Arc<TcpListener>]) -> io::Result<StdUnixStream> {
+fn send_listeners(next: StdUnixStream, listeners: &[SharedSocket]) -> io::Result<StdUnixStream> {
     next.set_nonblocking(false)?;
     next.set_write_timeout(Some(STEP_TIMEOUT))?;
     for listeners in listeners.chunks(LISTENERS_PER_MESSAGE_MAX) {
@@ -73,7 +75,7 @@ fn send_listeners(next: StdUnixStream, listeners: &[Arc<TcpListener>]) -> io::Re
 
 /// What a proxy gets from the one that it replaces.
 pub struct Handover {
-    pub listeners: Vec<TcpListener>,
+    pub listeners: Vec<OwnedFd>,
     pub routes: Routes,
     connection: Connection,
 }
@@ -102,7 +104,7 @@ impl Handover {
     }
 }
 
-fn receive_listeners(previous: StdUnixStream) -> io::Result<(StdUnixStream, Vec<TcpListener>)> {
+fn receive_listeners(previous: StdUnixStream) -> io::Result<(StdUnixStream, Vec<OwnedFd>)> {
     previous.set_nonblocking(false)?;
     previous.set_read_timeout(Some(STEP_TIMEOUT))?;
     let mut listeners = Vec::new();
@@ -116,7 +118,7 @@ fn receive_listeners(previous: StdUnixStream) -> io::Result<(StdUnixStream, Vec<
         }
         for message in ancillary.drain() {
             if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-                listeners.extend(descriptors.map(TcpListener::from));
+                listeners.extend(descriptors);
             }
         }
         if kind == [END] {

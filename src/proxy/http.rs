@@ -27,6 +27,7 @@ use super::response_body::ResponseBody;
 use super::service::Service;
 use super::upload::{self, RequestBody};
 use super::upstream::{OpenRequest, RequestSender, Upstream};
+use super::wakeup::Wakeup;
 use super::{headers, tunnel};
 use crate::env;
 
@@ -104,16 +105,17 @@ pub async fn serve(
     let mut is_closing = false;
     let mut stall = StallDetector::default();
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
+    let (mut closed_wakeup, mut check_wakeup) = (Wakeup::default(), Wakeup::default());
     let result = loop {
         tokio::select! {
             biased;
             // Errors affect only this client, so they are not logged.
             result = &mut connection => break result,
-            () = closed.as_mut(), if !is_closing => {
+            () = poll_fn(|cx| closed_wakeup.poll(cx, |cx| closed.as_mut().poll(cx))), if !is_closing => {
                 is_closing = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
-            () = check.as_mut() => {
+            () = poll_fn(|cx| check_wakeup.poll(cx, |cx| check.as_mut().poll(cx))) => {
                 if client.is_timed_out(&mut stall) {
                     return;
                 }

@@ -4,7 +4,7 @@
 //! One process per host. The agent starts it and sends it routing tables over a Unix socket (`control`): [`Routes`] in
 //! one direction, [`ProxyReport`] in the other. The proxy outlives the agent and keeps using its last table. The main thread
 //! applies tables (`table`), one thread per CPU serves clients (`workers`). If a proxy runs already, a new one takes over
-//! from it (`handover`).
+//! from it (`handover`). The process is also the name server of containers (`name_server`).
 
 mod activity;
 mod balancer;
@@ -14,6 +14,7 @@ mod handover;
 mod headers;
 mod http;
 mod instance_stream;
+mod name_server;
 mod response_body;
 mod service;
 mod statistics;
@@ -22,6 +23,7 @@ mod tcp_info;
 mod tunnel;
 mod upload;
 mod upstream;
+mod wakeup;
 mod workers;
 
 use std::future::{Future, pending};
@@ -37,10 +39,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use self::handover::{Handover, PreviousProxy};
+use self::name_server::NameServer;
 use self::table::RoutingTable;
 use self::workers::Workers;
 use crate::env;
-use crate::protocol::{ProxyReport, Routes};
+use crate::protocol::{ProxyReport, Routes, resolver_socket};
 
 /// Maximum number of client connections. Further connections wait until others end.
 const CONNECTIONS_MAX: usize = 100_000;
@@ -87,7 +90,12 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     let connections_max = env::open_files::client_connections_max().min(CONNECTIONS_MAX);
     let workers = Workers::start(listen, connections_max).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers);
-    let mut previous_proxy = take_over(socket, &mut table).await.map_err(ProxyError::Handover)?;
+    let mut names = NameServer::default();
+    let mut previous_proxy = take_over(socket, &mut table, &mut names).await.map_err(ProxyError::Handover)?;
+    // Bound first, since an agent connects to it as soon as it has reached this process.
+    let (name_requests, mut received_name_requests) = mpsc::channel(1);
+    let name_control =
+        env::spawn(name_server::accept(control::bind(&resolver_socket(socket))?, name_requests));
     let agents = control::bind(socket)?;
     let successors = control::bind(&handover::socket_path(socket))?;
     let socket_id = control::socket_id(socket);
@@ -113,6 +121,14 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
                 // Each table gets a response, even if it changes nothing.
                 must_respond = true;
             }
+            Some((request, respond)) = received_name_requests.recv() => {
+                if successor.is_none() {
+                    let response = names.handle(request);
+                    table.set_networks(names.networks());
+                    let _may_have_left = respond.send(response);
+                }
+                continue;
+            }
             () = table.drained() => {}
             is_running = changed(&mut previous_proxy) => {
                 if !is_running {
@@ -121,11 +137,13 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
                 }
             }
             Ok((stream, _)) = successors.accept(), if successor.is_none() => {
-                let Some((listeners, inherited)) = table.handover_state() else { break };
+                let Some((mut listeners, inherited)) = table.handover_state() else { break };
+                listeners.extend(names.sockets());
                 match handover::hand_over(stream, listeners, inherited).await {
                     Ok(connection) => {
                         tracing::info!("another proxy has taken over");
                         table.set_replaced();
+                        names.close();
                         let exchange = control::exchange(connection, routes.clone(), reports.subscribe());
                         successor = Some(Successor { since: Instant::now(), connection: env::spawn(exchange) });
                     }
@@ -138,7 +156,7 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
                     // The successor has ended, so no more routing tables arrive.
                     Some(successor) if successor.connection.is_finished() => break,
                     Some(successor) if successor.since.elapsed() > REPLACED_TIME_MAX => break,
-                    Some(_) if previous_proxy.is_none() && table.connections() == 0 => break,
+                    Some(_) if previous_proxy.is_none() && table.connections() == 0 && names.is_idle() => break,
                     None if !control::is_same_socket(socket, socket_id) => {
                         tracing::info!("the socket was removed, so no agent can find this proxy");
                         break;
@@ -162,11 +180,13 @@ async fn serve(socket: &Path, listen: IpAddr, stop: impl Future<Output = ()>) ->
     }
 
     tracing::info!("proxy stopping");
+    names.close();
     table.close_ports().await;
     // Another proxy can start now.
     control.abort();
+    name_control.abort();
     if control::is_same_socket(socket, socket_id) {
-        for socket in [socket, &handover::socket_path(socket)] {
+        for socket in [socket, &handover::socket_path(socket), &resolver_socket(socket)] {
             let _may_be_gone = std::fs::remove_file(socket);
         }
     }
@@ -183,9 +203,18 @@ struct Successor {
     connection: JoinHandle<io::Result<()>>,
 }
 
-/// Takes the service ports over from a proxy that uses the same socket.
-async fn take_over(socket: &Path, table: &mut RoutingTable) -> io::Result<Option<PreviousProxy>> {
+/// Takes the service ports and the resolver over from a proxy that uses the same socket.
+async fn take_over(
+    socket: &Path,
+    table: &mut RoutingTable,
+    names: &mut NameServer,
+) -> io::Result<Option<PreviousProxy>> {
+    // Asked first, since the previous proxy does nothing else during the handover.
+    let resolver = name_server::import(&resolver_socket(socket)).await;
     let Some(mut received) = Handover::receive(socket).await? else { return Ok(None) };
+    // The agent asks again for networks that fail here.
+    names.apply(resolver.unwrap_or_default(), &mut received.listeners);
+    table.set_networks(names.networks());
     table.inherit(std::mem::take(&mut received.listeners), received.routes.clone()).await;
     received.confirm().await.map(Some)
 }

@@ -1,8 +1,8 @@
 //! The routing table: service ports with their listeners, and instances that are draining.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,13 +10,15 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::balancer::Balancer;
+use super::handover::SharedSocket;
 use super::service::{ActiveRoutes, Service};
 use super::upstream::Upstream;
 use super::workers::{Listeners, Workers};
 use crate::domain::TaskId;
 use crate::env;
 use crate::protocol::{
-    ClosedPort, DurationHistogram, Fence, Routes, RoutesApplied, ServiceRoutes, ServiceTraffic, Traffic,
+    ClosedPort, ContainerNetwork, DurationHistogram, Fence, Routes, RoutesApplied, ServiceRoutes,
+    ServiceTraffic, Traffic,
 };
 
 /// Maximum searches per pass for the process that occupies a port. A search takes up to 50 ms.
@@ -39,12 +41,34 @@ pub struct RoutingTable {
     is_replaced: Arc<AtomicBool>,
     /// Response times of service ports that were removed.
     earlier_durations: DurationHistogram,
+    /// Networks whose containers cannot reach the address of the service ports.
+    networks: BTreeSet<ContainerNetwork>,
 }
 
 struct ServicePort {
     service: Arc<Service>,
     upstreams: BTreeMap<TaskId, Arc<Upstream>>,
     state: PortState,
+    /// Listeners on the gateways of [`RoutingTable::networks`].
+    gateways: BTreeMap<ContainerNetwork, Listeners>,
+}
+
+impl ServicePort {
+    fn listeners(&mut self) -> impl Iterator<Item = &mut Listeners> {
+        let own = if let PortState::Open(listeners) = &mut self.state { Some(listeners) } else { None };
+        own.into_iter().chain(self.gateways.values_mut())
+    }
+
+    /// Also makes containers reach an open port. A gateway on which that fails is tried again later.
+    fn listen_on_gateways(&mut self, networks: &BTreeSet<ContainerNetwork>, workers: &mut Workers) {
+        for network in networks.iter().filter(|_| matches!(self.state, PortState::Open(_))) {
+            if !self.gateways.contains_key(network)
+                && let Ok(listeners) = workers.listen(&self.service, Some(*network))
+            {
+                self.gateways.insert(*network, listeners);
+            }
+        }
+    }
 }
 
 enum PortState {
@@ -67,6 +91,7 @@ impl RoutingTable {
             closed: CancellationToken::new(),
             is_replaced: Arc::default(),
             earlier_durations: DurationHistogram::default(),
+            networks: BTreeSet::new(),
         }
     }
 
@@ -116,7 +141,7 @@ impl RoutingTable {
             upstreams.insert(task, upstream);
         }
         let active = ActiveRoutes { app: routes.app, mode: routes.mode, balancer: Balancer::new(weighted) };
-        let port = match previous {
+        let mut port = match previous {
             Some(previous) => {
                 previous.service.publish(active);
                 ServicePort { upstreams, ..previous }
@@ -127,23 +152,24 @@ impl RoutingTable {
                 let listeners = if self.is_replaced() {
                     Err(io::ErrorKind::AddrInUse.into())
                 } else {
-                    self.workers.listen(&service)
+                    self.workers.listen(&service, None)
                 };
                 let state = match listeners {
                     Ok(listeners) => PortState::Open(listeners),
                     Err(error) => PortState::Closed { reason: bind_error(&error, None), was_searched: false },
                 };
-                ServicePort { service, upstreams, state }
+                ServicePort { service, upstreams, state, gateways: BTreeMap::new() }
             }
         };
+        port.listen_on_gateways(&self.networks, &mut self.workers);
         self.ports.insert(port.service.port, port);
         self.drain(known);
     }
 
     async fn remove(&mut self, port: u16) {
-        let Some(port) = self.ports.remove(&port) else { return };
+        let Some(mut port) = self.ports.remove(&port) else { return };
         port.service.closed.cancel();
-        if let PortState::Open(listeners) = port.state {
+        for listeners in port.listeners() {
             listeners.closed().await;
         }
         let routes = port.service.routes();
@@ -209,20 +235,34 @@ impl RoutingTable {
         }
     }
 
+    /// Makes the service ports reachable for the containers of these networks, and of no others.
+    pub fn set_networks(&mut self, mut networks: BTreeSet<ContainerNetwork>) {
+        networks.retain(|network| self.workers.is_hidden_from(network));
+        if networks == self.networks {
+            return;
+        }
+        for port in self.ports.values_mut() {
+            for removed in self.networks.difference(&networks) {
+                port.gateways.remove(removed).iter_mut().for_each(Listeners::stop);
+            }
+            port.listen_on_gateways(&networks, &mut self.workers);
+        }
+        self.networks = networks;
+    }
+
     /// Takes over the listeners and the table of the previous proxy.
-    pub async fn inherit(&mut self, listeners: Vec<TcpListener>, routes: Routes) {
+    pub async fn inherit(&mut self, listeners: Vec<OwnedFd>, routes: Routes) {
         self.workers.inherit(listeners);
         self.apply(routes).await;
         self.workers.inherit(Vec::new());
     }
 
     /// The listeners and routes to hand over to the next proxy. `None` before the first table.
-    pub fn handover_state(&self) -> Option<(Vec<Arc<TcpListener>>, Routes)> {
+    pub fn handover_state(&mut self) -> Option<(Vec<SharedSocket>, Routes)> {
         let (mut listeners, mut services) = (Vec::new(), Vec::new());
-        for (service_port, port) in &self.ports {
-            if let PortState::Open(open) = &port.state {
-                listeners.extend(open.sockets.iter().cloned());
-            }
+        for (service_port, port) in &mut self.ports {
+            let sockets = port.listeners().flat_map(|listeners| &listeners.sockets);
+            listeners.extend(sockets.map(|socket| Arc::clone(socket) as SharedSocket));
             let routes = port.service.routes();
             // The weights may be outdated until the agent sends its table.
             let endpoints = port.upstreams.values().map(|upstream| upstream.endpoint.clone()).collect();
@@ -236,11 +276,8 @@ impl RoutingTable {
     /// Stops accepting connections, because the next proxy accepts them now.
     pub fn set_replaced(&mut self) {
         self.is_replaced.store(true, Ordering::Relaxed);
-        for port in self.ports.values_mut() {
-            if let PortState::Open(listeners) = &mut port.state {
-                listeners.stop();
-            }
-        }
+        self.networks.clear();
+        self.ports.values_mut().flat_map(ServicePort::listeners).for_each(Listeners::stop);
     }
 
     pub fn is_replaced(&self) -> bool {
@@ -259,8 +296,9 @@ impl RoutingTable {
         }
         let mut searches = 0;
         for (number, port) in &mut self.ports {
+            port.listen_on_gateways(&self.networks, &mut self.workers);
             let PortState::Closed { reason, was_searched } = &mut port.state else { continue };
-            match self.workers.listen(&port.service) {
+            match self.workers.listen(&port.service, None) {
                 Ok(listeners) => port.state = PortState::Open(listeners),
                 Err(error) if !*was_searched && searches < SEARCHES_MAX => {
                     searches += 1;
@@ -277,8 +315,8 @@ impl RoutingTable {
     /// Closes all ports. Connections end after their current request.
     pub async fn close_ports(&mut self) {
         self.closed.cancel();
-        for port in std::mem::take(&mut self.ports).into_values() {
-            if let PortState::Open(listeners) = port.state {
+        for mut port in std::mem::take(&mut self.ports).into_values() {
+            for listeners in port.listeners() {
                 listeners.closed().await;
             }
         }

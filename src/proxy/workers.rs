@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::service::Service;
 use super::{http, tunnel};
 use crate::env;
-use crate::protocol::TrafficMode;
+use crate::protocol::{ContainerNetwork, TrafficMode};
 
 /// More threads would not help: one serves tens of thousands of requests per second, and each needs a socket per port.
 const WORKERS_MAX: usize = 16;
@@ -38,8 +39,8 @@ pub struct Workers {
     /// One permit per client connection.
     connections: Arc<Semaphore>,
     connections_max: usize,
-    /// Listeners of the previous proxy, by service port.
-    inherited: BTreeMap<u16, Vec<StdTcpListener>>,
+    /// Listeners of the previous proxy, by address.
+    inherited: BTreeMap<SocketAddr, Vec<StdTcpListener>>,
 }
 
 /// The listeners of one service port.
@@ -63,23 +64,30 @@ impl Workers {
         self.runtimes.len()
     }
 
-    /// Stores the previous proxy's listeners for `listen` to reuse, replacing any stored earlier. Drops listeners
-    /// that are bound to another IP address.
-    pub fn inherit(&mut self, listeners: Vec<StdTcpListener>) {
+    /// Whether containers need listeners of their own, on the gateway of their network.
+    pub fn is_hidden_from(&self, network: &ContainerNetwork) -> bool {
+        !self.listen.is_unspecified() && self.listen != network.gateway
+    }
+
+    /// Stores the previous proxy's listeners for `listen` to reuse, replacing any stored earlier.
+    pub fn inherit(&mut self, listeners: Vec<OwnedFd>) {
         self.inherited.clear();
-        for listener in listeners {
-            if let Ok(address) = listener.local_addr()
-                && address.ip() == self.listen
-            {
-                self.inherited.entry(address.port()).or_default().push(listener);
+        for listener in listeners.into_iter().map(StdTcpListener::from) {
+            if let Ok(address) = listener.local_addr() {
+                self.inherited.entry(address).or_default().push(listener);
             }
         }
     }
 
-    /// Accepts connections to a service port until [`Service::closed`] is cancelled.
-    pub fn listen(&mut self, service: &Arc<Service>) -> io::Result<Listeners> {
-        let address = SocketAddr::new(self.listen, service.port);
-        let sockets = match self.inherited.remove(&service.port) {
+    /// Accepts connections to a service port until [`Service::closed`] is cancelled. With a `network`, it listens on the
+    /// gateway, and only for clients in that network.
+    pub fn listen(
+        &mut self,
+        service: &Arc<Service>,
+        network: Option<ContainerNetwork>,
+    ) -> io::Result<Listeners> {
+        let address = SocketAddr::new(network.map_or(self.listen, |it| it.gateway.into()), service.port);
+        let sockets = match self.inherited.remove(&address) {
             Some(inherited) => inherited,
             None => (0..self.count()).map(|worker| bind(address, worker > 0)).collect::<io::Result<_>>()?,
         };
@@ -92,7 +100,7 @@ impl Workers {
                 (Arc::clone(service), Arc::clone(&self.connections), stop.clone());
             tasks.push(runtime.spawn(async move {
                 match TcpListener::from_std(socket) {
-                    Ok(listener) => accept(&listener, &service, worker, &connections, &stop).await,
+                    Ok(listener) => accept(&listener, &service, network, worker, &connections, &stop).await,
                     Err(error) => tracing::error!(port = service.port, %error, "cannot accept connections"),
                 }
             }));
@@ -121,9 +129,9 @@ impl Listeners {
     }
 
     /// Waits until the sockets are closed. Call it after [`Service::closed`] is cancelled.
-    pub async fn closed(self) {
-        drop(self.sockets);
-        for mut task in self.tasks {
+    pub async fn closed(&mut self) {
+        self.sockets.clear();
+        for mut task in std::mem::take(&mut self.tasks) {
             // The accept task may be blocked by the connection limit.
             if tokio::time::timeout(CLOSE_TIMEOUT, &mut task).await.is_err() {
                 task.abort();
@@ -159,10 +167,12 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<std::net::TcpListene
 async fn accept(
     listener: &TcpListener,
     service: &Arc<Service>,
+    network: Option<ContainerNetwork>,
     worker: usize,
     connections: &Arc<Semaphore>,
     stop: &CancellationToken,
 ) {
+    let is_admitted = |peer: SocketAddr| network.is_none_or(|network| network.contains(peer.ip()));
     let mut stopped = std::pin::pin!(stop.cancelled());
     loop {
         let accepted = tokio::select! {
@@ -171,7 +181,10 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) => serve(stream, peer, service, worker, connections).await,
+            Ok((stream, peer)) if is_admitted(peer) => {
+                serve(stream, peer, service, worker, connections).await;
+            }
+            Ok(_) => {}
             Err(error) if is_closed_by_client(&error) => {}
             Err(error) => {
                 tracing::warn!(port = service.port, %error, "cannot accept a connection");
@@ -181,7 +194,9 @@ async fn accept(
     }
     // Accept the backlog, because closing the listener would reset these connections.
     while let Some(Ok((stream, peer))) = listener.accept().now_or_never() {
-        serve(stream, peer, service, worker, connections).await;
+        if is_admitted(peer) {
+            serve(stream, peer, service, worker, connections).await;
+        }
     }
 }
 

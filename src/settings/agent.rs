@@ -76,7 +76,7 @@ impl AgentSettings {
         let exposure = Exposure::new(secret, credentials, flags.insecure);
         exposure.check_http(&http)?;
         exposure.check_cluster("--masters", masters.iter())?;
-        let dns = dns::dns(flags.dns, flags.dns_ttl)?;
+        let dns = dns::for_agent(dns::dns(flags.dns, flags.dns_ttl)?, flags.dns_for_tasks);
         let is_local = masters.iter().all(Address::is_loopback);
         Ok(Self {
             data_dir: values::data_dir(flags.data_dir, "/var/lib/platformd/agent"),

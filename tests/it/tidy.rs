@@ -22,7 +22,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &["domain", "state", "store", "transport", "telemetry", "env"]),
     ("dispatcher", &["domain", "state", "protocol", "endpoints", "store", "transport", "telemetry", "env"]),
     ("agent", &["domain", "protocol", "transport", "telemetry", "env"]),
-    ("proxy", &["domain", "protocol", "transport", "env"]),
+    ("proxy", &["domain", "protocol", "transport", "dns", "env"]),
     ("service", &["domain", "state", "planner", "scheduler", "what_if", "store", "telemetry", "env"]),
     (
         "controllers",

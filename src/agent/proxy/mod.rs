@@ -4,6 +4,7 @@
 //! gets the current routing table.
 
 mod recent_traffic;
+mod resolver;
 mod table;
 
 use std::fs::File;
@@ -25,12 +26,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
 use self::recent_traffic::TrafficHistory;
+pub use self::resolver::ResolverClient;
 use self::table::RouteTable;
 use super::process_identity::{self, ProcessIdentity};
 use super::{HostProxy, KernelPorts, PortProbe as _};
 use crate::domain::{AgentId, PortRanges};
 use crate::env;
-use crate::protocol::{ProxyReport, RecentTraffic, Routes, RoutesApplied, Traffic};
+use crate::protocol::{ProxyReport, RecentTraffic, Routes, RoutesApplied, Traffic, resolver_socket};
 use crate::telemetry::{SampledHistogram, Samples, metrics};
 use crate::transport::Connection;
 
@@ -77,6 +79,7 @@ pub struct ProxyClient {
     traffic: Mutex<TrafficHistory>,
     /// Random id that identifies this host's proxy in traffic reports.
     id: String,
+    resolver: Arc<ResolverClient>,
 }
 
 /// Restarts the proxy whenever it exits, until this value is dropped. Dropping it does not stop the proxy.
@@ -136,6 +139,7 @@ fn peer_process(stream: &UnixStream) -> Option<ProcessIdentity> {
 impl ProxyClient {
     pub fn new(settings: ProxySettings) -> Arc<Self> {
         Arc::new(Self {
+            resolver: Arc::new(ResolverClient::new(&settings.dir)),
             settings,
             table: Mutex::default(),
             changed: Notify::new(),
@@ -143,6 +147,11 @@ impl ProxyClient {
             traffic: Mutex::default(),
             id: env::random_uuid().to_string(),
         })
+    }
+
+    /// The name server of containers, which runs in the proxy's process.
+    pub fn resolver(&self) -> &Arc<ResolverClient> {
+        &self.resolver
     }
 
     fn table(&self) -> MutexGuard<'_, RouteTable> {
@@ -194,7 +203,11 @@ impl ProxyClient {
             let error = match self.connect().await {
                 Ok(stream) => {
                     let process = peer_process(&stream);
-                    let error = self.serve(stream).await;
+                    let resolver = resolver_socket(&self.settings.dir.join(SOCKET_FILE));
+                    let error = tokio::select! {
+                        error = self.serve(stream) => error,
+                        never = self.resolver.run(&resolver) => match never {},
+                    };
                     if let Some(process) = process.filter(|_| error.kind() == io::ErrorKind::TimedOut) {
                         process_identity::kill(process.pid);
                         let _ends_soon = timeout(STOP_TIMEOUT, process.wait()).await;
@@ -202,6 +215,7 @@ impl ProxyClient {
                     error
                 }
                 Err(error) => {
+                    self.resolver.on_unavailable();
                     self.update(|table| table.on_not_running(format!("the proxy is not running: {error}")));
                     error
                 }

@@ -82,10 +82,16 @@ async fn delivers_early_response_to_client_that_reads_after_its_upload() {
         for _ in 0..repeats {
             let mut client = send(port, &head).await;
             client.write_all(&body).await.expect(status);
-            let response = read_rest(client).await;
-            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
-            assert!(response.to_lowercase().contains("connection: close"), "{response}");
-            assert!(status != "413" || response.ends_with("too large"), "{response}");
+            let head = timeout(DEADLINE, read_head(&mut client)).await.unwrap().expect(status);
+            assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");
+            // The proxy may have read the whole upload before the response. Then the connection has to stay usable.
+            let is_kept = !head.to_lowercase().contains("connection: close");
+            if is_kept {
+                client.write_all(GET.as_bytes()).await.unwrap();
+            }
+            let rest = read_rest(client).await;
+            assert!(status != "413" || rest.starts_with("too large"), "{rest}");
+            assert_eq!(rest.contains("HTTP/1.1"), is_kept, "{rest}");
         }
     }
 }

@@ -16,6 +16,7 @@ mod engine;
 mod engine_images;
 mod images;
 mod leftovers;
+mod name_server;
 mod ownership;
 mod parameters;
 mod pull;
@@ -48,6 +49,7 @@ use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
+use crate::agent::proxy::ResolverClient;
 use crate::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use crate::env;
 use crate::protocol::ExecRequest;
@@ -84,6 +86,8 @@ pub struct DockerSettings {
     pub image_gc_percent: u8,
     /// Name servers of containers. If empty, the engine chooses them.
     pub name_servers: Vec<IpAddr>,
+    /// The name server of containers that get no others.
+    pub resolver: Option<Arc<ResolverClient>>,
 }
 
 impl DockerSettings {
@@ -99,6 +103,7 @@ impl DockerSettings {
             pulled_images: None,
             image_gc_percent: IMAGE_GC_PERCENT,
             name_servers: Vec::new(),
+            resolver: None,
         }
     }
 }
@@ -182,6 +187,7 @@ impl DockerDriver {
         let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
         let image = self.choose_image(&name, &request).await?;
         body.image = Some(image.clone());
+        let firewall_check = name_server::configure(&self.engine, &self.settings, &mut body).await;
         let mut created = self.create(&name, body.clone()).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
             self.images.puller.pull(&image, &request).await?;
@@ -193,6 +199,9 @@ impl DockerDriver {
             Err(error) => Err(error
                 .into_driver_error(format!("cannot create a container from image '{}'", container.image))),
         }?;
+        if let Some(check) = firewall_check {
+            check.start(&self.engine, &launch.task);
+        }
         let digest = ImageName::parse(&image).and_then(|name| name.digest).filter(|_| container.resolves_tag);
         started.handle.image_digest = digest.map(str::to_owned);
         Ok(started)

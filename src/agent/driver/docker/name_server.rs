@@ -1,0 +1,131 @@
+//! Gives containers the resolver on the gateway of their network as their name server.
+
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::models::{ContainerCreateBody, IpamConfig, NetworkInspect};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use super::engine::{CallError, Engine, QUERY_TIMEOUT, within};
+use super::{DockerSettings, container_name};
+use crate::agent::proxy::ResolverClient;
+use crate::domain::TaskId;
+use crate::env;
+use crate::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
+
+/// A DNS header without a question. The resolver responds with an error.
+const PROBE: [u8; 12] = [0; 12];
+const PROBE_ATTEMPTS: usize = 4;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Finds out whether the host's firewall lets a container reach the resolver. Only a running container can tell.
+pub(super) struct FirewallCheck {
+    resolver: Arc<ResolverClient>,
+    network: ContainerNetwork,
+}
+
+/// Leaves the request unchanged if it names servers already, or if the container could not use the resolver.
+pub(super) async fn configure(
+    engine: &Engine,
+    settings: &DockerSettings,
+    request: &mut ContainerCreateBody,
+) -> Option<FirewallCheck> {
+    let resolver = settings.resolver.as_ref().filter(|resolver| resolver.is_enabled())?;
+    let host = request.host_config.as_mut()?;
+    let is_on_host = host.network_mode.as_deref() == Some("host");
+    let name = match host.network_mode.as_deref() {
+        _ if host.dns.is_some() => return None,
+        // Such a container shares `resolv.conf`, too.
+        Some(name) if name.starts_with("container:") => return None,
+        None | Some("host" | "default") => settings.bridge.as_str(),
+        Some(name) => name,
+    };
+    let network = match within(QUERY_TIMEOUT, engine.docker().ok()?.inspect_network(name, None)).await {
+        Ok(found) => container_network(found)?,
+        // Creating the container fails with a better message.
+        Err(CallError::NotFound(_) | CallError::NotConnected(_)) => return None,
+        Err(error) => {
+            tracing::warn!(network = name, ?error, "failed to find the name server for a container");
+            return None;
+        }
+    };
+    if !resolver.open(network).await {
+        return None;
+    }
+    if is_on_host || !resolver.is_blocked(network) {
+        host.dns = Some(vec![network.gateway.to_string()]);
+    }
+    (!is_on_host).then(|| FirewallCheck { resolver: Arc::clone(resolver), network })
+}
+
+impl FirewallCheck {
+    /// Runs in the background for a few seconds. The result applies to the containers that start later.
+    pub(super) fn start(self, engine: &Engine, task: &TaskId) {
+        env::spawn(self.run(engine.clone(), container_name(task)));
+    }
+
+    /// `None` if there is no result: the container has ended, or the agent may not enter its network.
+    async fn run(self, engine: Engine, container: String) -> Option<()> {
+        let (path, gateway) = (namespace(&engine, &container).await?, self.network.gateway);
+        let is_answered = env::blocking(move || probe(&path, gateway)).await.ok()?;
+        if !is_answered {
+            namespace(&engine, &container).await?;
+            self.resolver.warn_once(self.network, ResolverFailure::Blocked);
+        }
+        self.resolver.set_blocked(self.network, !is_answered);
+        Some(())
+    }
+}
+
+/// Path of the network namespace of a container. `None` unless it runs.
+async fn namespace(engine: &Engine, container: &str) -> Option<String> {
+    let found = engine.inspect(container).await.ok()?.inspect;
+    found.state?.running?.then_some(found.network_settings?.sandbox_key?)
+}
+
+/// Whether the resolver responds to packets from the network namespace with this path.
+fn probe(namespace: &str, gateway: Ipv4Addr) -> io::Result<bool> {
+    let namespace = File::open(namespace)?;
+    // A thread of its own, because it stays in the namespace.
+    let bind = std::thread::Builder::new().spawn(move || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+    })?;
+    let socket = bind.join().map_err(|_| io::ErrorKind::Other)??;
+    socket.set_read_timeout(Some(PROBE_TIMEOUT))?;
+    for _ in 0..PROBE_ATTEMPTS {
+        socket.send_to(&PROBE, (gateway, RESOLVER_PORT))?;
+        if socket.recv(&mut [0; PROBE.len()]).is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// `None` unless it is a bridge with IPv4. Containers in an internal network must not reach other name servers through
+/// the resolver.
+fn container_network(network: NetworkInspect) -> Option<ContainerNetwork> {
+    if network.driver.as_deref() != Some("bridge") || network.internal == Some(true) {
+        return None;
+    }
+    network.ipam?.config?.iter().find_map(ipv4_network)
+}
+
+fn ipv4_network(config: &IpamConfig) -> Option<ContainerNetwork> {
+    let (subnet, prefix_length) = config.subnet.as_ref()?.split_once('/')?;
+    let gateway = match config.gateway.as_deref() {
+        // Docker does not always report a gateway that it has chosen itself: the first address of the range.
+        None | Some("") => {
+            let range = config.ip_range.as_ref().and_then(|range| Some(range.split_once('/')?.0));
+            let (subnet, first): (Ipv4Addr, Ipv4Addr) =
+                (subnet.parse().ok()?, range.unwrap_or(subnet).parse().ok()?);
+            first.max(Ipv4Addr::from_bits(subnet.to_bits().checked_add(1)?))
+        }
+        Some(gateway) => gateway.parse().ok()?,
+    };
+    Some(ContainerNetwork { gateway, prefix_length: prefix_length.parse().ok()? })
+}
