@@ -10,7 +10,7 @@ binary=$(binary_under_test)
 
 if [ "${1:-}" != inside ]; then
     command -v musl-gcc >/dev/null || apt-get install -y -qq musl-tools >/dev/null 2>&1 || true
-    for program in dockerd docker musl-gcc busybox curl dig iptables setpriv python3; do
+    for program in dockerd docker musl-gcc busybox curl dig iptables nsenter setpriv python3; do
         command -v "$program" >/dev/null || { echo "NOT RUN: names in containers: $program is missing" >&2; exit 77; }
     done
     isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
@@ -78,7 +78,7 @@ start_client() { # start_client NAME [NETWORK]
         "networks": ['"${2:-"{\"mode\": \"container/bridge\"}"}"'], "container": {'"$image"'}}'
     wait_for 60 "$1 runs" container "$1"
 }
-name_servers() { docker inspect --format '{{join .HostConfig.Dns ","}}' "$(container "$1")"; }
+name_servers() { docker inspect --format '{{range .HostConfig.Dns}}{{.}} {{end}}' "$(container "$1")" | xargs; }
 check() { # check CONTAINER ADDRESS: the app has this address, and other names resolve
     expect "curl" hello "$(docker exec "$1" curl -sS -m 20 "$web" 2>&1)"
     expect "musl" "$2" "$(docker exec "$1" musl-resolve web.service.consul)"
@@ -114,11 +114,12 @@ wait_for 60 "the pod runs" has_pod
 check "$(container bridged)" 172.17.0.1
 expect "name servers" 172.17.0.1 "$(name_servers bridged)"
 check "$(container own)" 172.30.0.1
-check "$(container on-host)" 127.0.0.1
+expect "the host's network" 203.0.113.7 "$(docker exec "$(container on-host)" musl-resolve www.example.test)"
 for id in $(pod_containers); do check "$id" 172.17.0.1; done
-expect "TCP" 203.0.113.7 "$(dig @172.17.0.1 +tcp +short www.example.test)"
-expect "TCP" 127.0.0.1 "$(dig @172.17.0.1 +tcp +short web.service.consul)"
-expect "a failure of the other server" SERVFAIL "$(dig @172.17.0.1 silent.example.test +tries=1 +time=30 | grep -o SERVFAIL)"
+ask() { nsenter -n -t "$(docker inspect --format '{{.State.Pid}}' "$(container bridged)")" dig @172.17.0.1 "$@"; }
+expect "TCP" 203.0.113.7 "$(ask +tcp +short www.example.test)"
+expect "TCP" 172.17.0.1 "$(ask +tcp +short web.service.consul)"
+expect "a failure of the other server" SERVFAIL "$(ask silent.example.test +tries=1 +time=30 | grep -o SERVFAIL)"
 ! grep -E 'consul|mesos' "$dir/upstream.log" || fail "names of apps were forwarded"
 
 echo "dev: clients outside the network get nothing"

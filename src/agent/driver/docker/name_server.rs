@@ -36,12 +36,13 @@ pub(super) async fn configure(
 ) -> Option<FirewallCheck> {
     let resolver = settings.resolver.as_ref().filter(|resolver| resolver.is_enabled())?;
     let host = request.host_config.as_mut()?;
-    let is_on_host = host.network_mode.as_deref() == Some("host");
     let name = match host.network_mode.as_deref() {
         _ if host.dns.is_some() => return None,
         // Such a container shares `resolv.conf`, too.
         Some(name) if name.starts_with("container:") => return None,
-        None | Some("host" | "default") => settings.bridge.as_str(),
+        // Its queries would not come from an address in the bridge's network.
+        Some("host") => return None,
+        None | Some("default") => settings.bridge.as_str(),
         Some(name) => name,
     };
     let network = match within(QUERY_TIMEOUT, engine.docker().ok()?.inspect_network(name, None)).await {
@@ -56,10 +57,10 @@ pub(super) async fn configure(
     if !resolver.open(network).await {
         return None;
     }
-    if is_on_host || !resolver.is_blocked(network) {
+    if !resolver.is_blocked(network) {
         host.dns = Some(vec![network.gateway.to_string()]);
     }
-    (!is_on_host).then(|| FirewallCheck { resolver: Arc::clone(resolver), network })
+    Some(FirewallCheck { resolver: Arc::clone(resolver), network })
 }
 
 impl FirewallCheck {
