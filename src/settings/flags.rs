@@ -138,7 +138,7 @@ pub struct AgentFlags {
     /// How long clients may remember DNS answers, at most 5s [default: 0s]
     #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
     pub dns_ttl: Option<String>,
-    /// Let containers resolve names of apps; needs --dns ADDRESS:53 with an address that they can reach
+    /// Name server of containers: true is --dns ADDRESS:53, false leaves it to Docker [default: the proxy]
     #[arg(long, env = "PLATFORMD_DNS_FOR_TASKS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub dns_for_tasks: Option<bool>,
