@@ -163,9 +163,9 @@ async fn stream_logs(
     let range = OutputRange { follow: range.follow, tail: range.tail, since };
     match context.driver.output(&handle, range).await {
         Ok(output) => {
-            let mut is_new_line = true;
-            let text = output
-                .map(move |lines| lines.map(|lines| format_lines(&lines, with_times, &mut is_new_line)));
+            let mut unfinished = None;
+            let text =
+                output.map(move |lines| lines.map(|lines| format_lines(&lines, with_times, &mut unfinished)));
             ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], Body::from_stream(text)).into_response()
         }
         Err(DriverError::Missing) => {
@@ -175,16 +175,20 @@ async fn stream_logs(
     }
 }
 
-/// `is_new_line` tracks whether the previous output ended with a line break.
-fn format_lines(lines: &[OutputLine], with_times: bool, is_new_line: &mut bool) -> Bytes {
+/// `unfinished` is the previous line if it had no line break.
+fn format_lines(lines: &[OutputLine], with_times: bool, unfinished: &mut Option<OutputLine>) -> Bytes {
     let mut text = Vec::with_capacity(lines.iter().map(|line| line.text.len() + 32).sum());
     for line in lines {
-        if with_times && *is_new_line {
+        // The rest of a line that was cut has the time of its beginning.
+        if unfinished.take_if(|last| (last.at, last.is_stderr) != (line.at, line.is_stderr)).is_some() {
+            text.push(b'\n');
+        }
+        if with_times && unfinished.is_none() {
             // A dash if the time is unknown, so that every line has the same fields.
             text.extend_from_slice(line.at.map_or("- ".to_owned(), |at| format!("{at} ")).as_bytes());
         }
         text.extend_from_slice(&line.text);
-        *is_new_line = line.text.ends_with(b"\n");
+        *unfinished = (!line.text.ends_with(b"\n")).then(|| line.clone());
     }
     text.into()
 }

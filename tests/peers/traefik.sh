@@ -10,8 +10,7 @@ version=3.7.1
 [[ $(traefik version 2>&1) == *" $version"* ]] || install_from_conda_forge "traefik=$version" ||
     { echo "traefik is not installed (micromamba install -c conda-forge traefik=$version)"; exit 77; }
 
-[ -n "${PLATFORMD_TEST_BINARY:-}" ] || cargo build --locked -q --features testkit
-binary=${PLATFORMD_TEST_BINARY:-${CARGO_TARGET_DIR:-target}/debug/platformd}
+binary=$(binary_under_test)
 
 http=$(free_port) web=$(free_port) api=$(free_port) first=$((10000 + RANDOM % 1900))
 "$binary" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --runtime process --proxy off \
@@ -31,7 +30,7 @@ pids+=($!)
 deploy() { # deploy VERSION
     curl -fsS -o /dev/null -X PUT -H 'Content-Type: application/json' "$url/v2/apps/web" -d @- <<JSON
 {
-  "cmd": "mkdir $dir/$1 || until [ -e $dir/$1.ready ]; do sleep 0.1; done; exec $(realpath "$binary") hello",
+  "cmd": "mkdir $dir/$1 || until [ -e $dir/$1.ready ]; do sleep 0.1; done; exec $binary hello",
   "instances": 2, "cpus": 0.1, "mem": 64, "env": {"GREETING": "$1"}, "portDefinitions": [{"port": 0}],
   "healthChecks": [{"protocol": "HTTP", "path": "/", "intervalSeconds": 1, "gracePeriodSeconds": 600}],
   "labels": {"traefik.enable=true": "tag", "traefik.http.routers.web.rule=PathPrefix(\`/\`)": "tag"},
@@ -46,7 +45,7 @@ answers() { [[ $(versions) == *"$1"* ]]; }
 # Traefik has read the catalog again once it has a route for an app that was created after the change.
 wait_for_traefik() { # wait_for_traefik NAME
     curl -fsS -o /dev/null -X PUT -H 'Content-Type: application/json' "$url/v2/apps/$1" -d @- <<JSON
-{"cmd": "exec $(realpath "$binary") hello", "cpus": 0.1, "mem": 64, "labels": {"traefik.enable=true": "tag"},
+{"cmd": "exec $binary hello", "cpus": 0.1, "mem": 64, "labels": {"traefik.enable=true": "tag"},
  "portDefinitions": [{"port": 0}], "upgradeStrategy": {"minReadySeconds": 0}}
 JSON
     wait_for 60 "route to $1" curl -fsS "http://127.0.0.1:$api/api/http/services/$1@consulcatalog"

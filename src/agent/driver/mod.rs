@@ -22,6 +22,8 @@ mod kept_output;
 mod kill_deadlines;
 pub mod limits;
 #[cfg(not(feature = "sim"))]
+mod output_lines;
+#[cfg(not(feature = "sim"))]
 pub mod pod;
 #[cfg(not(feature = "sim"))]
 mod pod_output;
@@ -188,7 +190,7 @@ pub struct OutputLine {
     /// When it was written, if known.
     pub at: Option<Timestamp>,
     pub is_stderr: bool,
-    /// Ends with a line break, unless it is a part of a long line or the last line.
+    /// Ends with a line break, unless it is the last line or was cut at the limit of 128 KiB.
     pub text: Bytes,
 }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
+use super::output_lines::LineJoiner;
 use super::{OutputLine, OutputRange, OutputStream};
 use crate::agent::shim::output::{MARK_BYTES, Mark, marks_path, rotated_path};
 use crate::agent::shim::records;
@@ -19,8 +20,8 @@ use crate::env;
 
 /// Approximate size of the parts that are sent.
 const PART_BYTES: usize = 64 << 10;
-/// Longer lines are split.
-const LINE_BYTES_MAX: u64 = 64 << 10;
+/// Largest part of a line that is read at once.
+const READ_BYTES_MAX: u64 = 64 << 10;
 /// Pause before the files are checked for new output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -34,7 +35,8 @@ pub(super) async fn read(dir: PathBuf, range: OutputRange) -> io::Result<OutputS
         let mut reader = reader?;
         loop {
             // Checked before reading, so that the task's last output is not missed.
-            let has_ended = reader.has_ended();
+            let is_complete = !follow || reader.has_ended();
+            reader.is_complete = is_complete;
             let part;
             (part, reader) = env::blocking(move || {
                 let part = reader.next_part();
@@ -43,7 +45,7 @@ pub(super) async fn read(dir: PathBuf, range: OutputRange) -> io::Result<OutputS
             .await;
             match part {
                 Ok(part) if !part.is_empty() => return Some((Ok(part), Some(reader))),
-                Ok(_) if !follow || has_ended => return None,
+                Ok(_) if is_complete => return None,
                 Ok(_) => sleep(POLL_INTERVAL).await,
                 Err(error) => return Some((Err(error), None)),
             }
@@ -58,11 +60,13 @@ struct OutputReader {
     streams: Vec<StreamReader>,
     /// Lines of each stream that were read but not returned yet.
     heads: Vec<Option<OutputLine>>,
+    /// Whether the output ends where the files end. Otherwise a line without a line break may still continue.
+    is_complete: bool,
 }
 
 impl OutputReader {
     fn open(dir: &Path, range: &OutputRange) -> io::Result<Self> {
-        let mut reader = Self::at_start(dir)?;
+        let mut reader = Self::at_start(dir, range)?;
         let is_early = |line: &OutputLine| line.at.is_some() && line.at < range.since;
         let mut skipped = 0;
         if let Some(tail) = range.tail {
@@ -71,7 +75,7 @@ impl OutputReader {
                 lines += 1;
             }
             skipped = lines.saturating_sub(tail.into());
-            reader = Self::at_start(dir)?;
+            reader = Self::at_start(dir, range)?;
         }
         while skipped > 0 && reader.next_line()?.is_some() {
             skipped -= 1;
@@ -82,10 +86,13 @@ impl OutputReader {
         Ok(reader)
     }
 
-    fn at_start(dir: &Path) -> io::Result<Self> {
+    fn at_start(dir: &Path, range: &OutputRange) -> io::Result<Self> {
         let streams = STREAMS.map(|name| StreamReader::open(dir.join(name), name == "stderr"));
         let streams = streams.into_iter().collect::<io::Result<Vec<_>>>()?;
-        Ok(Self { dir: dir.to_owned(), heads: streams.iter().map(|_| None).collect(), streams })
+        let heads = streams.iter().map(|_| None).collect();
+        let mut reader = Self { dir: dir.to_owned(), heads, streams, is_complete: false };
+        reader.is_complete = !range.follow || reader.has_ended();
+        Ok(reader)
     }
 
     fn has_ended(&self) -> bool {
@@ -96,7 +103,7 @@ impl OutputReader {
     fn earliest(&mut self) -> io::Result<Option<usize>> {
         for (head, stream) in self.heads.iter_mut().zip(&mut self.streams) {
             if head.is_none() {
-                *head = stream.next_line()?;
+                *head = stream.next_line(self.is_complete)?;
             }
         }
         let lines =
@@ -133,6 +140,9 @@ struct StreamReader {
     is_stderr: bool,
     file: Option<MarkedFile>,
     next_files: VecDeque<MarkedFile>,
+    joiner: LineJoiner,
+    /// Joined but not returned yet.
+    lines: VecDeque<OutputLine>,
 }
 
 impl StreamReader {
@@ -142,10 +152,23 @@ impl StreamReader {
         // Skip the current file if it has the same inode as the rotated one.
         let current = MarkedFile::open(&path)?;
         next_files.extend(current.filter(|file| next_files.iter().all(|other| other.inode != file.inode)));
-        Ok(Self { path, is_stderr, file: next_files.pop_front(), next_files })
+        let (joiner, lines) = Default::default();
+        Ok(Self { path, is_stderr, file: next_files.pop_front(), next_files, joiner, lines })
     }
 
-    fn next_line(&mut self) -> io::Result<Option<OutputLine>> {
+    /// Returns a last line without a line break only if the output `is_complete`.
+    fn next_line(&mut self, is_complete: bool) -> io::Result<Option<OutputLine>> {
+        while self.lines.is_empty() {
+            match self.next_part_of_line()? {
+                Some(part) => self.joiner.push(part, &mut self.lines),
+                None if is_complete => return Ok(self.joiner.finish()),
+                None => return Ok(None),
+            }
+        }
+        Ok(self.lines.pop_front())
+    }
+
+    fn next_part_of_line(&mut self) -> io::Result<Option<OutputLine>> {
         loop {
             let Some(file) = &mut self.file else {
                 self.file = MarkedFile::open(&self.path)?;
@@ -194,10 +217,10 @@ impl MarkedFile {
         Ok(Some(Self { inode, reader: BufReader::new(file), marks, next_mark: None, offset: 0, at: None }))
     }
 
-    /// Returns a line with its time.
+    /// Returns a line, or a part of it, with its time.
     fn next_line(&mut self) -> io::Result<Option<(Option<Timestamp>, Bytes)>> {
         let mut text = Vec::new();
-        (&mut self.reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut text)?;
+        (&mut self.reader).take(READ_BYTES_MAX).read_until(b'\n', &mut text)?;
         if text.is_empty() {
             return Ok(None);
         }
@@ -267,6 +290,17 @@ mod tests {
         assert_eq!(read_all(dir.path(), range(None, since)).await, "err 4\nerr 4b\nout 5\n");
         assert_eq!(read_all(dir.path(), range(Some(1), since)).await, "out 5\n");
         assert_eq!(read_all(&dir.path().join("missing"), range(None, None)).await, "");
+    }
+
+    #[tokio::test]
+    async fn joins_line_across_rotated_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut out = RotatingFile::new(dir.path().join("stdout"), 30);
+        write(&mut out, 1, "first\nbegin");
+        write(&mut out, 2, " and end\n");
+        assert!(dir.path().join("stdout.1").exists());
+        let last = OutputRange { tail: Some(1), ..OutputRange::default() };
+        assert_eq!(read_all(dir.path(), last).await, "begin and end\n");
     }
 
     #[tokio::test]

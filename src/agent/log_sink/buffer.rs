@@ -24,6 +24,8 @@ pub(super) struct Source {
 pub(super) struct LogLine {
     pub(super) source: Arc<Source>,
     pub(super) at: Timestamp,
+    /// Added to `at`, so that the lines of a task have distinct times. Less than a millisecond.
+    pub(super) nanos: u32,
     pub(super) is_stderr: bool,
     pub(super) text: Bytes,
 }
@@ -117,7 +119,13 @@ mod tests {
         let text = Bytes::from(vec![b'x'; 1 << 20]);
         for at in 0..40 {
             let at = Timestamp::from_millis(at);
-            buffer.push(LogLine { source: Arc::clone(&source), at, is_stderr: false, text: text.clone() });
+            buffer.push(LogLine {
+                source: Arc::clone(&source),
+                at,
+                nanos: 0,
+                is_stderr: false,
+                text: text.clone(),
+            });
         }
         let (_, lost) = buffer.counts();
         let left = buffer.take(usize::MAX).await;

@@ -17,6 +17,7 @@ use crate::domain::{TaskId, Timestamp};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Resolution of the timestamps of lines.
 const MILLISECOND: Duration = Duration::from_millis(1);
+const NANOS_PER_MILLISECOND: u32 = 1_000_000;
 
 pub(super) async fn run(
     view: Arc<AgentView>,
@@ -55,6 +56,7 @@ async fn follow(
 ) {
     let instance = handle.task.parts().map_or_else(String::new, |(instance, _)| instance.to_string());
     let source = Arc::new(Source { app, instance });
+    let mut nanos = 0;
     loop {
         // Checked before reading, so that the task's last output is not missed.
         let has_ended = view.task(&handle.task).is_none_or(|record| record.is_ended());
@@ -65,9 +67,14 @@ async fn follow(
                 while let Some(Ok(lines)) = output.next().await {
                     for line in lines {
                         last = line.at.unwrap_or(last);
+                        let next = Some(last.plus(MILLISECOND));
+                        // Counts on across milliseconds, since lines are not strictly in the order of their times.
+                        // Starts again only in a new millisecond, where that does not change the order.
+                        let starts_again = next > since && nanos >= NANOS_PER_MILLISECOND / 2;
+                        nanos = if starts_again { 0 } else { (nanos + 1) % NANOS_PER_MILLISECOND };
                         let (source, is_stderr) = (Arc::clone(&source), line.is_stderr);
-                        buffer.push(LogLine { source, at: last, is_stderr, text: line.text });
-                        since = Some(last.plus(MILLISECOND));
+                        buffer.push(LogLine { source, at: last, nanos, is_stderr, text: line.text });
+                        since = since.max(next);
                     }
                 }
             }

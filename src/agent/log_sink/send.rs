@@ -1,5 +1,6 @@
 //! Delivers lines to the server, and retries until it accepts them.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,8 +8,9 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
+use tokio_util::either::Either;
 
 use super::buffer::{Buffer, LogLine};
 use super::encode;
@@ -29,12 +31,16 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Longest part of a response in an error message.
 const REASON_CHARS_MAX: usize = 300;
+/// Header with the tenant of Loki.
+const TENANT: &str = "x-scope-orgid";
 
 enum SendError {
     /// A retry may succeed.
     Unavailable(String),
-    /// The server rejected `lines` lines; `usize::MAX` means the whole batch. They are not sent again.
+    /// The server rejected `lines` lines. They are not sent again.
     Rejected { lines: usize, reason: String },
+    /// The server rejected the batch, which is not sent again. Loki stores the valid lines of such a batch.
+    RejectedBatch(String),
 }
 
 /// Never returns.
@@ -52,6 +58,10 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
                     let lost = rejected.min(lines.len());
                     tracing::warn!(?target, lines = lost, reason, "log sink rejected lines");
                     buffer.record_delivery(lines.len() - lost, lost);
+                }
+                Err(SendError::RejectedBatch(reason)) => {
+                    tracing::warn!(?target, up_to = lines.len(), reason, "log sink rejected lines");
+                    buffer.record_delivery(0, lines.len());
                 }
                 Err(SendError::Unavailable(reason)) => {
                     if std::mem::take(&mut is_available) {
@@ -75,19 +85,19 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
 
 async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), SendError> {
     match &target.kind {
-        Kind::Elasticsearch { index } => {
+        Kind::Elasticsearch { index, is_ecs } => {
             // The response then contains only errors.
             let path = format!("/{index}/_bulk?filter_path=errors,items.*.error.reason");
-            let response =
-                post(target, &path, "application/x-ndjson", encode::elasticsearch(lines, agent)).await?;
+            let text = encode::elasticsearch(lines, agent, *is_ecs);
+            let response = post(target, &path, "application/x-ndjson", text).await?;
             check_bulk_response(&response)
         }
-        Kind::Loki => {
+        Kind::Loki { .. } => {
             let text = encode::loki(lines, agent);
             post(target, "/loki/api/v1/push", "application/json", text).await.map(drop)
         }
-        Kind::Syslog => {
-            let sending = send_syslog(&target.address, encode::syslog(lines, agent));
+        Kind::Syslog { message_bytes_max } => {
+            let sending = send_syslog(target, encode::syslog(lines, agent, *message_bytes_max));
             sending.await.map_err(|error| SendError::Unavailable(error.to_string()))
         }
     }
@@ -108,14 +118,26 @@ fn shorten(text: &str) -> String {
     text.trim().chars().take(REASON_CHARS_MAX).collect()
 }
 
+async fn connect(target: &LogTarget) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+    let stream = TcpStream::connect(target.address.as_str()).await?;
+    let Some(tls) = &target.tls else { return Ok(Either::Left(stream)) };
+    let stream = tls.connector.connect(target.host(), stream).await.map_err(|error| {
+        io::Error::other(format!("TLS handshake failed: {error}; check the port and ca-file of --log-sink"))
+    })?;
+    Ok(Either::Right(stream))
+}
+
 async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Result<Bytes, SendError> {
     let exchange = async {
-        let stream = TcpStream::connect(target.address.as_str()).await?;
+        let stream = connect(target).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let connection = env::spawn(connection);
         let mut request = Request::post(path).header(header::HOST, &target.address);
         if let Some(authorization) = &target.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
+        }
+        if let Kind::Loki { tenant: Some(tenant) } = &target.kind {
+            request = request.header(TENANT, tenant);
         }
         let request = request.header(header::CONTENT_TYPE, kind).body(Full::new(Bytes::from(body)))?;
         let response = sender.send_request(request).await?;
@@ -129,21 +151,31 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
     match status {
         status if status.is_success() => Ok(body),
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
-            Err(SendError::Rejected { lines: usize::MAX, reason: reason() })
+            Err(SendError::RejectedBatch(reason()))
+        }
+        StatusCode::UNAUTHORIZED if target.kind == (Kind::Loki { tenant: None }) => {
+            let advice = "if Loki has tenants, use --log-sink loki://HOST:PORT/TENANT";
+            Err(SendError::Unavailable(format!("{}; {advice}", reason())))
         }
         _ => Err(SendError::Unavailable(reason())),
     }
 }
 
 /// Waits for the server to close the connection, which shows that it has read everything.
-async fn send_syslog(address: &str, text: String) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn send_syslog(target: &LogTarget, text: String) -> io::Result<()> {
+    let mut stream = connect(target).await?;
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
     let mut response = [0; 64];
-    let close = async { while stream.read(&mut response).await.is_ok_and(|size| size > 0) {} };
-    let _may_time_out = timeout(CLOSE_TIMEOUT, close).await;
-    Ok(())
+    let close = async {
+        while stream.read(&mut response).await? > 0 {}
+        io::Result::Ok(())
+    };
+    match timeout(CLOSE_TIMEOUT, close).await {
+        // An alert of TLS. A server that requires a certificate of the client sends it only after the handshake.
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

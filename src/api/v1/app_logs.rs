@@ -27,8 +27,8 @@ use crate::state::ClusterState;
 const INSTANCES_MAX: usize = 50;
 /// How often to check for new instances while following the output of an app.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer lines are split.
-const LINE_BYTES_MAX: usize = 64 << 10;
+/// Longer lines are split. The longest line that agents do not cut, with its time.
+const LINE_BYTES_MAX: usize = (128 << 10) + 64;
 
 /// A line with the time at which it was written, if known, and its line break.
 type Line = (Option<Timestamp>, Bytes);
@@ -195,7 +195,9 @@ impl Follower {
 
 fn with_prefix(prefix: &str, at: Option<Timestamp>, text: &[u8]) -> Bytes {
     let at = at.map(|at| format!("{at} ")).unwrap_or_default();
-    [prefix.as_bytes(), at.as_bytes(), text].concat().into()
+    // The line of another instance may follow the first part of a line that was split.
+    let end = if prefix.is_empty() || text.ends_with(b"\n") { "" } else { "\n" };
+    [prefix.as_bytes(), at.as_bytes(), text, end.as_bytes()].concat().into()
 }
 
 /// Splits the response of an agent into lines, each with a time.

@@ -26,6 +26,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
+use crate::agent::driver::output_lines::read_lines;
 use crate::agent::driver::{DriverError, OutputLine, OutputRange, OutputStream, Usage};
 use crate::domain::Timestamp;
 use crate::protocol::{ExecRequest, TerminalSize};
@@ -308,23 +309,9 @@ impl Engine {
     }
 
     pub(super) fn output(&self, id: &str, range: OutputRange) -> Result<OutputStream, CallError> {
-        let since = range.since.map_or(0, |since| since.as_millis() / 1000);
-        let options = LogsOptionsBuilder::default()
-            .stdout(true)
-            .stderr(true)
-            .timestamps(true)
-            .follow(range.follow)
-            .since(i32::try_from(since).unwrap_or(i32::MAX))
-            .tail(&range.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string()))
-            .build();
-        let lines = self.docker()?.logs(id, Some(options)).map(|part| part.map(output_line));
-        // The engine's `since` has a resolution of seconds.
-        let is_early = move |line: &OutputLine| line.at.is_some() && line.at < range.since;
-        let parts = lines.map(move |line| match line {
-            Ok(line) => Ok(Some(line).filter(|line| !is_early(line)).into_iter().collect()),
-            Err(error) => Err(io::Error::other(error)),
-        });
-        Ok(parts.boxed())
+        let (docker, id) = (self.docker()?.clone(), id.to_owned());
+        let lines = read_lines(move |range| output_parts(&docker, &id, range), range);
+        Ok(futures_util::stream::once(lines).flatten().boxed())
     }
 
     /// Returns an empty string if there is none.
@@ -339,6 +326,27 @@ impl Engine {
             _ => String::new(),
         }
     }
+}
+
+/// The output in the parts in which the engine stores it.
+fn output_parts(docker: &Docker, id: &str, range: OutputRange) -> OutputStream {
+    let since = range.since.map_or(0, |since| since.as_millis() / 1000);
+    let options = LogsOptionsBuilder::default()
+        .stdout(true)
+        .stderr(true)
+        .timestamps(true)
+        .follow(range.follow)
+        .since(i32::try_from(since).unwrap_or(i32::MAX))
+        .tail(&range.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string()))
+        .build();
+    let lines = docker.logs(id, Some(options)).map(|part| part.map(output_line));
+    // The engine's `since` has a resolution of seconds.
+    let is_early = move |line: &OutputLine| line.at.is_some() && line.at < range.since;
+    let parts = lines.map(move |line| match line {
+        Ok(line) => Ok(Some(line).filter(|line| !is_early(line)).into_iter().collect()),
+        Err(error) => Err(io::Error::other(error)),
+    });
+    parts.boxed()
 }
 
 /// Splits `2026-01-31T12:00:00.123456789Z text`.
