@@ -49,7 +49,7 @@ fn http_request(api: &str, method: &str, path: &str, body: &str) -> Value {
     let mut stream = TcpStream::connect(api).expect("connect");
     stream.set_nodelay(true).expect("nodelay");
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(head.as_bytes()).expect("write");

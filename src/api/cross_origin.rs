@@ -8,10 +8,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 
 use super::error::ApiError;
-use super::headers::VIA;
-
-/// Browsers send this header only over HTTPS or to localhost.
-const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+use super::headers::{FETCH_SITE, VIA};
 
 pub(super) fn check_write(request: &Request) -> Result<(), ApiError> {
     if request.method().is_safe() || is_same_origin(request.headers()) {

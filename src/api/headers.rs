@@ -10,6 +10,13 @@ pub const LEADER: HeaderName = HeaderName::from_static("x-marathon-leader");
 /// Masters that forwarded the request.
 pub const VIA: HeaderName = HeaderName::from_static("x-marathon-via");
 
+/// The forwarding master has accepted the `Host` header. Pages cannot set headers whose names start with `Sec-`.
+pub const HOST_CHECKED: HeaderName = HeaderName::from_static("sec-platformd-host-checked");
+
+/// Browsers send this header and the next only over HTTPS or to localhost.
+pub const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+pub const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+
 /// Addresses of the client of a forwarded request and of intermediate hops.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 

@@ -23,7 +23,7 @@ use super::context::Context;
 use super::error::ApiError;
 use super::event_stream;
 use super::extract::{Query, incomplete};
-use super::headers::{FORMER_LEADER, FORWARDED_FOR, INDEX, VIA};
+use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use crate::env::{self, injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
@@ -443,6 +443,7 @@ fn leader_request(request: Request, local_master: &Master) -> Result<Request, Ap
     let headers = outgoing.headers_mut();
     *headers = end_to_end(parts.headers);
     append_to(headers, VIA, &via_entry(local_master));
+    headers.insert(HOST_CHECKED, HeaderValue::from_static("?1"));
     if let Some(peer) = peer {
         append_to(headers, FORWARDED_FOR, &peer);
     }

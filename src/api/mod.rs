@@ -4,6 +4,7 @@
 //! response. `wire` defines the JSON formats.
 
 mod accept;
+mod allowed_hosts;
 mod app_path;
 mod body_memory;
 mod client_stream;
@@ -41,6 +42,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove};
 
+pub use allowed_hosts::AllowedHosts;
 pub use consul::BlockingQueries;
 pub use context::{
     ApiState, AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
@@ -51,7 +53,7 @@ pub use event_feed::EventFeed;
 pub use extract::BODY_BYTES_MAX;
 pub use leader_proxy::LEADER_WAIT;
 pub use openapi::openapi;
-pub use serve::serve;
+pub use serve::{serve, serve_for_hosts};
 pub use v2::AppLists;
 
 /// Minimum size of responses that are compressed.

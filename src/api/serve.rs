@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use super::allowed_hosts::AllowedHosts;
 use super::client_stream::{ClientStream, RequestBody};
 use super::connections::{Connection, Connections};
 use super::error::ApiError;
@@ -42,10 +43,21 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Longest wait for running requests during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves `router` until `shutdown` is cancelled, then waits for running requests.
+/// As [`serve_for_hosts`], under any host name.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
+    max_connections: usize,
+    shutdown: CancellationToken,
+) {
+    serve_for_hosts(listener, router, AllowedHosts::Any, max_connections, shutdown).await;
+}
+
+/// Serves `router` until `shutdown` is cancelled, then waits for running requests.
+pub async fn serve_for_hosts(
+    listener: TcpListener,
+    router: Router,
+    hosts: AllowedHosts,
     max_connections: usize,
     shutdown: CancellationToken,
 ) {
@@ -64,7 +76,8 @@ pub async fn serve(
                 Ok((stream, peer)) => {
                     // Its own token, since each use takes a lock.
                     let shutdown = shutdown.child_token();
-                    let serving_one = serve_one(stream, peer, router.clone(), connections.add(), shutdown);
+                    let serving_one =
+                        serve_one(stream, peer, router.clone(), hosts.clone(), connections.add(), shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
                 }
                 Err(error) => {
@@ -85,6 +98,7 @@ async fn serve_one(
     mut stream: TcpStream,
     peer: SocketAddr,
     router: Router,
+    hosts: AllowedHosts,
     connection: Arc<Connection>,
     shutdown: CancellationToken,
 ) {
@@ -106,7 +120,7 @@ async fn serve_one(
     let service = service_fn(|mut request: Request<Incoming>| {
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
-        respond(request, peer, router.clone(), Arc::clone(&connection))
+        respond(request, peer, router.clone(), &hosts, Arc::clone(&connection))
     });
     let exchange = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -139,12 +153,16 @@ async fn respond(
     request: Request<Incoming>,
     peer: SocketAddr,
     router: Router,
+    hosts: &AllowedHosts,
     connection: Arc<Connection>,
 ) -> Result<Response, Infallible> {
     let Some(_handling) = connection.begin_request(is_reserved(&request)) else {
         let message = "This master handles too many requests. Nothing was changed; try again.";
         return Ok(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response());
     };
+    if let Err(error) = hosts.check(request.headers()) {
+        return Ok(error.into_response());
+    }
     let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&connection))));
     request.extensions_mut().insert(ConnectInfo(peer));
     request.extensions_mut().insert(connection);

@@ -230,7 +230,8 @@ async fn start_masters(
             default_user: user.clone(),
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };
-        match master::start(config, Arc::new(SystemClock)).await {
+        let hosts = api::AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into());
+        match master::start_for_hosts(config, hosts, Arc::new(SystemClock)).await {
             Ok(master) => running.push(master),
             Err(error) => {
                 stop_all(Vec::new(), running).await;

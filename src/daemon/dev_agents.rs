@@ -12,6 +12,7 @@ use super::listen::bind;
 use super::process::runtime_parts;
 use super::runtimes::{self, RuntimeOptions, Runtimes};
 use crate::agent::{AgentDataDir, AgentSettings, KEPT_OUTPUT_BYTES, RunningProxy};
+use crate::api::AllowedHosts;
 use crate::cli::ExitError;
 use crate::domain::{PortRanges, Resources, Scalar};
 use crate::env::SystemClock;
@@ -82,9 +83,10 @@ async fn start_agent(
     };
     let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))?;
     let shutdown = CancellationToken::new();
+    let access = (None, AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()));
     // The server stops when `shutdown` is cancelled.
     let _server =
-        runtimes::serve(&running, http.listener, &data_dir, None, Some(Security::off()), shutdown.clone());
+        runtimes::serve(&running, http.listener, &data_dir, access, Some(Security::off()), shutdown.clone());
     Ok(DevAgent { running, why_no_docker, _http: shutdown.drop_guard() })
 }
 

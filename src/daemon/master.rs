@@ -62,7 +62,16 @@ pub struct RunningMaster {
     accepting: JoinHandle<()>,
 }
 
+/// Starts a master whose API answers under any host name.
 pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<RunningMaster, StartError> {
+    start_for_hosts(config, api::AllowedHosts::Any, clock).await
+}
+
+pub async fn start_for_hosts(
+    config: MasterConfig,
+    hosts: api::AllowedHosts,
+    clock: Arc<dyn Clock>,
+) -> Result<RunningMaster, StartError> {
     let data_dir = config.raft.data_dir.clone();
     let http = config.raft.advertise_http.clone();
     let cluster = config.raft.advertise_cluster.clone();
@@ -117,7 +126,13 @@ pub async fn start(config: MasterConfig, clock: Arc<dyn Clock>) -> Result<Runnin
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
         dispatcher.start(shutdown.clone()),
-        env::spawn(api::serve(config.http, router, config.max_connections, shutdown.clone())),
+        env::spawn(api::serve_for_hosts(
+            config.http,
+            router,
+            hosts,
+            config.max_connections,
+            shutdown.clone(),
+        )),
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {

@@ -226,6 +226,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         security,
         ..RaftSettings::new(settings.data_dir, masters, advertise_cluster, advertise_http)
     };
+    let hosts = api::AllowedHosts::of_server(credentials.is_some(), settings.http_hosts);
     let config = MasterConfig {
         raft,
         http: http.listener,
@@ -243,7 +244,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         default_user: None,
         ready: Arc::new(AlwaysReady),
     };
-    let running = master::start(config, Arc::new(SystemClock)).await?;
+    let running = master::start_for_hosts(config, hosts, Arc::new(SystemClock)).await?;
     tracing::info!(
         node = running.local_master.node,
         http = running.local_master.http,
@@ -296,6 +297,8 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let masters = settings.masters.iter().map(ToString::to_string).collect();
     let hostname = settings.hostname.clone().unwrap_or_else(runtimes::hostname);
     let agent_name = hostname.clone();
+    let names = settings.http_hosts.iter().cloned().chain([hostname.clone()]).collect();
+    let hosts = api::AllowedHosts::of_server(credentials.is_some(), names);
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
     let exec = settings.allow.exec.then(|| security.clone());
@@ -322,7 +325,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         &running,
         http.listener,
         &settings.data_dir,
-        credentials,
+        (credentials, hosts),
         exec,
         http_shutdown.clone(),
     );

@@ -260,7 +260,7 @@ pub(super) fn serve(
     running: &RunningAgent,
     listener: TcpListener,
     data_dir: &Path,
-    credentials: Option<Arc<api::Credentials>>,
+    (credentials, hosts): (Option<Arc<api::Credentials>>, api::AllowedHosts),
     exec: Option<Security>,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
@@ -270,9 +270,10 @@ pub(super) fn serve(
         (Arc::clone(&running.view), Arc::clone(&running.driver), running.proxy.clone());
     let router = crate::agent::router(view, metrics, tasks_dir(data_dir), driver, proxy, exec);
     let router = api::require_credentials(router, credentials);
-    crate::env::spawn(api::serve(
+    crate::env::spawn(api::serve_for_hosts(
         listener,
         router,
+        hosts,
         crate::env::open_files::api_connections_default(),
         shutdown,
     ))

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
 use super::{Address, AgentFlags, BadSetting, DnsSettings, LogSettings, ResourceSettings, dns, machine};
 use crate::agent::driver::image_store::IMAGE_GC_PERCENT;
@@ -43,6 +44,8 @@ pub struct AgentSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with credentials for logs and metrics; without it these endpoints need no password.
     pub http_credentials: Option<PathBuf>,
+    /// The names in `--http-hosts` and `--http`.
+    pub http_hosts: Vec<String>,
     pub log: LogSettings,
 }
 
@@ -80,6 +83,7 @@ impl AgentSettings {
         let is_local = masters.iter().all(Address::is_loopback);
         Ok(Self {
             data_dir: values::data_dir(flags.data_dir, "/var/lib/platformd/agent"),
+            http_hosts: http_hosts(flags.http_hosts, [&http])?,
             http,
             // A local cluster publishes container ports on loopback, but the host name may resolve to another address.
             hostname: flags

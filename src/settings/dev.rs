@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use super::http_hosts::http_hosts;
 use super::{
     Address, Allow, BadSetting, DevFlags, DnsSettings, LogSettings, ResourceSettings, Runtime, agent, dns,
     machine, values,
@@ -16,6 +17,8 @@ pub struct DevSettings {
     pub file: Option<PathBuf>,
     /// API address of the first master.
     pub http: Address,
+    /// The names in `--http-hosts`.
+    pub http_hosts: Vec<String>,
     /// Cluster address of the first master.
     pub cluster: Address,
     /// 1 or 3. `None` means as many as in the data directory, or 1 in a new one.
@@ -69,6 +72,7 @@ impl DevSettings {
         let settings = Self {
             file: flags.file,
             http,
+            http_hosts: http_hosts(flags.http_hosts, [])?,
             cluster,
             masters: flags.masters,
             agents: flags.agents,

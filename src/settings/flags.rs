@@ -41,6 +41,9 @@ pub struct MasterFlags {
     /// File with one line NAME:PASSWORD per API user; required beyond loopback
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
+    /// Further names that browsers may use without --http-credentials, such as '*.example.com'
+    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+    pub http_hosts: Option<String>,
     /// Allow other machines to connect without encryption and passwords
     #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
@@ -76,7 +79,7 @@ impl MasterFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
-              cluster_secret_file, http_credentials, insecure, max_connections, agent_timeout, agent_restart_grace,
+              cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
               dns, dns_ttl, placement_strategy, log, log_format);
         self
     }
@@ -123,7 +126,8 @@ pub struct AgentFlags {
     /// Disk space in MiB for the output of tasks that have ended [default: 256]
     #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
     pub log_budget: Option<u32>,
-    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT or syslog://HOST:PORT
+    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT;
+    /// for TLS, add +tls to the scheme, and ?ca-file=FILE for a private CA
     #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
     pub log_sink: Option<String>,
     /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
@@ -148,6 +152,9 @@ pub struct AgentFlags {
     /// File with one line NAME:PASSWORD per user of task logs and /metrics; required beyond loopback
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
+    /// Further names that browsers may use without --http-credentials, such as '*.example.com'
+    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+    pub http_hosts: Option<String>,
     /// Allow connections to and from other machines without encryption and passwords
     #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
@@ -166,7 +173,7 @@ impl AgentFlags {
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, secrets_dir, docker_config,
             image_gc_threshold,
-              docker_socket, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, insecure, log, log_format);
+              docker_socket, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, http_hosts, insecure, log, log_format);
         self
     }
 }
@@ -181,6 +188,9 @@ pub struct DevFlags {
     /// Listen address of the API; port 0 picks a free one [default: 127.0.0.1:8080]
     #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
     pub http: Option<String>,
+    /// Names under which the API answers besides localhost and IP addresses, such as '*.example.com'
+    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+    pub http_hosts: Option<String>,
     /// Listen address for agents and masters; port 0 picks a free one [default: 127.0.0.1:5050]
     #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
     pub cluster: Option<String>,
@@ -227,7 +237,7 @@ impl DevFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: file, http, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
+        fill!(self from file: file, http, http_hosts, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
               dns, data_dir, fresh, log, log_format);
         self
     }

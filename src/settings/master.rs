@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
 use super::{Address, BadSetting, DnsSettings, LogSettings, MasterFlags, dns};
 use crate::domain::Strategy;
@@ -22,6 +23,8 @@ pub struct MasterSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with API users; without it the API needs no password.
     pub http_credentials: Option<PathBuf>,
+    /// The names in `--http-hosts`, the advertised names, and those of the other masters.
+    pub http_hosts: Vec<String>,
     /// Unchecked, since the limit of open files is raised later; see [`Self::checked_max_connections`].
     max_connections: Option<usize>,
     /// Time without a message after which an agent is unreachable.
@@ -68,6 +71,8 @@ impl MasterSettings {
         exposure.check_http(&http)?;
         exposure.check_cluster("--cluster", std::iter::once(&cluster))?;
         exposure.check_cluster("--masters", masters.iter())?;
+        let own = [&http, &advertise_http, &advertise_cluster];
+        let http_hosts = http_hosts(flags.http_hosts, own.into_iter().chain(&masters))?;
         let timeout_bounds = (AGENT_TIMEOUT_MIN, DAY);
         let grace_bounds = (Duration::ZERO, DAY);
         Ok(Self {
@@ -79,6 +84,7 @@ impl MasterSettings {
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            http_hosts,
             max_connections: flags.max_connections,
             agent_timeout: values::duration(
                 "--agent-timeout",

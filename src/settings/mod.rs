@@ -9,6 +9,7 @@ mod dev;
 mod dns;
 mod file;
 mod flags;
+mod http_hosts;
 mod machine;
 mod master;
 mod values;

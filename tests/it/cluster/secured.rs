@@ -1,5 +1,7 @@
 //! Clusters with a cluster secret and API credentials.
 
+mod hosts;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
