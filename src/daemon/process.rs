@@ -1,6 +1,6 @@
 //! Runs a parsed command: starts a master, an agent or `dev`, and maps errors to exit codes.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -270,21 +270,27 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let proxy =
         settings.proxy.map(|listen| runtimes::proxy_client(&settings.data_dir, listen)).transpose()?;
     let agent_dns = settings.dns.as_ref().map(|dns| AgentDns::new(dns, proxy.as_ref()));
+    let own_address = own_address(&settings).await;
     let options = runtimes::RuntimeOptions {
         agent: agent_dir.agent_id(),
         data_dir: &settings.data_dir,
         runtime: settings.runtime,
-        docker_socket: &settings.docker_socket,
+        docker_socket: settings.docker_socket.as_deref(),
         docker_config: settings.docker_config.as_deref(),
         image_gc_percent: settings.image_gc_percent,
         allow: &settings.allow,
         secrets_dir: settings.secrets_dir.as_deref(),
-        publish_on: publish_on(&settings),
+        publish_on: publish_on(&settings, own_address),
         name_server: settings.name_server,
         proxy: proxy.as_deref(),
         log_budget: settings.log_budget,
     };
-    let probe_host = Some(options.publish_on).filter(|address| !address.is_unspecified());
+    let probe_host = match options.publish_on {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        // Requests arrive over IPv6, so a task that listens only on IPv4 must not pass its checks.
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        address => address,
+    };
     // Connecting to Docker can take long.
     let runtimes = tokio::select! {
         connected = runtimes::connect(&options) => connected?,
@@ -305,11 +311,11 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let agent_settings = AgentSettings {
         security,
         http: http.address.to_string(),
-        ip_address: own_address(&settings).await.map(|address| address.to_string()),
+        ip_address: own_address.map(|address| address.to_string()),
         attributes: settings.attributes.clone(),
         has_docker: runtimes.has_docker,
         refuses_processes: settings.runtime == settings::Runtime::Docker,
-        probe_host: probe_host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)).to_string(),
+        probe_host: probe_host.to_string(),
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };
     let _dns = dns.zip(agent_dns.as_ref()).map(|(dns, agent_dns)| dns.start(agent_dns.catalog()));
@@ -346,21 +352,26 @@ async fn own_address(settings: &settings::AgentSettings) -> Option<IpAddr> {
     }
     let masters: Vec<String> = settings.masters.iter().map(ToString::to_string).collect();
     let find = move || {
-        masters.iter().find_map(|master| {
-            // Connecting a UDP socket sends nothing.
-            let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-            socket.connect(master).ok()?;
-            Some(socket.local_addr().ok()?.ip())
-        })
+        let from = |any: &str| {
+            masters.iter().find_map(|master| {
+                // Connecting a UDP socket sends nothing.
+                let socket = UdpSocket::bind(any).ok()?;
+                socket.connect(master).ok()?;
+                Some(socket.local_addr().ok()?.ip())
+            })
+        };
+        // With masters on `::1`, ports are published on 127.0.0.1.
+        from("0.0.0.0:0").or_else(|| from("[::]:0").filter(|address| !address.is_loopback()))
     };
     env::blocking(find).await
 }
 
 /// Address on which Docker publishes ports: all interfaces, unless all masters are on loopback. In that case, each agent
 /// can have its own loopback address, such as `--hostname 127.0.0.2`.
-fn publish_on(settings: &settings::AgentSettings) -> IpAddr {
+fn publish_on(settings: &settings::AgentSettings, own_address: Option<IpAddr>) -> IpAddr {
     if !settings.masters.iter().all(Address::is_loopback) {
-        return IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+        let is_ipv6 = own_address.is_some_and(|address| address.is_ipv6());
+        return if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     }
     let own = settings.hostname.as_ref().and_then(|hostname| hostname.parse().ok());
     own.filter(IpAddr::is_loopback).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))

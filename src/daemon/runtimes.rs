@@ -25,7 +25,7 @@ use crate::env::{Clock as _, SystemClock};
 use crate::settings::{Allow, ResourceSettings, Runtime, shadowed_attributes};
 use crate::transport::Security;
 
-/// File that marks an agent which has used Docker. Such an agent starts even if Docker does not answer,
+/// File that marks an agent which has used Docker, with its socket. Such an agent starts even if Docker does not answer,
 /// and waits for it, since its containers may still run.
 const DOCKER_MARKER: &str = "runtime-docker";
 
@@ -40,7 +40,7 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) agent: &'a AgentId,
     pub(super) data_dir: &'a Path,
     pub(super) runtime: Runtime,
-    pub(super) docker_socket: &'a Path,
+    pub(super) docker_socket: Option<&'a Path>,
     pub(super) docker_config: Option<&'a Path>,
     pub(super) image_gc_percent: u8,
     pub(super) allow: &'a Allow,
@@ -110,10 +110,11 @@ async fn containers(options: &RuntimeOptions<'_>) -> Result<Containers, ExitErro
     if options.runtime == Runtime::Process {
         return Ok(Containers::Disabled);
     }
-    let socket = options.docker_socket.to_string_lossy();
+    let socket = docker::socket::choose(options.docker_socket, &marker);
+    let socket = socket.to_string_lossy();
     let reason = match DockerDriver::connect(&socket, docker_settings(options)).await {
         Ok(driver) => {
-            write_marker(&marker);
+            write_marker(&marker, &socket);
             return Ok(Containers::Available(Arc::new(driver)));
         }
         Err(error) => error.to_string(),
@@ -166,8 +167,8 @@ fn parse_name_servers(text: &str) -> Vec<IpAddr> {
     addresses.filter(|address: &IpAddr| !address.is_loopback()).collect()
 }
 
-fn write_marker(marker: &Path) {
-    if let Err(error) = std::fs::write(marker, b"") {
+fn write_marker(marker: &Path, socket: &str) {
+    if let Err(error) = std::fs::write(marker, socket) {
         tracing::warn!(%error, path = %marker.display(), "failed to record that this agent uses Docker");
     }
 }

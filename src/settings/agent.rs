@@ -26,7 +26,8 @@ pub struct AgentSettings {
     pub secrets_dir: Option<PathBuf>,
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
-    pub docker_socket: PathBuf,
+    /// `None` lets the agent search for an engine.
+    pub docker_socket: Option<PathBuf>,
     /// Unused images are deleted while this percentage of Docker's disk is in use.
     pub image_gc_percent: u8,
     /// Disk space in bytes for the output of tasks that have ended.
@@ -96,7 +97,7 @@ impl AgentSettings {
             allow: allow(flags.allow)?,
             secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,
-            docker_socket: flags.docker_socket.unwrap_or_else(|| PathBuf::from("/var/run/docker.sock")),
+            docker_socket: flags.docker_socket,
             image_gc_percent: image_gc_percent(flags.image_gc_threshold)?,
             log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
             log_sink: flags.log_sink.map(log_sink).transpose()?,

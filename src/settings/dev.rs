@@ -27,6 +27,10 @@ pub struct DevSettings {
     pub agents: Option<u16>,
     pub runtime: Runtime,
     pub allow: Allow,
+    /// `None` lets the agents search for an engine.
+    pub docker_socket: Option<PathBuf>,
+    /// File with registry credentials.
+    pub docker_config: Option<PathBuf>,
     /// Address of the service ports; `None` if they are not served.
     pub proxy: Option<IpAddr>,
     /// `None` if there is no DNS server.
@@ -78,6 +82,8 @@ impl DevSettings {
             agents: flags.agents,
             runtime: agent::runtime(flags.runtime.as_deref())?,
             allow: Allow { exec: true, ..agent::allow(flags.allow)? },
+            docker_socket: flags.docker_socket,
+            docker_config: flags.docker_config,
             proxy: agent::proxy(flags.proxy, Ipv4Addr::LOCALHOST)?,
             dns: dns::dns(flags.dns, None)?,
             resources_text: flags.resources.clone(),

@@ -117,7 +117,7 @@ pub struct AgentFlags {
     /// File with registry credentials, as written by 'docker login'
     #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
     pub docker_config: Option<PathBuf>,
-    /// Socket of the Docker engine [default: /var/run/docker.sock]
+    /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
     #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
     pub docker_socket: Option<PathBuf>,
     /// Delete unused images that the agent has pulled while Docker's disk is this full; 100 keeps all [default: 85]
@@ -212,6 +212,12 @@ pub struct DevFlags {
     /// Permit container options: privileged,host-volumes=/srv,parameters
     #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
     pub allow: Option<String>,
+    /// File with registry credentials, as written by 'docker login'
+    #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
+    pub docker_config: Option<PathBuf>,
+    /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
+    #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
+    pub docker_socket: Option<PathBuf>,
     /// Address on which service ports answer, or 'off' [default: 127.0.0.1]
     #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
     pub proxy: Option<String>,
@@ -238,7 +244,7 @@ impl DevFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: file, http, http_hosts, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
-              dns, data_dir, fresh, log, log_format);
+              docker_config, docker_socket, dns, data_dir, fresh, log, log_format);
         self
     }
 }

@@ -106,6 +106,11 @@ pub fn socket() -> String {
     chosen.unwrap_or_else(|| "/var/run/docker.sock".to_owned())
 }
 
+pub fn is_podman() -> bool {
+    docker(&["version", "--format", "{{json .Server.Components}}"])
+        .is_ok_and(|names| names.contains("Podman"))
+}
+
 /// Runs the `docker` command and returns its standard output.
 ///
 /// # Errors

@@ -52,7 +52,10 @@ impl PodDriver {
             let error = match self.driver.start(&launch, cancellation.clone()).await {
                 Ok(started) => {
                     containers.push(started.handle);
-                    ip_addresses.extend(started.ip_addresses);
+                    // Podman repeats the addresses for each container that joins the network.
+                    if ip_addresses.is_empty() {
+                        ip_addresses = started.ip_addresses;
+                    }
                     continue;
                 }
                 Err(error) => with_container_name(error, &container.name, !containers.is_empty()),
@@ -272,8 +275,15 @@ impl TaskDriver for PodDriver {
     fn remove<'a>(&'a self, handle: &'a TaskHandle) -> BoxFuture<'a, Result<(), DriverError>> {
         let Some(pod) = &handle.pod else { return self.driver.remove(handle) };
         async move {
-            let removals = pod.containers.iter().map(|container| self.driver.remove(container));
-            join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
+            let removals =
+                join_all(pod.containers.iter().map(|container| self.driver.remove(container))).await;
+            for (container, removed) in pod.containers.iter().zip(removals) {
+                match removed {
+                    // Podman removes the container that has the network only after the others.
+                    Err(DriverError::Failed(_)) => self.driver.remove(container).await?,
+                    removed => removed?,
+                }
+            }
             task_dir::remove_with(&*self.driver, task_dir(&self.tasks, &handle.task)?).await
         }
         .boxed()

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, Process, apply, eventually, get, http, put, task_ports};
+use crate::docker_proxy::{CREATE, DockerProxy, Fault};
 
 /// Fails once, and is not started again during the test.
 fn an_app(image: &TestImage, cmd: &str) -> Value {
@@ -141,6 +142,27 @@ fn agent_without_root_shares_and_deletes_files_of_containers() {
     let mounts = docker(&["ps", "--all", "--no-trunc", "--format", "{{.Mounts}}"]).unwrap();
     assert!(!mounts.contains(dir.path().to_str().unwrap()), "{mounts}");
     dev.stop(Signal::TERM);
+}
+
+#[test]
+fn uses_engine_of_docker_host_and_of_flag_for_dev() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    for is_flag in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = DockerProxy::start(dir.path().join("engine.sock"));
+        engine.inject(CREATE, Fault::NotReceived);
+        let (socket, config) = (engine.path().to_str().unwrap(), dir.path().join("config.json"));
+        fs::write(&config, r#"{"auths": {}}"#).unwrap();
+        let (dev, api) = if is_flag {
+            let flags = ["--docker-socket", socket, "--docker-config", config.to_str().unwrap()];
+            start_dev(dir.path(), &format!("export DOCKER_HOST=unix://{socket}.missing"), &flags)
+        } else {
+            start_dev(dir.path(), &format!("export DOCKER_HOST=unix://{socket}"), &[])
+        };
+        assert_eq!(run(&api, "/app", &an_app(&image, "exit 42")), "Container exited with status 42");
+        assert_eq!(engine.pending_faults(), [], "the request went to this socket");
+        dev.stop(Signal::TERM);
+    }
 }
 
 #[test]

@@ -161,7 +161,10 @@ async fn passes_only_task_environment_to_container() {
     }
     let expected =
         ["GREETING", "HOME", "HOSTNAME", "MESOS_CONTAINER_NAME", "MESOS_SANDBOX", "PATH", "PWD", "_"];
-    let unexpected = lines.iter().find(|line| !expected.contains(&line.split('=').next().unwrap()));
+    let unexpected = lines
+        .iter()
+        .filter(|line| *line != "container=podman")
+        .find(|line| !expected.contains(&line.split('=').next().unwrap()));
     assert_eq!(unexpected, None);
     clean_up(&driver, &handle).await;
 }
@@ -231,11 +234,14 @@ async fn sets_container_name_labels_and_limits() {
     let driver = runtime.driver();
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
     let format = "{{.Name}} {{.HostConfig.CpuShares}} {{.HostConfig.Memory}} {{.HostConfig.AutoRemove}} \
-                  {{index .Config.Labels \"MESOS_TASK_ID\"}} {{index .Config.Labels \"platformd.app\"}} \
-                  {{index .HostConfig.LogConfig.Config \"max-size\"}}";
+                  {{index .Config.Labels \"MESOS_TASK_ID\"}} {{index .Config.Labels \"platformd.app\"}}";
     let wanted =
-        format!("/pd-{task} 102 {memory} false {task} /suite 10m", task = handle.task, memory = 64 << 20);
+        format!("/pd-{task} 102 {memory} false {task} /suite", task = handle.task, memory = 64 << 20);
     assert_eq!(inspect(&handle, format), wanted);
+    // Podman does not show the options.
+    if docker(&["info", "--format", "{{.LoggingDriver}}"]).unwrap().trim() == "json-file" {
+        assert_eq!(inspect(&handle, "{{index .HostConfig.LogConfig.Config \"max-size\"}}"), "10m");
+    }
     clean_up(&driver, &handle).await;
 }
 
@@ -258,7 +264,9 @@ async fn names_missing_image_or_command_in_error() {
         Arc::new(DockerDriver::connect(&image::socket(), settings).await.unwrap());
     let handle = start(&allowing, &launch).await;
     let ended = wait_for_end(&allowing, &handle).await;
-    assert!(ended.exit.code == Some(127) && ended.message.contains("/no/such/program"), "{ended:?}");
+    let (code, cause) = if image::is_podman() { (1, "No such file") } else { (127, "/no/such/program") };
+    assert!(ended.exit.code == Some(code) && ended.message.contains(cause), "{ended:?}");
+    assert!(!ended.message.contains("process 1"), "{ended:?}");
     clean_up(&allowing, &handle).await;
     container(&mut launch).parameters.push(("init".to_owned(), "false".to_owned()));
     assert!(refused(&allowing, &launch).await.contains("/no/such/program"));

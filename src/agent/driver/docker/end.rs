@@ -107,5 +107,5 @@ fn ended(state: &ContainerState, last_stderr_line: &str) -> Ended {
 fn mentions_process_1(line: &str) -> bool {
     let line = line.to_lowercase();
     let words: Vec<&str> = line.split(|letter: char| !letter.is_alphanumeric()).collect();
-    words.contains(&"pid1") || words.windows(2).any(|pair| matches!(pair, ["pid" | "process", "1"]))
+    words.windows(2).any(|pair| matches!(pair, ["pid" | "process", "1"]))
 }

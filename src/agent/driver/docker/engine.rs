@@ -40,6 +40,8 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Interval at which waits are repeated, in case a response was lost.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const STATE_ATTEMPTS_MAX: u32 = 50;
+const STATE_RETRY_DELAY: Duration = Duration::from_millis(200);
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Messages from the engine or a task are shortened to this length.
 const TEXT_CHARS_MAX: usize = 300;
@@ -154,7 +156,15 @@ impl Engine {
 
     pub(super) async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, CallError> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        Ok(within(CHANGE_TIMEOUT, self.docker()?.create_container(Some(options), body)).await?.id)
+        match within(CHANGE_TIMEOUT, self.docker()?.create_container(Some(options), body)).await {
+            // Podman has no status of its own for a name that is in use.
+            Err(CallError::Refused(reason)) => match self.inspect(name).await {
+                Ok(_) => Err(CallError::Conflict(reason)),
+                Err(CallError::NotFound(_) | CallError::Refused(_)) => Err(CallError::Refused(reason)),
+                Err(error) => Err(error),
+            },
+            created => Ok(created?.id),
+        }
     }
 
     /// Succeeds if the container already runs.
@@ -163,7 +173,8 @@ impl Engine {
     }
 
     pub(super) async fn inspect(&self, id_or_name: &str) -> Result<ContainerInfo, CallError> {
-        let inspect = within(QUERY_TIMEOUT, self.docker()?.inspect_container(id_or_name, None)).await?;
+        let docker = self.docker()?;
+        let inspect = with_known_states(|| docker.inspect_container(id_or_name, None)).await?;
         let id = inspect
             .id
             .clone()
@@ -239,7 +250,8 @@ impl Engine {
     pub(super) async fn list_labelled(&self, label: String) -> Result<Vec<ContainerSummary>, CallError> {
         let filters = [("label".to_owned(), vec![label])].into();
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        within(QUERY_TIMEOUT, self.docker()?.list_containers(Some(options))).await
+        let docker = self.docker()?;
+        with_known_states(|| docker.list_containers(Some(options.clone()))).await
     }
 
     /// Runs a shell command in a container.
@@ -305,7 +317,10 @@ impl Engine {
     pub(super) async fn inspect_command(&self, exec: &str) -> Result<(Option<i32>, Option<i32>), CallError> {
         let found = within(QUERY_TIMEOUT, self.docker()?.inspect_exec(exec)).await?;
         let to_i32 = |number: Option<i64>| number.and_then(|number| i32::try_from(number).ok());
-        Ok((to_i32(found.exit_code), to_i32(found.pid).filter(|pid| *pid > 0)))
+        let (code, pid) = (to_i32(found.exit_code), to_i32(found.pid).filter(|pid| *pid > 0));
+        // Podman reports the exit code 0 until the command has ended.
+        let is_starting = code == Some(0) && pid.is_none() && found.can_remove != Some(true);
+        Ok((code.filter(|_| !is_starting && found.running != Some(true)), pid))
     }
 
     pub(super) fn output(&self, id: &str, range: OutputRange) -> Result<OutputStream, CallError> {
@@ -370,6 +385,22 @@ fn with_url_safe_credentials(mut request: BollardRequest) -> BollardRequest {
         request.headers_mut().insert(REGISTRY_AUTH, safe);
     }
     request
+}
+
+/// Repeats a query whose response cannot be read. For a moment, containers of Podman have states such as `stopped`, which
+/// Docker's API does not have.
+async fn with_known_states<T, F: Future<Output = Result<T, Error>>>(
+    query: impl Fn() -> F,
+) -> Result<T, CallError> {
+    let mut attempts = 1;
+    loop {
+        match timeout(QUERY_TIMEOUT, query()).await {
+            Ok(Err(Error::JsonDataError { .. })) if attempts < STATE_ATTEMPTS_MAX => attempts += 1,
+            Ok(result) => return Ok(result?),
+            Err(_) => return Err(CallError::NoResponse(format!("no response within {QUERY_TIMEOUT:?}"))),
+        }
+        tokio::time::sleep(STATE_RETRY_DELAY).await;
+    }
 }
 
 pub(super) async fn within<T, E: Into<CallError>>(

@@ -537,7 +537,10 @@ fn has_run(inspect: &ContainerInspectResponse) -> bool {
 
 fn has_ended(inspect: &ContainerInspectResponse) -> bool {
     let is_alive = |state: &ContainerState| {
-        [state.running, state.paused, state.restarting].into_iter().any(|flag| flag == Some(true))
+        use bollard::models::ContainerStateStatusEnum::{RUNNING, STOPPING};
+        // Podman clears the flags as soon as it has sent the stop signal.
+        [state.running, state.paused, state.restarting].contains(&Some(true))
+            || matches!(state.status, Some(RUNNING | STOPPING))
     };
     has_run(inspect) && !inspect.state.as_ref().is_some_and(is_alive)
 }

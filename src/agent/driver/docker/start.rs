@@ -37,7 +37,8 @@ pub(super) fn start_error(reason: &str, image: &str) -> DriverError {
         ["executable file not found", "no such file or directory", "permission denied", "exec format error"]
             .iter()
             .any(|text| reason.to_lowercase().contains(text));
-    if is_permanent {
+    // Podman's error for joining the network of a container that has ended.
+    if is_permanent && !reason.contains("namespace path") {
         DriverError::Refused(format!("cannot run the command in image '{image}': {reason}"))
     } else {
         DriverError::Failed(format!("cannot start a container from image '{image}': {reason}"))

@@ -1,0 +1,77 @@
+#!/bin/bash
+# Runs the tests of containers with Podman instead of Docker. Podman gets its own storage, socket, mounts and network.
+# Arguments replace the filters of the tests, and PODMAN_TESTS names their binary if it is already built.
+# Exits with 77 without root, or if a program is missing and cannot be installed.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+. tests/peers/common.bash
+
+# The script starts again as process 1 of its namespaces, so that nothing outlives it.
+if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
+    if [ "$(id -u)" != 0 ] || ! unshare --mount --net true; then
+        echo "Podman needs root and its own namespaces"
+        exit 77
+    fi
+    if ! { command -v catatonit && command -v iptables; } >/dev/null && command -v apt-get >/dev/null; then
+        install=(apt-get install -y -q --no-install-recommends catatonit iptables)
+        "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
+    fi
+    command -v podman >/dev/null || install_from_conda_forge podman=5.8.2 || true
+    for program in podman catatonit iptables ip docker; do
+        if ! command -v "$program" >/dev/null; then
+            echo "$program is not installed (Debian: apt-get install podman catatonit iptables iproute2 docker.io)"
+            exit 77
+        fi
+    done
+    [ -n "${PODMAN_TESTS:-}" ] ||
+        PODMAN_TESTS=$(cargo test --locked -q --features testkit --test it --no-run --message-format json |
+            sed -n 's|.*"executable":"\([^"]*/deps/it-[^"]*\)".*|\1|p')
+    export PODMAN_TESTS
+    unshare --net --pid --mount-proc --kill-child tests/peers/full/podman.sh "$@"
+    exit
+fi
+
+ip link set lo up
+# Podman keeps locks and network namespaces here, whatever its settings. This also hides Docker's socket.
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /dev/shm
+mount -t tmpfs tmpfs /var/lib
+# So that no mount of Podman keeps the directory from being deleted.
+mkdir "$dir/storage"
+mount -t tmpfs tmpfs "$dir/storage"
+prefix=$(dirname "$(dirname "$(command -v podman)")")
+export CONTAINERS_CONF=$dir/containers.conf CONTAINERS_STORAGE_CONF=$dir/storage.conf DOCKER_HOST=unix://$dir/podman.sock
+cat >"$CONTAINERS_CONF" <<TOML
+[containers]
+init_path = "$(command -v catatonit)"
+log_driver = "k8s-file"
+default_ulimits = []
+[network]
+network_backend = "netavark"
+firewall_driver = "iptables"
+network_config_dir = "$dir/networks"
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+helper_binaries_dir = ["$prefix/lib/podman", "$prefix/libexec/podman"]
+TOML
+cat >"$CONTAINERS_STORAGE_CONF" <<TOML
+[storage]
+driver = "vfs"
+graphroot = "$dir/storage/graph"
+runroot = "$dir/storage/run"
+TOML
+export HOME=$dir PODMAN_IGNORE_CGROUPSV1_WARNING=1
+mkdir -p "$HOME/.config/containers"
+echo '{"default": [{"type": "insecureAcceptAnything"}]}' >"$HOME/.config/containers/policy.json"
+trap 'podman rm --all --force --time 0 >/dev/null 2>&1 || true; umount --lazy "$dir/storage"; stop' EXIT
+podman system service --time 0 "$DOCKER_HOST" >"$dir/podman.log" 2>&1 &
+pids+=($!)
+# For the test of an agent without root.
+chmod 711 "$dir"
+wait_for 60 "Podman answers" docker version
+chmod g+rw "$dir/podman.sock"
+
+[ $# != 0 ] || set -- drivers::docker drivers::pod cluster::check_targets cluster::container_
+CI=true "$PODMAN_TESTS" --quiet "$@" || { tail -n 20 "$dir/podman.log" >&2; exit 1; }
+echo "$(podman --version) passed the tests of containers"
