@@ -35,7 +35,7 @@ mod operations;
 #[cfg(not(feature = "sim"))]
 mod port_probe;
 #[cfg(not(feature = "sim"))]
-mod process_identity;
+pub(crate) mod process_identity;
 #[cfg(not(feature = "sim"))]
 mod proxy;
 mod readiness;

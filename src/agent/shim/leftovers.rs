@@ -12,7 +12,6 @@ use rustix::process::{Signal, WaitOptions, wait};
 use super::records;
 use crate::agent::driver::cgroup::TaskCgroups;
 use crate::agent::process_identity::{self, ProcessIdentity};
-pub(crate) use crate::agent::process_identity::{child_groups, signal_group};
 
 /// Limits the wait to about 5 s. A process that is blocked on a device does not end before the device answers.
 const POLLS_MAX: usize = 2500;
@@ -30,9 +29,9 @@ pub(crate) fn wait_during_grace_period(dir: &Path, task: &ProcessIdentity) {
         match wait(WaitOptions::NOHANG) {
             Ok(Some(_)) => may_have_new_children = true,
             Ok(None) if std::mem::take(&mut may_have_new_children) => {
-                let groups = child_groups(std::process::id().cast_signed());
+                let groups = process_identity::child_groups(std::process::id().cast_signed());
                 for group in groups.into_iter().filter(|group| terminated.insert(*group)) {
-                    signal_group(group, Signal::TERM);
+                    process_identity::signal_group(group, Signal::TERM);
                 }
             }
             Ok(None) => thread::sleep(GRACE_POLL_INTERVAL),
