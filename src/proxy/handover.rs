@@ -95,8 +95,9 @@ impl Handover {
     /// Tells the previous proxy to stop accepting connections. Call it once this proxy accepts them.
     pub async fn confirm(mut self) -> io::Result<PreviousProxy> {
         timeout(STEP_TIMEOUT, self.connection.send(&self.routes)).await??;
-        let report = timeout(STEP_TIMEOUT, self.connection.receive::<ProxyReport>()).await??;
-        let report = report.ok_or(io::ErrorKind::UnexpectedEof)?.routes;
+        // A proxy without clients may end before it reports. This one then has the only listeners, and must go on.
+        let report = timeout(STEP_TIMEOUT, self.connection.receive::<ProxyReport>()).await?;
+        let report = report.ok().flatten().map(|report| report.routes).unwrap_or_default();
         let (routes, unsent) = mpsc::channel(QUEUED_ROUTES_MAX);
         let (reports, latest_report) = watch::channel(report);
         env::spawn(exchange(self.connection, unsent, reports));
