@@ -12,14 +12,14 @@ use super::effect_batch::EffectBatch;
 use super::fence_guard::{FenceCheck, FenceGuard};
 use super::record::TaskRecord;
 use super::task::Task;
-use super::task_start::CONTAINERS_ONLY;
+use super::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use crate::domain::{
-    AgentConditions, AgentInfo, Evidence, InstanceId, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
-    Timestamp, condition_message,
+    AgentConditions, AgentInfo, Evidence, InstanceId, Level, PortRanges, TaskId, TaskLaunch, TaskState,
+    TaskStatus, Timestamp, condition_message,
 };
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask, PROTOCOL_VERSION, Register,
-    RoutesApplied,
+    RoutesApplied, protocol_version,
 };
 
 /// Interval at which unacknowledged status updates are sent again. Much longer than a commit takes.
@@ -40,9 +40,6 @@ const REMOVED_TASKS_MAX: usize = 4096;
 /// Maximum number of failed tasks whose evidence is kept while the agent has no leader.
 const UNSENT_EVIDENCE_MAX: usize = 16;
 
-/// Task ids are used as names of files and containers.
-const TASK_ID_BYTES_MAX: usize = 240;
-
 pub(crate) struct AgentCore {
     info: AgentInfo,
     /// Whether this agent answers DNS queries.
@@ -53,6 +50,8 @@ pub(crate) struct AgentCore {
     /// Fence of the last accepted message. The simulator uses it to verify `fences`.
     last_fence: Option<Fence>,
     connection: ConnectionState,
+    /// Protocol version of the latest registration.
+    protocol: u16,
     /// Whether a master has refused this agent since its last registration.
     was_refused: bool,
     held_ports: PortRanges,
@@ -103,6 +102,7 @@ impl AgentCore {
             fences: FenceGuard::new(last_fence),
             last_fence: None,
             connection: ConnectionState::Disconnected,
+            protocol: 0,
             was_refused: false,
             held_ports: PortRanges::default(),
             conditions: AgentConditions::default(),
@@ -174,6 +174,11 @@ impl AgentCore {
         self.connection == ConnectionState::Registered
     }
 
+    /// Whether the agent is registered with a leader that knows the messages of this level.
+    fn can_send(&self, level: Level) -> bool {
+        self.is_registered() && self.protocol >= protocol_version(level)
+    }
+
     fn handle_input(&mut self, input: Input, batch: &mut EffectBatch) {
         match input {
             Input::AgentStarted => self.resume_tasks(batch),
@@ -199,6 +204,10 @@ impl AgentCore {
                 }
                 self.routes_applied = Some(report);
             }
+            Input::ImagesChecked(report) if self.can_send(Level::V0_2) => {
+                batch.send(FromAgent::Images(report));
+            }
+            Input::ImagesChecked(_) => {}
             Input::StopAllTasks => self.stop_all_tasks(batch),
             Input::PortConflict { task, ports } => self.on_port_conflict(&task, &ports, batch),
             Input::TaskStarted { task, result } => {
@@ -288,10 +297,10 @@ impl AgentCore {
 
     fn on_message(&mut self, message: FromMaster, batch: &mut EffectBatch) {
         match message {
-            FromMaster::Welcome { fence, .. } => {
+            FromMaster::Welcome { fence, protocol, .. } => {
                 if self.accept_fence(&fence, batch) {
                     self.connection = ConnectionState::Registered;
-                    self.was_refused = false;
+                    (self.protocol, self.was_refused) = (protocol, false);
                     // Always sent, since the leader may still have conditions of an earlier run.
                     batch.send(FromAgent::Conditions { conditions: self.conditions.clone() });
                     self.routes_applied
@@ -333,6 +342,11 @@ impl AgentCore {
                 if self.accept_fence(&fence, batch) {
                     let unused = instances.into_iter().filter(|instance| !self.has_task_of(instance));
                     unused.for_each(|instance| batch.act(Effect::RemoveVolumes(instance)));
+                }
+            }
+            FromMaster::RemoveImages { fence, images } => {
+                if self.accept_fence(&fence, batch) {
+                    batch.act(Effect::RemoveImages(images));
                 }
             }
             FromMaster::Refuse { .. } => self.was_refused = true,
@@ -575,13 +589,4 @@ impl AgentCore {
         }
         batch.into_effects(&self.tasks, self.is_registered())
     }
-}
-
-fn is_valid_file_name(task: &TaskId) -> bool {
-    let text = task.as_str();
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    !text.is_empty()
-        && text.len() <= TASK_ID_BYTES_MAX
-        && !text.starts_with('.')
-        && text.bytes().all(is_allowed)
 }

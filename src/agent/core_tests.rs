@@ -221,6 +221,8 @@ fn describe(effect: &Effect) -> String {
         Effect::Send(FromAgent::Evidence { task, .. }) => format!("evidence {task}"),
         Effect::RemoveTask(handle) => format!("remove {}", handle.task),
         Effect::ListTasks => "list".to_owned(),
+        Effect::Send(FromAgent::Images(report)) => format!("images {report:?}"),
+        Effect::RemoveImages(images) => format!("remove {} images", images.len()),
         Effect::ListVolumes => "list volumes".to_owned(),
         Effect::RemoveVolumes(instance) => format!("remove volumes of {instance}"),
         Effect::Send(FromAgent::UnusedVolumes { instances }) => format!("unused volumes {instances:?}"),

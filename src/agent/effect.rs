@@ -10,9 +10,9 @@ use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use crate::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
-    TaskId, TaskLaunch,
+    TaskId, TaskLaunch, UnusedImage,
 };
-use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, Routes, RoutesApplied};
+use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, ImageReport, Routes, RoutesApplied};
 
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -75,6 +75,7 @@ pub(crate) enum Input {
     RuntimeChecked(Option<String>),
     /// The reason for disk pressure, if any.
     DiskChecked(Option<String>),
+    ImagesChecked(ImageReport),
     TimerFired(Timer),
     /// The state of this host's proxy, which this agent reports to the leader.
     ProxyReported(RoutesApplied),
@@ -146,6 +147,8 @@ pub(crate) enum Effect {
     ListVolumes,
     /// Deletes the persistent volumes of an instance.
     RemoveVolumes(InstanceId),
+    /// Deletes unused images while their disk needs space.
+    RemoveImages(Vec<UnusedImage>),
     StartHealthChecks {
         task: TaskId,
         /// Each check with its target: the task, or a container of a pod.

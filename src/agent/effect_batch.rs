@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::driver::TaskHandle;
 use super::effect::{Effect, Timer};
+use super::record::TaskRecord;
 use super::task::Task;
-use crate::domain::{TaskId, TaskState, TaskStatus, Timestamp};
-use crate::protocol::{Fence, FromAgent, StatusUpdate};
+use crate::domain::{ImageDigests, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp};
+use crate::protocol::{Fence, FromAgent, ImageReport, StatusUpdate};
 
 /// Keeps a message at about 256 KiB.
 const UPDATES_PER_MESSAGE_MAX: usize = 512;
@@ -69,6 +71,9 @@ impl EffectBatch {
         effects.extend(changed.map(|task| Effect::SaveRecord(Box::new(task.record.clone()))));
         effects.extend(self.messages.into_iter().map(Effect::Send));
         if is_registered {
+            let running = self.updates.iter().filter(|update| update.status.state == TaskState::Running);
+            let reports = running.filter_map(|update| digests_report(&tasks.get(&update.id.task)?.record));
+            effects.extend(reports.map(|report| Effect::Send(FromAgent::Images(report))));
             for updates in self.updates.chunks(UPDATES_PER_MESSAGE_MAX) {
                 effects.push(Effect::Send(FromAgent::Status { updates: updates.to_vec() }));
             }
@@ -76,6 +81,20 @@ impl EffectBatch {
         effects.extend(self.actions);
         effects
     }
+}
+
+/// The digests of the tags that a task, or the containers of a pod, have resolved. Only a leader that knows this report
+/// asks for them.
+fn digests_report(record: &TaskRecord) -> Option<ImageReport> {
+    let digest = |(launch, handle): (&TaskLaunch, &TaskHandle)| {
+        let digest = handle.image_digest.clone()?;
+        Some((launch.container.as_ref()?.image.clone(), digest))
+    };
+    let handle = record.handle.as_ref()?;
+    let launches = record.launch.containers.iter().map(|container| &container.launch);
+    let of_pod = launches.zip(handle.pod.iter().flat_map(|pod| &pod.containers));
+    let digests: ImageDigests = of_pod.chain([(&record.launch, handle)]).filter_map(digest).collect();
+    (!digests.is_empty()).then(|| ImageReport::Digests { task: record.task().clone(), digests })
 }
 
 /// A status with a new state that keeps the check results, the addresses and, while the task runs, the readiness of the

@@ -93,6 +93,7 @@ impl EventLoop {
             self.handle(Input::ProxyReported(report)).await;
         }
         self.handle(Input::AgentStarted).await;
+        self.operations.watch_pulls();
         self.exclude_task_ports_from_proxy();
         let mut shutdown_deadline: Option<Instant> = None;
         loop {
@@ -161,6 +162,7 @@ impl EventLoop {
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
         self.operations.check_runtime();
         self.operations.check_disk(self.checkpoints.clone());
+        self.operations.list_unused_images();
         self.save().await;
     }
 
@@ -284,6 +286,7 @@ impl EventLoop {
                 self.operations.list();
                 self.operations.list_volumes();
             }
+            Effect::RemoveImages(images) => self.operations.remove_images(images),
             Effect::ListVolumes => self.operations.list_volumes(),
             Effect::RemoveVolumes(instance) => self.operations.remove_volumes(instance),
             Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {

@@ -24,8 +24,10 @@ use super::readiness_probe::probe_until_ready;
 use super::{HostProxy, PortProbe};
 use crate::domain::{
     FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, TaskId, TaskLaunch,
+    UnusedImage,
 };
 use crate::env;
+use crate::protocol::ImageReport;
 use crate::telemetry::RuntimeMetrics;
 
 /// Maximum number of concurrent starts. More would only slow down the container runtime.
@@ -35,6 +37,9 @@ const STOPS_MAX: usize = 32;
 
 /// Maximum number of ended tasks whose output is read concurrently.
 const OUTPUTS_MAX: usize = 4;
+
+/// Interval at which the progress of pulls is reported.
+const PULLS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dropping this value cancels the operations. Tasks keep running.
 pub(super) struct Operations {
@@ -216,7 +221,44 @@ impl Operations {
     }
 
     pub(super) fn check_disk(&mut self, checkpoints: Checkpoints) {
-        self.spawn(async move { Input::DiskChecked(env::blocking(move || checkpoints.check_disk()).await) });
+        let images = self.driver.images();
+        self.spawn(async move {
+            Input::DiskChecked(match (env::blocking(move || checkpoints.check_disk()).await, images) {
+                (None, Some(images)) => images.check_disk().await,
+                (reason, _) => reason,
+            })
+        });
+    }
+
+    /// Reports the progress of pulls whenever it has changed, until the agent shuts down.
+    pub(super) fn watch_pulls(&mut self) {
+        let (Some(images), results) = (self.driver.images(), self.results.clone()) else { return };
+        self.running.spawn(async move {
+            let mut reported = Vec::new();
+            loop {
+                sleep(PULLS_INTERVAL).await;
+                let pulls = images.pulls();
+                if pulls != reported {
+                    reported.clone_from(&pulls);
+                    let _ = results.send(Input::ImagesChecked(ImageReport::Pulls(pulls))).await;
+                }
+            }
+        });
+    }
+
+    pub(super) fn list_unused_images(&mut self) {
+        let (Some(images), results) = (self.driver.images(), self.results.clone()) else { return };
+        self.running.spawn(async move {
+            let unused = images.list_unused().await;
+            if !unused.is_empty() {
+                let _ = results.send(Input::ImagesChecked(ImageReport::Unused(unused))).await;
+            }
+        });
+    }
+
+    pub(super) fn remove_images(&mut self, unneeded: Vec<UnusedImage>) {
+        let Some(images) = self.driver.images() else { return };
+        self.running.spawn(async move { images.remove(unneeded).await });
     }
 
     pub(super) fn start_timer(&mut self, delay: Duration, timer: Timer) {

@@ -8,7 +8,7 @@ use super::driver::{DriverError, Started};
 use super::effect::{Effect, PortInUse, Timer};
 use super::effect_batch::EffectBatch;
 use super::task::Task;
-use crate::domain::TaskState;
+use crate::domain::{TaskId, TaskState};
 
 /// Time after which a start is reported as `TASK_STARTING`. Usually an image is being pulled.
 const SLOW_START_DELAY: Duration = Duration::from_secs(1);
@@ -17,6 +17,18 @@ const START_ATTEMPTS_MAX: u32 = 5;
 
 pub(super) const CONTAINERS_ONLY: &str =
     "this agent runs containers only; give the app an image, or start the agent with --runtime auto";
+
+/// Task ids are used as names of files and containers.
+const TASK_ID_BYTES_MAX: usize = 240;
+
+pub(super) fn is_valid_file_name(task: &TaskId) -> bool {
+    let text = task.as_str();
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    !text.is_empty()
+        && text.len() <= TASK_ID_BYTES_MAX
+        && !text.starts_with('.')
+        && text.bytes().all(is_allowed)
+}
 
 impl Task {
     /// `check_ports`: whether to fail if the task's host ports are in use. Must be false if the task may already use them.

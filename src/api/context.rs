@@ -10,7 +10,7 @@ use super::consul::BlockingQueries;
 use super::error::ApiError;
 use super::event_feed::EventFeed;
 use super::v2::{AppLists, EncodedApps};
-use crate::domain::{AgentId, Level, Strategy, Timestamp};
+use crate::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
 use crate::endpoints::{ClosedPort, SharedCatalog};
 use crate::env::Clock;
 use crate::scheduler::{IneligibleAgents, draining_agents};
@@ -179,6 +179,9 @@ pub trait AvailabilitySource: Send + Sync + 'static {
 
     /// Service ports on which the proxies of agents do not listen.
     fn closed_ports(&self) -> Vec<(AgentId, ClosedPort)>;
+
+    /// The pulls that tasks wait for. Only the leader knows them.
+    fn pulls(&self) -> Vec<PullProgress>;
 
     /// Agents whose proxies have not yet applied the routing table for the log index `index`.
     fn agents_with_stale_routes(&self, state: &ClusterState, index: u64) -> Vec<AgentId>;

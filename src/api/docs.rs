@@ -48,6 +48,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "app-definition" "docs/reference/app-definition.md"
             "upgrades" "docs/upgrades.md"
+            "images" "docs/images.md"
             "traffic" "docs/traffic.md"
             "discovery" "docs/discovery.md"
             "jobs" "docs/jobs.md"

@@ -86,6 +86,7 @@ pub fn router(state: ApiState) -> Router {
         .route("/v1/endpoints", get(v1::endpoints::list))
         .route("/v1/flags", get(v1::flags::list))
         .route("/v1/flags/{name}", get(v1::flags::show).put(v1::flags::put).delete(v1::flags::delete))
+        .route("/v1/images", get(v1::images::list))
         .route("/v1/index", get(v1::index))
         .route("/v1/instances", get(v1::instances::list))
         .route("/v1/resilience", get(v1::resilience::show))

@@ -9,6 +9,7 @@ pub(super) mod events;
 pub(super) mod exec;
 pub(super) mod files;
 pub(super) mod flags;
+pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod logs;
 pub(super) mod rebalance;

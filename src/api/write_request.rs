@@ -17,7 +17,8 @@ use super::error::ApiError;
 use super::event_stream::client_ip;
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX};
-use crate::service::{StartedDeployment, WriteOptions, current_user};
+use crate::domain::{SpecVersion, Timestamp};
+use crate::service::{Edit, StartedDeployment, WriteOptions, current_user};
 use crate::state::{Origin, RequestKey};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -77,6 +78,20 @@ impl WriteRequest {
             request: self.key.clone(),
             origin: Some(Arc::clone(&self.origin)),
         }
+    }
+
+    /// With the parameter `imagesOf`, a complete definition runs the images of that earlier version.
+    ///
+    /// # Errors
+    /// 400 if the parameter is not a version, or the edit is not a complete definition.
+    pub fn with_images_of(&self, edit: Edit) -> Result<Edit, ApiError> {
+        let Some(text) = self.query.get("imagesOf") else { return Ok(edit) };
+        let problem = match (Timestamp::parse(text), edit) {
+            (Some(at), Edit::Put(spec)) => return Ok(Edit::PutBack { spec, images_of: SpecVersion(at) }),
+            (Some(_), _) => "imagesOf needs a complete definition; use PUT with partialUpdate=false",
+            (None, _) => "invalid imagesOf; expected a version such as 2026-01-31T12:00:00.000Z",
+        };
+        Err(ApiError::new(StatusCode::BAD_REQUEST, problem))
     }
 
     /// Address of the client.

@@ -13,6 +13,7 @@ use super::client::print;
 use super::deploy::put_pod;
 use super::follow::{Change, ChangeKind, describe_pause, follow};
 use super::http::{MasterClient, Response, send_change, send_request};
+use super::images::Images;
 use super::logs::{self, Source};
 use super::screen::confirm;
 use super::table::{count_of, number_at, rows, str_at};
@@ -357,9 +358,9 @@ pub(super) async fn rollback(
         let mut pod = apps::get(master, &id, &path).await?;
         // Without `scaling`, the pod keeps its number of instances.
         pod.as_object_mut().and_then(|fields| fields.remove("scaling"));
-        put_pod(master, &id, pod, true).await?
+        put_pod(master, &id, pod, true, Some(version)).await?
     } else {
-        replace(master, &id, &app, definition, true).await?
+        replace(master, &id, &app, definition, true, Some(version)).await?
     };
     print(&format!("{id}: back to version {version}\n"))?;
     follow(master, &[change], follow_flags).await
@@ -369,13 +370,14 @@ fn is_pod(app: &Value) -> bool {
     app.get("containers").is_some()
 }
 
-/// Replaces the definition of `app`, and keeps its number of instances.
+/// Replaces the definition of `app`, and keeps its number of instances. With `images_of`, runs the images of that version.
 pub(super) async fn replace(
     master: &MasterClient,
     id: &AppId,
     app: &Value,
     mut definition: Value,
     force: bool,
+    images_of: Option<&str>,
 ) -> Result<Change, ExitError> {
     if is_pod(app) {
         let text = format!("{id} is a pod; change its file, and then use 'platformd deploy FILE'");
@@ -384,7 +386,8 @@ pub(super) async fn replace(
     if let Some(fields) = definition.as_object_mut() {
         fields.insert("instances".to_owned(), json!(number_at(app, "instances")));
     }
-    let path = format!("{}?partialUpdate=false&force={force}", api_path(id));
+    let images_of = images_of.map(|version| format!("&imagesOf={version}")).unwrap_or_default();
+    let path = format!("{}?partialUpdate=false&force={force}{images_of}", api_path(id));
     let response = send_change(master, Method::PUT, &path, Some(definition)).await?;
     accepted(master, id.clone(), response, ChangeKind::Definition).await
 }
@@ -398,7 +401,7 @@ enum RollbackTarget<'a> {
     },
 }
 
-/// The latest working version whose definition differs from `current`. Restarts and scaling create versions, too.
+/// The latest working version whose definition or images differ from those of `current`. Restarts and scaling create versions, too.
 async fn find_rollback_target<'a>(
     master: &MasterClient,
     id: &AppId,
@@ -407,11 +410,13 @@ async fn find_rollback_target<'a>(
 ) -> Result<RollbackTarget<'a>, ExitError> {
     let latest = definition(master, id, current).await?;
     let unsuccessful = unsuccessful_versions(master, id).await?;
+    let images = Images::get(master, id).await;
     let mut undone = None;
     let earlier = versions.iter().filter(|version| **version < current);
     for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
-        match (earlier == latest, unsuccessful.contains(*version), undone) {
+        let is_same = earlier == latest && !images.are_different(version, current);
+        match (is_same, unsuccessful.contains(*version), undone) {
             (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
             (true, ..) => {}
             (false, true, _) => undone = undone.or(Some(*version)),

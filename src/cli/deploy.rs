@@ -37,7 +37,7 @@ pub(super) async fn deploy(
         definitions.into_iter().partition(|definition| definition.get("containers").is_some());
     let mut changes = Vec::new();
     for pod in pods {
-        changes.push(put_pod(master, &parse_name(str_at(&pod, "id"))?, pod, force).await?);
+        changes.push(put_pod(master, &parse_name(str_at(&pod, "id"))?, pod, force, None).await?);
     }
     let mut apps = Vec::new();
     for definition in &mut definitions {
@@ -71,6 +71,7 @@ pub(super) async fn put_pod(
     id: &AppId,
     mut pod: Value,
     force: bool,
+    images_of: Option<&str>,
 ) -> Result<Change, ExitError> {
     if let Some(fields) = pod.as_object_mut().filter(|fields| !fields.contains_key("scaling")) {
         let current = send(master, Method::GET, &api_path(id), None).await?;
@@ -78,7 +79,8 @@ pub(super) async fn put_pod(
         let scaling = instances.map(|instances| json!({ "kind": "fixed", "instances": instances }));
         fields.extend(scaling.map(|scaling| ("scaling".to_owned(), scaling)));
     }
-    let path = format!("/v2/pods{id}?force={force}");
+    let images_of = images_of.map(|version| format!("&imagesOf={version}")).unwrap_or_default();
+    let path = format!("/v2/pods{id}?force={force}{images_of}");
     let mut response = send_change(master, Method::PUT, &path, Some(pod)).await?;
     for warning in &response.warnings {
         print(&format!("Warning: {warning}\n"))?;

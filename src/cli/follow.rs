@@ -11,6 +11,7 @@ use super::apps::{self, api_path};
 use super::client::{now, print};
 use super::failure_output::failure_details;
 use super::http::{MasterClient, send, send_request};
+use super::images::Images;
 use super::ps::describe_failure;
 use super::screen::{Progress, Screen};
 use super::table::{number_at, rows, str_at};
@@ -345,6 +346,12 @@ async fn step(
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
     let mut line = rollout.describe();
+    if number_at(&explanation, "starting") > 0
+        && let Some(pull) = Images::get(master, id).await.describe_pull(progress.is_live())
+    {
+        line = format!("{line}; {pull}");
+        problems.latest = pull;
+    }
     line.extend(
         upgrade.filter(|_| is_deploying).and_then(|upgrade| describe_upgrade(upgrade, progress.is_live())),
     );

@@ -73,7 +73,7 @@ pub(super) async fn import(
         changes.extend(apps.iter().map(|app| Change { app: app.id.clone(), ..change.clone() }));
     }
     for pod in pods {
-        changes.push(put_pod(here, &pod.id, Value::Object(pod.definition.clone()), force).await?);
+        changes.push(put_pod(here, &pod.id, Value::Object(pod.definition.clone()), force, None).await?);
     }
     follow(here, &changes, follow_flags).await?;
     plan.result()

@@ -14,6 +14,7 @@ mod failure_output;
 mod files;
 mod follow;
 mod http;
+mod images;
 mod import;
 mod job_logs;
 mod job_run;

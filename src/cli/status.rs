@@ -9,6 +9,7 @@ use super::apps::{self, DERIVED_FIELDS, api_path, image_or_command, parse_name};
 use super::client::{now, print};
 use super::follow::{describe_pause, is_waiting_for_promotion, unplaceable};
 use super::http::{MasterClient, encode_segment, send, send_request};
+use super::images::Images;
 use super::lists::{AGENT_ID_CHARS, quorum_problem};
 use super::ps::{format_instances, format_tasks};
 use super::screen::{Screen, truncate};
@@ -174,13 +175,14 @@ async fn app(
         // Null if the version has been deleted meanwhile.
         versions.push((version, definition.unwrap_or_default()));
     }
-    print(&format_app(&app, &explanation, &versions, &deployments, now(), format, screen))
+    let images = Images::get(master, id).await;
+    print(&format_app(&app, &explanation, (&versions, &images), &deployments, now(), format, screen))
 }
 
 fn format_app(
     app: &Value,
     explanation: &Value,
-    versions: &[(&str, Value)],
+    (versions, images): (&[(&str, Value)], &Images),
     deployments: &[String],
     now: Timestamp,
     format: OutputFormat,
@@ -195,19 +197,25 @@ fn format_app(
             if is_container { "Image:        " } else { "Command:      " },
             image_or_command(app)
         ),
+    ];
+    lines.extend(
+        images.describe_digests(str_at(app, "version")).iter().map(|it| format!("Digest:       {it}")),
+    );
+    lines.extend([
         format!("Status:       {}", screen.color_status(apps::status(app))),
         format!("Resources:    {} CPUs, {} MiB for each instance", text(app, "/cpus"), text(app, "/mem")),
-    ];
+    ]);
     lines.extend((!ports.is_empty()).then(|| format!("Ports:        {}", ports.join(", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
     let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
-        let command = truncate(&image_or_command(definition), COMMAND_WIDTH);
+        let command = truncate(&image_or_command(definition), COMMAND_WIDTH) + &images.short_digests(version);
         let changes = versions.get(at + 1).map(|(_, earlier)| describe_changes(earlier, definition));
         format!("{version} ({} ago)  {command}{}", age(version, now), changes.unwrap_or_default())
     });
     lines.push(format!("Versions:     {}", versions.collect::<Vec<_>>().join("\n              ")));
     let notes = unplaceable(explanation).into_iter().flatten();
     let notes = notes.chain(rows(explanation, "notes").filter_map(Value::as_str).map(str::to_owned));
+    let notes = notes.chain(images.describe_pull(true));
     lines.extend(notes.map(|note| format!("Note:         {note}")));
     format!("{}\n\n{}", lines.join("\n"), format_instances(app, now, format, screen))
 }
@@ -336,8 +344,15 @@ Status:       running
             [("2026-01-01T00:59:00.000Z", version("web:2")), ("2026-01-01T00:30:00.000Z", version("web:1"))];
         let now = Timestamp::parse("2026-01-01T01:00:00Z").unwrap();
         let app = json!({"id": "/web", "instances": 0, "tasks": []});
-        let text =
-            format_app(&app, &Value::Null, &versions, &[], now, OutputFormat::Table, &Screen::default());
+        let text = format_app(
+            &app,
+            &Value::Null,
+            (&versions, &Images::default()),
+            &[],
+            now,
+            OutputFormat::Table,
+            &Screen::default(),
+        );
         let expected = "\
 Versions:     2026-01-01T00:59:00.000Z (60s ago)  web:2  (changed: container)
               2026-01-01T00:30:00.000Z (30m ago)  web:1

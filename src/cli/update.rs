@@ -27,7 +27,7 @@ pub(super) async fn update(
     let mut definition = definition(master, &id, str_at(&app, "version")).await?;
     change(&mut definition, flags)?;
     let force = force || is_stuck(master, std::slice::from_ref(&id)).await;
-    let change = replace(master, &id, &app, definition, force).await?;
+    let change = replace(master, &id, &app, definition, force, None).await?;
     follow(master, &[change], follow_flags).await
 }
 

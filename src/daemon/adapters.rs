@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::{AgentEligibility, MemberLevels};
-use crate::dispatcher::{MasterAddresses, Proxies};
+use crate::dispatcher::{MasterAddresses, Proxies, Pulls};
 use crate::domain::{AgentId, Level};
 use crate::endpoints::ClosedPort;
 use crate::env;
@@ -159,6 +159,7 @@ impl api::StepDown for StepDown {
 pub(super) struct AvailabilitySource {
     pub(super) eligibility: AgentEligibility,
     pub(super) proxies: Arc<Proxies>,
+    pub(super) pulls: Arc<Pulls>,
 }
 
 impl api::AvailabilitySource for AvailabilitySource {
@@ -168,6 +169,10 @@ impl api::AvailabilitySource for AvailabilitySource {
 
     fn closed_ports(&self) -> Vec<(AgentId, ClosedPort)> {
         self.proxies.closed_ports()
+    }
+
+    fn pulls(&self) -> Vec<crate::domain::PullProgress> {
+        self.pulls.list()
     }
 
     fn agents_with_stale_routes(&self, state: &ClusterState, index: u64) -> Vec<AgentId> {

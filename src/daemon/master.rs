@@ -113,7 +113,11 @@ pub async fn start_for_hosts(
         metrics: registry,
         members: Arc::new(adapters::Members(raft.membership())),
         step_down: Arc::new(adapters::StepDown { raft: raft.clone(), runtime: config.raft_runtime.clone() }),
-        availability: Arc::new(adapters::AvailabilitySource { eligibility, proxies: dispatcher.proxies() }),
+        availability: Arc::new(adapters::AvailabilitySource {
+            eligibility,
+            proxies: dispatcher.proxies(),
+            pulls: dispatcher.pulls(),
+        }),
         catalog: Arc::clone(&catalog),
         app_lists: Arc::default(),
         encoded_apps: Arc::default(),

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{pod, task_env};
+use super::{images, pod, task_env};
 use crate::domain::{
     Container, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck, LaunchContainer,
-    LaunchReadinessCheck, LaunchVolume, MIN_READY, Network, PortBinding, PortMapping, Process, Resources,
-    RunSpec, TaskLaunch, Volume, VolumeSource,
+    LaunchReadinessCheck, LaunchVolume, MIN_READY, Network, PinnedImages, PortBinding, PortMapping, Process,
+    Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -39,7 +39,10 @@ pub(super) fn launch(
         task: task.id.clone(),
         app: row.app.to_string(),
         process: process(spec),
-        container: spec.container.as_ref().and_then(|container| launch_container(spec, container)),
+        container: spec
+            .container
+            .as_ref()
+            .and_then(|container| launch_container(spec, container, state.instance_images(row))),
         env: BTreeMap::new(),
         secrets: secrets(spec),
         fetch: spec.fetch.clone(),
@@ -109,9 +112,13 @@ fn process(spec: &RunSpec) -> Process {
     }
 }
 
-fn launch_container(spec: &RunSpec, container: &Container) -> Option<LaunchContainer> {
+fn launch_container(
+    spec: &RunSpec,
+    container: &Container,
+    pinned: Option<&PinnedImages>,
+) -> Option<LaunchContainer> {
     let docker = container.docker.as_ref()?;
-    Some(LaunchContainer {
+    let mut launch = LaunchContainer {
         image: docker.image.clone(),
         force_pull: docker.force_pull,
         resolves_tag: false,
@@ -125,7 +132,9 @@ fn launch_container(spec: &RunSpec, container: &Container) -> Option<LaunchConta
         volumes: host_volumes(container),
         tty: spec.tty,
         pull_secret: docker.pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
-    })
+    };
+    images::pin(&mut launch, docker, pinned);
+    Some(launch)
 }
 
 /// Host ports with their container ports, in the order of the app definition.

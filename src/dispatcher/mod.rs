@@ -7,6 +7,7 @@
 mod admission;
 mod assignments;
 mod catalog;
+mod images;
 mod launch;
 mod pod;
 mod proxies;
@@ -34,6 +35,7 @@ use crate::store::StateStore;
 use crate::transport::Connection;
 
 pub use catalog::MasterAddresses;
+pub use images::Pulls;
 pub use proxies::Proxies;
 pub use sessions::{ConnectionStatus, Sessions};
 
@@ -46,6 +48,7 @@ pub struct Dispatcher {
     sessions: Arc<Sessions>,
     routes: Arc<watch::Sender<PublishedRoutes>>,
     proxies: Arc<Proxies>,
+    pulls: Arc<Pulls>,
     masters: MasterAddresses,
     catalog: Arc<SharedCatalog>,
     /// Index of the latest change of the catalog.
@@ -64,6 +67,7 @@ impl Dispatcher {
             sessions: Arc::default(),
             routes: Arc::new(watch::channel(PublishedRoutes::default()).0),
             proxies: Arc::default(),
+            pulls: Arc::default(),
             masters,
             catalog: Arc::default(),
             catalog_changed_at: Arc::default(),
@@ -80,6 +84,11 @@ impl Dispatcher {
     /// What the agents' proxies have reported.
     pub fn proxies(&self) -> Arc<Proxies> {
         Arc::clone(&self.proxies)
+    }
+
+    /// The pulls that tasks wait for.
+    pub fn pulls(&self) -> Arc<Pulls> {
+        Arc::clone(&self.pulls)
     }
 
     /// The service catalog. It is also available while this master is not the leader.

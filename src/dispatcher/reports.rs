@@ -1,6 +1,6 @@
 //! Reports of an agent that wait to be recorded.
 
-use crate::domain::{AgentConditions, AgentId, Evidence, PortRanges, TaskId, UpdateId};
+use crate::domain::{AgentConditions, AgentId, AppId, Evidence, ImageDigests, PortRanges, TaskId, UpdateId};
 use crate::protocol::StatusUpdate;
 use crate::state::{ClusterState, Command};
 
@@ -11,13 +11,17 @@ pub(super) enum PendingReport {
     Conditions(AgentConditions),
     /// Diagnostics about a failed task.
     Evidence(TaskId, Evidence),
+    Digests(TaskId, ImageDigests),
+    /// The upgrade of this app waits for a pull that advances.
+    SlowPull(AppId),
 }
 
 impl PendingReport {
     /// Whether the report may change the state.
     pub(super) fn is_needed(&self, agent: &AgentId, state: &ClusterState) -> bool {
         match self {
-            Self::Statuses(_) | Self::HeldPorts(_) => true,
+            Self::Statuses(_) | Self::HeldPorts(_) | Self::SlowPull(_) => true,
+            Self::Digests(task, digests) => state.compare_images(agent, task, digests).is_some(),
             // Sent after each registration, usually unchanged.
             Self::Conditions(conditions) => {
                 state.agents.get(agent).is_none_or(|row| row.conditions != *conditions)
@@ -38,6 +42,8 @@ impl PendingReport {
             Self::HeldPorts(ports) => Command::SetHeldPorts { agent, ports },
             Self::Conditions(conditions) => Command::SetAgentConditions { agent, conditions },
             Self::Evidence(task, evidence) => Command::RecordEvidence { agent, task, evidence },
+            Self::Digests(task, digests) => Command::PinImages { agent, task, digests },
+            Self::SlowPull(app) => Command::ExtendDeadline { app },
         };
         (command, Vec::new())
     }

@@ -21,9 +21,10 @@ use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
 use super::reports::PendingReport;
 use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
-use super::{Dispatcher, Proxies, fence};
-use crate::domain::{AgentId, Incarnation, Level, TaskId, TaskStatus, UpdateId, agent_limits};
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, Register};
+use super::{Dispatcher, Proxies, Pulls, fence, images};
+use crate::domain::{AgentId, Incarnation, Level, TaskId, TaskStatus, Timestamp, UpdateId, agent_limits};
+use crate::env::{Clock as _, SystemClock};
+use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, ImageReport, Register};
 use crate::state::Command;
 use crate::store::{Leadership, ProposeError, StateStore, View};
 use crate::transport::Connection;
@@ -88,12 +89,14 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                     register.has_dns,
                 ),
                 proxies: Arc::clone(proxies),
+                pulls: dispatcher.pulls(),
                 pending: VecDeque::new(),
                 is_suspended: false,
                 unsent_acks: Vec::new(),
                 is_outdated: false,
             };
             let closed_by_agent = session.run(register, shutdown).await;
+            session.pulls.forget(&agent);
             sessions.close(&agent, generation, closed_by_agent);
             tracing::info!(%agent, closed_by_agent, "agent disconnected");
         }
@@ -125,6 +128,7 @@ struct Session {
     sent_routes: Option<SentRoutes>,
     sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
+    pulls: Arc<Pulls>,
     /// Reports of the agent that are not yet recorded.
     pending: VecDeque<PendingReport>,
     /// The leader has lost contact with its quorum, and sends nothing to agents until contact is restored. It keeps
@@ -450,6 +454,22 @@ impl Session {
                 let instances = self.unneeded_tasks(&view).removed_instances(instances);
                 let fence = self.fence(&view)?;
                 self.send(&FromMaster::RemoveVolumes { fence, instances }).await
+            }
+            FromAgent::Images(ImageReport::Digests { task, digests }) => {
+                self.pending.push_back(PendingReport::Digests(task, digests));
+                Ok(())
+            }
+            FromAgent::Images(ImageReport::Pulls(pulls)) => {
+                let now = Timestamp::from_millis(SystemClock.now_millis());
+                let apps = self.pulls.record(&self.agent, pulls, &self.store.snapshot(), now);
+                self.pending.extend(apps.into_iter().map(PendingReport::SlowPull));
+                Ok(())
+            }
+            FromAgent::Images(ImageReport::Unused(_)) if self.is_suspended || self.is_outdated => Ok(()),
+            FromAgent::Images(ImageReport::Unused(unused)) => {
+                let view = self.store.snapshot();
+                let (fence, images) = (self.fence(&view)?, images::unneeded(&view, unused));
+                self.send(&FromMaster::RemoveImages { fence, images }).await
             }
             FromAgent::RoutesApplied(report) => {
                 self.proxies.record(&self.agent, report, &self.store.snapshot());

@@ -192,6 +192,7 @@ impl TestDispatcher {
                     expected: None,
                     content: Some(Box::new(app_version)),
                     same_as: None,
+                    images: None,
                 }],
                 groups: GroupChanges::new(),
                 assigned_ports: Vec::new(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::images;
 use crate::domain::{AppId, AppVersion, Goal, RunSpec, SpecChange, SpecVersion, Timestamp};
 use crate::state::{AppChange, ClusterState};
 
@@ -12,6 +13,8 @@ pub enum SpecSource {
     Edited,
     /// Restored from this version.
     Restored(SpecVersion),
+    /// Sent by a client that rolls back to this version, with its images but possibly other values of keys.
+    PutBack(SpecVersion),
     /// All instances are replaced, even if they run this definition.
     Restarted,
 }
@@ -31,14 +34,36 @@ pub fn change_app(
     source: SpecSource,
 ) -> Option<AppChange> {
     let keys_index = keys_index(state, app, &spec);
-    let change = |spec, last_scaling, last_config_change, same_as| {
+    let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
+    let restored_config = match source {
+        SpecSource::Restored(earlier) => config_of(earlier),
+        SpecSource::PutBack(earlier) => config_of(earlier).filter(|it| images::has_digests(state, app, *it)),
+        SpecSource::Edited | SpecSource::Restarted => None,
+    };
+    let has_spec_of = |earlier| {
+        state
+            .versions
+            .get(&(app.clone(), earlier))
+            .is_some_and(|it| spec.diff(&it.spec) != SpecChange::Replace)
+    };
+    let source = match source {
+        SpecSource::PutBack(earlier) if restored_config.is_some() && has_spec_of(earlier) => {
+            SpecSource::Restored(earlier)
+        }
+        other => other,
+    };
+    let change = |spec, last_scaling, last_config_change, same_as: Option<SpecVersion>| {
+        let images = match restored_config.or(same_as.filter(|it| images::has_digests(state, app, *it))) {
+            _ if last_config_change != version => None,
+            Some(config) => images::restored(state, app, config, &spec),
+            None => images::unresolved(state, &spec),
+        };
         let app_version = AppVersion { app: app.clone(), spec, last_scaling, last_config_change, keys_index };
         let expected = state.apps.get(app).map(|row| row.version);
-        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(app_version)), same_as })
+        Some(AppChange { app: app.clone(), expected, content: Some(Box::new(app_version)), same_as, images })
     };
     let Some(current) = state.current(app) else { return change(spec, version, version, None) };
     let (scaled_at, configured_at) = (current.last_scaling, current.last_config_change);
-    let config_of = |version| Some(state.versions.get(&(app.clone(), version))?.last_config_change);
     match (spec.diff(&current.spec), source) {
         (SpecChange::Nothing, SpecSource::Restarted) => change(spec, scaled_at, version, None),
         (_, SpecSource::Restarted) => change(spec, version, version, None),
@@ -55,7 +80,14 @@ pub fn change_app(
                 state.app_versions(app).map(|(_, app_version)| app_version).collect();
             versions.reverse();
             let same = versions.into_iter().find(|earlier| spec.diff(&earlier.spec) != SpecChange::Replace);
-            let same_as = same.map(|earlier| earlier.last_config_change);
+            let can_keep = |config: &SpecVersion| match restored_config {
+                Some(restored) => images::runs_same(state, app, restored, *config),
+                None => {
+                    !images::has_digests(state, app, *config)
+                        || images::has_working_instances(state, app, *config)
+                }
+            };
+            let same_as = same.map(|earlier| earlier.last_config_change).filter(can_keep);
             change(spec, version, version, same_as)
         }
     }
@@ -72,7 +104,7 @@ fn config_to_keep(state: &ClusterState, app: &AppId, spec: &RunSpec, restored: S
     let equal = state.app_versions(app).filter(|(_, other)| spec.diff(&other.spec) != SpecChange::Replace);
     equal
         .map(|(_, other)| other.last_config_change)
-        .find(|config| in_use.contains(config))
+        .find(|config| in_use.contains(config) && images::runs_same(state, app, restored, *config))
         .unwrap_or(restored)
 }
 

@@ -5,7 +5,7 @@
 
 use std::cell::LazyCell;
 
-use super::{SpecSource, change_app, next_version, plan_deployment};
+use super::{SpecSource, change_app, images, next_version, plan_deployment};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FileKey, KeyChangeAction, RunSpec, SpecChange, Timestamp, Violation,
 };
@@ -143,6 +143,10 @@ pub fn update_keys(
     }
     let version = next_version(state, now);
     let mut change = change_app(state, app, spec.clone(), version, SpecSource::Edited)?;
+    // Nobody has asked for another image.
+    change.images = state.pinned_images(current).cloned();
+    change.same_as =
+        change.same_as.filter(|it| images::runs_same(state, app, current.last_config_change, *it));
     if spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal) {
         // The running instances stay. `dispatcher` tells their agents to signal them.
         change.same_as = Some(current.last_config_change);

@@ -12,6 +12,7 @@ mod config_keys;
 mod dependency_order;
 mod drain_deadline;
 mod every_agent;
+mod images;
 mod intent;
 mod jobs;
 mod kill_selection;

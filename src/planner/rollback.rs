@@ -91,9 +91,22 @@ pub fn rollout_failure(
         return Ok(Some(due));
     }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
-    let why = unready_reason(state, app, now).map(|why| format!(": {why}")).unwrap_or_default();
+    let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
+    let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     Err(format!(
         "{ready} of {target} new instances are ready, and no other one became ready for {seconds} s{why}"
+    ))
+}
+
+/// Names a new instance whose agent is still preparing it.
+fn slow_start(state: &ClusterState, app: &AppId) -> Option<String> {
+    let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+    let task =
+        new.filter_map(|row| row.task.as_ref()).find(|task| task.status.state == TaskState::Starting)?;
+    Some(format!(
+        "one is still starting on {}; if its image or files take longer to download, raise \
+         upgradeStrategy.deadlineSeconds",
+        task.hostname
     ))
 }
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, InstanceId, Level, PortRanges, TaskId,
-    TaskLaunch, TaskStatus, UpdateId,
+    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, ImageDigests, InstanceId, Level, PortRanges,
+    PullProgress, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId,
 };
 
 pub use catalog::{
@@ -99,6 +99,18 @@ pub enum FromAgent {
     RoutesApplied(RoutesApplied),
     /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
     UnusedVolumes { instances: Vec<InstanceId> },
+    /// From [`Level::V0_2`] on.
+    Images(ImageReport),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageReport {
+    /// The digests of the tags that a task was asked to resolve. Precedes each status update in which the task runs.
+    Digests { task: TaskId, digests: ImageDigests },
+    /// All pulls that tasks wait for. Sent at most once per second, when they change.
+    Pulls(Vec<PullProgress>),
+    /// Images that the agent could delete. Sent repeatedly while it needs space.
+    Unused(Vec<UnusedImage>),
 }
 
 /// Whether a heartbeat needs no response. At least every other heartbeat gets one.
@@ -205,6 +217,8 @@ pub enum FromMaster {
     HeartbeatAck { fence: Fence, seq: u64 },
     /// Delete the persistent volumes of these instances, which do not exist any more.
     RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
+    /// The response to [`ImageReport::Unused`]: the images that no app or job needs.
+    RemoveImages { fence: Fence, images: Vec<UnusedImage> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

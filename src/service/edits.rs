@@ -112,6 +112,7 @@ pub(super) fn plan(
                 expected: version_of(state, app),
                 content: None,
                 same_as: None,
+                images: None,
             });
             continue;
         };
@@ -184,7 +185,9 @@ fn invalid(app: &AppId, violations: Vec<Violation>, include_app_in_errors: bool)
 /// Service ports that a new definition names.
 fn requested_ports(edit: &Edit) -> Vec<u16> {
     let mut ports = match edit {
-        Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } => spec.service_ports(),
+        Edit::Create(spec) | Edit::Put(spec) | Edit::PutBack { spec, .. } | Edit::Update { spec, .. } => {
+            spec.service_ports()
+        }
         Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => Vec::new(),
     };
     ports.retain(|port| *port != 0);
@@ -263,10 +266,16 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
         let spec = RunSpec { instances, ..existing()?.clone() };
         Ok(Some((spec, SpecSource::Edited)))
     };
+    let earlier = |version| {
+        let missing = || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
+        state.versions.get(&(app.clone(), version)).ok_or_else(missing)
+    };
     let is_other_kind =
         |spec: &RunSpec| current.is_some_and(|current| current.pod.is_some() != spec.pod.is_some());
     match edit {
-        Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } if is_other_kind(spec) => {
+        Edit::Create(spec) | Edit::Put(spec) | Edit::PutBack { spec, .. } | Edit::Update { spec, .. }
+            if is_other_kind(spec) =>
+        {
             let message = "Applications and Pods may not share the same id.";
             Err(ServiceError::Violations(vec![Violation::new("/id", message)]))
         }
@@ -278,10 +287,11 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
             Ok(Some(((**spec).clone(), SpecSource::Edited)))
         }
         Edit::Rollback(version) => {
-            let missing =
-                || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
-            let earlier = state.versions.get(&(app.clone(), *version)).ok_or_else(missing)?;
-            Ok(Some((earlier.spec.clone(), SpecSource::Restored(*version))))
+            Ok(Some((earlier(*version)?.spec.clone(), SpecSource::Restored(*version))))
+        }
+        Edit::PutBack { spec, images_of } => {
+            existing().and(earlier(*images_of))?;
+            Ok(Some(((**spec).clone(), SpecSource::PutBack(*images_of))))
         }
         Edit::Scale(instances) => scaled(*instances),
         Edit::ScaleDown(by) => scaled(existing()?.instances.saturating_sub(*by)),

@@ -88,6 +88,11 @@ pub enum Edit {
     },
     /// Restores the definition of an earlier version.
     Rollback(SpecVersion),
+    /// Like `Put`, but runs the images that version `images_of` ran.
+    PutBack {
+        spec: Box<RunSpec>,
+        images_of: SpecVersion,
+    },
     /// Sets the number of instances.
     Scale(u32),
     /// Lowers the number of instances by this many.

@@ -19,7 +19,7 @@ use super::rows::{
 use super::table::Table;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
-    Level, PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
+    Level, PinnedImages, PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -50,6 +50,9 @@ pub struct ClusterState {
     pub apps: Table<AppId, AppRow>,
     /// Current and past versions of apps.
     pub versions: Table<(AppId, SpecVersion), AppVersion>,
+    /// Digests of images, by app and `last_config_change` (`StartDeployment`, `PinImages`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub images: Table<(AppId, SpecVersion), PinnedImages>,
     /// Groups that are empty, have settings, or were created as groups. Others exist only through their apps.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub groups: Table<String, GroupSettings>,

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Evidence, Goal,
-    GroupSettings, InstanceId, JobDefinition, JobId, Level, Plan, PortRanges, Reserved, Resources,
-    RolloutPhase, RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp, Traffic,
+    GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level, PinnedImages, Plan, PortRanges,
+    Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp,
+    Traffic,
 };
 use crate::state::{KvOperation, Origin, Session};
 
@@ -167,6 +168,12 @@ pub enum Command {
     /// Adds the last output of a failed task and its responses to health checks. Proposed by `dispatcher`. Ignored
     /// when the failure is no longer kept.
     RecordEvidence { agent: AgentId, task: TaskId, evidence: Evidence },
+    /// Records the digests that a task runs, for the images of its version that have none yet. Stops the task if its
+    /// version has other ones. Proposed by `dispatcher`, from [`Level::V0_2`] on. Ignores tasks of other agents.
+    PinImages { agent: AgentId, task: TaskId, digests: ImageDigests },
+    /// Restarts the progress deadline of an upgrade, because a new instance waits for a pull that advances. Proposed by
+    /// `dispatcher`, from [`Level::V0_2`] on. Ignored when the app is not being upgraded.
+    ExtendDeadline { app: AppId },
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
     MarkInactive { instances: Vec<InstanceId> },
@@ -321,6 +328,9 @@ pub struct AppChange {
     /// `last_config_change` of an earlier version with the same configuration. Instances that run it are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_as: Option<SpecVersion>,
+    /// The digests with which a new configuration begins. Never set below [`Level::V0_2`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub images: Option<PinnedImages>,
 }
 
 /// New settings of groups by path, or `None` to remove a group.
@@ -382,6 +392,8 @@ impl Command {
             Self::LaunchTasks { .. } => "launch_tasks",
             Self::RecordStatuses { .. } => "record_statuses",
             Self::RecordEvidence { .. } => "record_evidence",
+            Self::PinImages { .. } => "pin_images",
+            Self::ExtendDeadline { .. } => "extend_deadline",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

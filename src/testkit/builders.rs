@@ -283,7 +283,13 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
     for (app, spec) in targets {
         let Some(spec) = spec else {
             let expected = state.apps.get(app).map(|row| row.version);
-            changes.push(AppChange { app: app.clone(), expected, content: None, same_as: None });
+            changes.push(AppChange {
+                app: app.clone(),
+                expected,
+                content: None,
+                same_as: None,
+                images: None,
+            });
             planned.push((app.clone(), None));
             continue;
         };

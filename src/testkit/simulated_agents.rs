@@ -250,35 +250,36 @@ impl Agent {
         let mut last_contact = Instant::now();
         loop {
             tokio::select! {
-                received = receiver.receive::<FromMaster>() => {
-                    let Some(message) = received? else { return Ok(None) };
-                    last_contact = Instant::now();
-                    match message {
-                        FromMaster::Assign { fence, tasks, .. } => {
-                            if self.accept_fence(&fence) {
-                                for updates in self.assign(tasks, shared) {
-                                    self.send_updates(&mut sender, updates).await?;
+                            received = receiver.receive::<FromMaster>() => {
+                                let Some(message) = received? else { return Ok(None) };
+                                last_contact = Instant::now();
+                                match message {
+                                    FromMaster::Assign { fence, tasks, .. } => {
+                                        if self.accept_fence(&fence) {
+                                            for updates in self.assign(tasks, shared) {
+                                                self.send_updates(&mut sender, updates).await?;
+                                            }
+                                            ticks.reset();
+                                        }
+                                    }
+                                    FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
+                                    FromMaster::Redirect { leader } => return Ok(leader),
+                                    FromMaster::Welcome { .. }
+                                    | FromMaster::HeartbeatAck { .. }
+                                    | FromMaster::Routes(_)
+                                    | FromMaster::Catalog(_)
+                                    | FromMaster::RemoveImages { .. }
+            | FromMaster::RemoveVolumes { .. }
+                                    | FromMaster::Refuse { .. } => {}
                                 }
-                                ticks.reset();
+                            }
+                            _ = ticks.tick() => {
+                                seq += 1;
+                                let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
+                                sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
+                                self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
                             }
                         }
-                        FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
-                        FromMaster::Redirect { leader } => return Ok(leader),
-                        FromMaster::Welcome { .. }
-                        | FromMaster::HeartbeatAck { .. }
-                        | FromMaster::Routes(_)
-                        | FromMaster::Catalog(_)
-                        | FromMaster::RemoveVolumes { .. }
-                        | FromMaster::Refuse { .. } => {}
-                    }
-                }
-                _ = ticks.tick() => {
-                    seq += 1;
-                    let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
-                    sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
-                    self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
-                }
-            }
         }
     }
 

@@ -24,6 +24,7 @@ mod drivers;
 mod examples;
 #[cfg(not(feature = "sim"))]
 mod golden;
+mod image_versions;
 #[cfg(not(feature = "sim"))]
 mod open_files;
 #[cfg(not(feature = "sim"))]

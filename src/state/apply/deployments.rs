@@ -180,6 +180,9 @@ fn record_change(
         let config_changed = app_version.last_config_change == version;
         state.kv.store_files(&app_version.spec);
         state.versions.insert((app.clone(), version), (**app_version).clone());
+        if let Some(images) = &change.images {
+            state.images.insert((app.clone(), app_version.last_config_change), images.clone());
+        }
         let mut row = known.unwrap_or(AppRow {
             id: app.clone(),
             version,

@@ -6,6 +6,7 @@ mod agents;
 mod deployments;
 mod drains;
 mod failures;
+mod images;
 mod instances;
 mod jobs;
 mod rollouts;
@@ -172,6 +173,8 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::RecordEvidence { agent, task, evidence } => {
             failures::record_evidence(state, agent, task, evidence);
         }
+        Command::PinImages { agent, task, digests } => images::pin(state, agent, task, digests, record),
+        Command::ExtendDeadline { app } => rollouts::record_progress(state, app),
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),
         Command::Expunge { instances } => instances::expunge(state, instances, record),
@@ -225,6 +228,7 @@ fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
         state.requests.remove(&key);
     }
     deployments::drop_unused_versions(state);
+    images::drop_unused(state);
     state.kv.collect_garbage(state.now);
 }
 

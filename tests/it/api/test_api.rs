@@ -156,6 +156,10 @@ impl AvailabilitySource for Fakes {
         self.closed_ports.lock().unwrap().clone()
     }
 
+    fn pulls(&self) -> Vec<platformd::domain::PullProgress> {
+        Vec::new()
+    }
+
     /// The proxies of all agents.
     fn agents_with_stale_routes(&self, state: &ClusterState, _: u64) -> Vec<AgentId> {
         state.agents.values().filter(|row| row.info.has_proxy).map(|row| row.info.id.clone()).collect()

@@ -6,6 +6,8 @@
 
 mod first_release;
 
+mod images;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -106,6 +108,7 @@ fn version_1_commands() -> LogEntry {
             expected: None,
             content: Some(Box::new(content)),
             same_as: None,
+            images: None,
         }],
         groups: GroupChanges::new(),
         assigned_ports: vec![10_000],
