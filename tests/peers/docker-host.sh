@@ -24,6 +24,8 @@ fi
 platformd=$PLATFORMD_TEST_BINARY address=fd00:5::1
 ip link set lo up
 ip address add "$address/128" dev lo
+printf '127.0.0.1 localhost\n%s ipv6-only\n' "$address" >"$dir/hosts"
+mount --bind "$dir/hosts" /etc/hosts
 # Hides the sockets of the machine's own engine.
 mount -t tmpfs tmpfs /run
 mkdir "$dir/docker"

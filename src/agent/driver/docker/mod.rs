@@ -319,6 +319,12 @@ impl DockerDriver {
         }
     }
 
+    /// Like [`Self::find`], but an ended container is missing, too. Podman has no status of its own for commands in one.
+    async fn find_running(&self, handle: &TaskHandle) -> Result<ContainerInfo, DriverError> {
+        let found = self.find(handle).await?;
+        if has_ended(&found.inspect) { Err(DriverError::Missing) } else { Ok(found) }
+    }
+
     async fn stop_task(&self, handle: &TaskHandle, grace: Duration) -> Result<(), DriverError> {
         let found = match self.find(handle).await {
             Ok(found) => found,
@@ -342,7 +348,7 @@ impl DockerDriver {
         shell_command: &str,
         limit: Duration,
     ) -> Result<i32, DriverError> {
-        let found = self.find(handle).await?;
+        let found = self.find_running(handle).await?;
         match self.engine.execute(&found.id, shell_command, limit).await {
             Ok(ExecResult::Exited(code)) => Ok(code),
             Ok(ExecResult::TimedOut { pid }) => {
@@ -479,7 +485,8 @@ impl TaskDriver for DockerDriver {
         request: &'a ExecRequest,
     ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
         async move {
-            command::start(self.engine.clone(), (&handle.task, &self.find(handle).await?.id), request).await
+            command::start(self.engine.clone(), (&handle.task, &self.find_running(handle).await?.id), request)
+                .await
         }
         .boxed()
     }
