@@ -34,7 +34,7 @@ mod log_sink;
 mod operations;
 #[cfg(not(feature = "sim"))]
 mod port_probe;
-#[cfg(not(feature = "sim"))]
+#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no drivers for real processes"))]
 pub(crate) mod process_identity;
 #[cfg(not(feature = "sim"))]
 mod proxy;

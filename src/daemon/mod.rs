@@ -23,8 +23,8 @@ mod listen;
 pub mod master;
 #[cfg(not(feature = "sim"))]
 mod process;
-#[cfg(not(feature = "sim"))]
 mod resilience_metrics;
+#[cfg(not(feature = "sim"))]
 mod runtimes;
 #[cfg(not(feature = "sim"))]
 mod secrets;
