@@ -250,7 +250,7 @@ async fn keeps_vote_when_last_segment_lacks_header() {
 async fn returns_error_for_unreadable_log_entry() {
     let (_dir, _log, mut machine) = TestStoreBuilder.build().await.unwrap();
     let error = machine.apply_entry(&entry(1, 1, b"unknown format")).unwrap_err().to_string();
-    assert!(error.contains("log entry 1") && error.contains("newer version"), "{error}");
+    assert!(error.contains("log entry 1") && error.contains("newer release"), "{error}");
 }
 
 #[test]
