@@ -1,0 +1,223 @@
+"""Replaces three masters and two agents of the previous release one at a time, under requests and writes.
+
+Usage: rolling_upgrade.py PREVIOUS_BINARY BINARY DIRECTORY PORT...
+"""
+
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+OLD, NEW, DIR = sys.argv[1], sys.argv[2], Path(sys.argv[3])
+PORTS = [int(port) for port in sys.argv[4:]]
+API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
+MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
+PROXIES = ["127.0.0.1", "127.0.0.2"]
+DEADLINE_SECONDS = 120
+# Needs level 1: agents of 0.1.0 do not know this parameter.
+NEW_FEATURE = {
+    "instances": 0,
+    "container": {"type": "DOCKER", "docker": {"image": "none", "parameters": [{"key": "cpuset-cpus", "value": "0"}]}},
+}
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("PLATFORMD_")}
+processes = {}
+
+
+def request(port, method, path, body=None, host="127.0.0.1"):
+    """Returns status and body. The status is 0 without a response."""
+    try:
+        with contextlib.closing(http.client.HTTPConnection(host, port, timeout=30)) as connection:
+            connection.request(method, path, body and json.dumps(body), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+    except (OSError, http.client.HTTPException) as error:
+        return 0, str(error)
+
+
+def wait_for(what, check):
+    until = time.monotonic() + DEADLINE_SECONDS
+    while not (found := check()):
+        assert time.monotonic() < until, f"timed out: {what}"
+        time.sleep(0.1)
+    return found
+
+
+def read(path):
+    answers = (request(port, "GET", path) for _ in range(DEADLINE_SECONDS) for port in API)
+    return json.loads(next(body for status, body in answers if status == 200))
+
+
+def start(name, binary, *args):
+    with open(DIR / f"{name}.log", "a") as log:
+        command = [binary, *args, "--data-dir", DIR / name, "--masters", MASTERS, "--dns", "off"]
+        processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=ENVIRONMENT)
+
+
+def stop(name):
+    processes[name].terminate()
+    processes.pop(name).wait(DEADLINE_SECONDS)
+
+
+def start_master(n, binary):
+    start(f"master{n}", binary, "master", "--http", f"127.0.0.1:{API[n]}", "--cluster", f"127.0.0.1:{CLUSTER[n]}")
+
+
+def replace_master(n, binary):
+    stop(f"master{n}")
+    start_master(n, binary)
+    wait_for(f"master {n} is ready", lambda: request(API[n], "GET", "/ready")[0] == 200)
+
+
+def start_agent(n, binary):
+    resources = f"cpus:2;mem:1024;ports:[{30100 + 100 * n}-{30199 + 100 * n}]"
+    flags = ["--http", f"127.0.0.1:{PORTS[7 + n]}", "--hostname", PROXIES[n], "--proxy", PROXIES[n]]
+    start(f"agent{n}", binary, "agent", *flags, "--runtime", "process", "--resources", resources)
+
+
+def agents_have(**expected):
+    agents = [agent for agent in read("/v1/agents")["agents"] if agent["status"] == "ready"]
+    return all(sorted(agent.get(field, 0) for agent in agents) == values for field, values in expected.items())
+
+
+def cli(*args):
+    command = [NEW, *args, "--url", f"127.0.0.1:{API[0]}"]
+    return subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False).stdout
+
+
+def tasks():
+    return sorted(task["id"] for task in read("/v2/apps/web")["app"]["tasks"] if task["state"] == "TASK_RUNNING")
+
+
+class Load(threading.Thread):
+    def __init__(self, step):
+        super().__init__(daemon=True)
+        self.step, self.results, self.is_done = step, [], threading.Event()
+        self.start()
+
+    def run(self):
+        while not self.is_done.wait(0.02):
+            self.results.append(self.step(len(self.results)))
+
+    def end(self):
+        self.is_done.set()
+        self.join()
+        return self.results
+
+
+def upgrade_masters():
+    replace_master(0, NEW)
+    replace_master(0, OLD)
+    print("an upgraded master can go back while another is old")
+    for n in (0, 1):
+        replace_master(n, NEW)
+
+    def has_new_leader():
+        members = read("/v1/members")
+        if "level" not in members:
+            request(API[2], "DELETE", "/v2/leader")
+        return "level" in members and all(member["version"] for member in members["members"])
+
+    wait_for("a new master leads", has_new_leader)
+    status, body = request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)
+    assert status == 422 and f"127.0.0.1:{CLUSTER[2]}" in body, (status, body)
+    assert f"0.1.0 on 127.0.0.1:{CLUSTER[2]}" in cli("members", "list"), cli("members", "list")
+    print(f"with one old master, a new feature is refused: {json.loads(body)['message']}")
+
+    stop("master2")
+    start_master(2, NEW)
+    wait_for("the level rises", lambda: read("/v1/members").get("level") == 1)
+    wait_for("the feature is accepted", lambda: request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)[0] in (200, 201))
+    print("after the last master, the level rises and the feature is accepted")
+
+
+def upgrade_agents():
+    for n, levels in enumerate([[0, 1], [1, 1]]):
+        stop(f"agent{n}")
+        start_agent(n, NEW)
+        wait_for(f"agent {n} is new", lambda levels=levels: agents_have(level=levels))
+        if n == 0:
+            assert "0.1.0 on 127.0.0.2" in cli("agents", "list"), cli("agents", "list")
+            assert "0.1.0 on 1 agent;" in cli("status"), cli("status")
+
+
+def go_back():
+    stop("master0")
+    start_master(0, OLD)
+    assert processes.pop("master0").wait(DEADLINE_SECONDS) != 0
+    print("an old master does not start on data of the new level")
+    for n in (1, 2):
+        stop(f"master{n}")
+    kept = max(DIR.glob("master*/before-level-1"), key=lambda path: path.stat().st_mtime)
+    for n in range(3):
+        for name in ("log", "snapshots"):
+            shutil.rmtree(DIR / f"master{n}" / name)
+            shutil.copytree(kept / name, DIR / f"master{n}" / name)
+        start_master(n, OLD)
+    wait_for("the agents are back", lambda: agents_have(hostname=PROXIES))
+    assert [app["id"] for app in read("/v2/apps")["apps"]] == ["/web"]
+
+
+def main():
+    for n in range(3):
+        start_master(n, OLD)
+    for n in range(2):
+        start_agent(n, OLD)
+    wait_for("a leader", lambda: request(API[0], "GET", "/ready")[0] == 200)
+    wait_for("two agents", lambda: agents_have(hostname=PROXIES))
+    app = {"cmd": "exec /proc/$PPID/exe hello", "cpus": 0.1, "mem": 32, "instances": 4}
+    app |= {"portDefinitions": [{"port": SERVICE_PORT, "name": "http"}]}
+    assert request(API[0], "PUT", "/v2/apps/web", app)[0] == 201
+    wait_for("the app runs", lambda: len(tasks()) == 4 and not read("/v2/deployments"))
+    for host in PROXIES:
+        wait_for("the proxy answers", lambda host=host: request(SERVICE_PORT, "GET", "/", host=host)[0] == 200)
+    before = tasks()
+
+    requests = Load(lambda n: request(SERVICE_PORT, "GET", "/", host=PROXIES[n % 2]))
+    writes = Load(lambda n: request(API[n % 3], "PUT", f"/v1/kv/written/{n}", "value") == (200, "true"))
+    upgrade_masters()
+    upgrade_agents()
+    acknowledged = {f"written/{n}" for n, is_written in enumerate(writes.end()) if is_written}
+    lost = acknowledged - set(read("/v1/kv/written/?keys"))
+    assert acknowledged and not lost, lost
+    print(f"0 of {len(acknowledged)} acknowledged writes are lost")
+    assert tasks() == before, (tasks(), before)
+    print("no task restarted in the upgrade")
+
+    go_back()
+    assert tasks() == before, (tasks(), before)
+    wait_for("master 0 has found the leader", lambda: request(API[0], "GET", "/ready")[0] == 200)
+    answer = request(API[0], "PUT", "/v2/apps/web", {"instances": 5})
+    assert answer[0] == 200, answer
+    wait_for("the old masters start a task", lambda: len(tasks()) == 5)
+    print("the old masters run on the kept state, and the agents follow them")
+    failed = [answer for answer in requests.end() if answer[0] != 200]
+    assert not failed, failed[:10]
+    print(f"0 of {len(requests.results)} requests failed")
+
+
+def kill_everything():
+    """Tasks and proxies outlive their agents. All have the directory in their arguments, or work in it."""
+    for process in processes.values():
+        process.kill()
+    for entry in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            is_ours = f"{DIR}/" in (entry / "cmdline").read_text(errors="replace") + os.readlink(entry / "cwd")
+            if is_ours:
+                os.kill(int(entry.name), signal.SIGKILL)
+
+
+try:
+    main()
+except BaseException:
+    for log in sorted(DIR.glob("*.log")):
+        print(f"--- {log.name}", *log.read_text().splitlines()[-20:], sep="\n", file=sys.stderr)
+    raise
+finally:
+    kill_everything()
