@@ -116,6 +116,9 @@ impl App<'_> {
         let agents = group.len();
         let would_fit = format!("{} would fit", pluralize(agents, "agent", "agents"));
         let text = match first {
+            UnmetRequirement::CannotStartProcesses => {
+                format!("Give the app an image, or start an agent with --runtime auto: {would_fit}.")
+            }
             UnmetRequirement::Ineligible(IneligibleReason::Draining | IneligibleReason::Drained) => {
                 let noun = if agents == 1 { "agent" } else { "agents" };
                 let name = if agents == 1 { first_agent.info.hostname.as_str() } else { "NAME" };
