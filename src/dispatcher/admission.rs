@@ -37,13 +37,19 @@ pub(super) async fn admit_session(
         listening_since: sessions.listening_since(leadership.term),
         status: sessions.connection_status(agent),
     };
-    let (level, decision) = {
+    let (is_initialized, level, decision) = {
         let view = store.snapshot();
-        (view.level(), admit(&view, register, contact, Instant::now()))
+        (view.cluster.is_some(), view.level(), admit(&view, register, contact, Instant::now()))
     };
     match decision {
         RegistrationDecision::Unchanged => {}
         RegistrationDecision::Refused(reason) => return refuse(connection, agent, reason).await,
+        // A new cluster gets its level with its identity. Before that, the agent would be recorded without the fields of
+        // that level, and could get tasks that it refuses.
+        RegistrationDecision::Record(_) if !is_initialized => {
+            connection.send(&FromMaster::Redirect { leader: None }).await?;
+            return Ok(None);
+        }
         RegistrationDecision::Record(command) => {
             sessions.expect_agent(agent);
             match store.propose(vec![command], Some(leadership.term)).await {
