@@ -31,7 +31,7 @@ use super::write_request::change_response;
 use crate::api::wire;
 use crate::api::wire::deprecated;
 use crate::api::wire::drain::drain_json;
-use crate::domain::{AgentId, Reserved, Resources, Violation};
+use crate::domain::{AgentId, AppId, Reserved, Resources, Violation};
 use crate::env::blocking;
 use crate::scheduler::{self, agent_status, drain_status};
 use crate::service::{BlockedRelocation, drain_progress};
@@ -48,6 +48,21 @@ fn allow_only(query: &Query, known: &[&str]) -> Result<(), ApiError> {
         }
         None => Ok(()),
     }
+}
+
+/// Reads the state for a list that the parameter `app` may limit to one app, which must exist.
+async fn read_for_optional_app(context: &Context, query: &Query) -> Result<(View, Option<AppId>), ApiError> {
+    allow_only(query, &["app", "stale"])?;
+    let parse = |id: &str| {
+        AppId::parse(id)
+            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid app '{id}': {error}")))
+    };
+    let app = query.get("app").map(parse).transpose()?;
+    let view = context.read(query.is_stale()).await?;
+    if let Some(app) = app.as_ref().filter(|app| !view.apps.contains(*app)) {
+        return Err(ApiError::missing_app(app));
+    }
+    Ok((view, app))
 }
 
 /// `GET /v1/index`: log index of a state that includes every acknowledged write.

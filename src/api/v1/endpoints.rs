@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::allow_only;
+use super::read_for_optional_app;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
@@ -24,16 +23,7 @@ const NOT_LISTENING_MAX: usize = 100;
 type ClosedPorts = BTreeMap<u16, Vec<(AgentId, String)>>;
 
 pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["app", "stale"])?;
-    let parse = |id: &str| {
-        AppId::parse(id)
-            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid app '{id}': {error}")))
-    };
-    let app = query.get("app").map(parse).transpose()?;
-    let view = context.read(query.is_stale()).await?;
-    if let Some(app) = app.as_ref().filter(|app| !view.apps.contains(*app)) {
-        return Err(ApiError::missing_app(app));
-    }
+    let (view, app) = read_for_optional_app(&context, &query).await?;
     let closed = context.closed_ports().map(by_port);
     let work = move || {
         let table = match &app {
