@@ -14,8 +14,10 @@ impl Level {
     /// The releases that call themselves 0.1.0. They report no level.
     pub const INITIAL: Self = Self(0);
     pub const V0_2: Self = Self(1);
+    /// Retained volumes, restored clusters, the brake and corrected clocks.
+    pub const RECOVERY: Self = Self(2);
     /// The level of this binary.
-    pub const LATEST: Self = Self::V0_2;
+    pub const LATEST: Self = Self::RECOVERY;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL
