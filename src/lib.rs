@@ -1,5 +1,5 @@
-//! platformd runs containers and processes on a cluster of machines. `docs/architecture.md` describes the
-//! modules; each depends only on those above it in this file.
+//! platformd runs containers and processes on a cluster of machines. `docs/internals/architecture.md`
+//! describes the modules; each depends only on those above it in this file.
 //!
 //! This library serves only the tests and benchmarks of platformd. Any release may change it.
 

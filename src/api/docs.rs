@@ -39,49 +39,63 @@ const GROUPS: &[(&str, &[Page])] = &[
             "" "README.md"
             "concepts" "docs/concepts.md"
             "getting-started" "docs/getting-started.md"
-            "cli" "docs/cli.md"
-            "web-ui" "docs/web-ui.md"
+            "limitations" "docs/limitations.md"
         },
     ),
     (
-        "Run apps",
+        "Guides",
+        pages! {
+            "containers" "docs/guides/containers.md"
+            "images" "docs/guides/images.md"
+            "upgrades" "docs/guides/upgrades.md"
+            "traffic" "docs/guides/traffic.md"
+            "discovery" "docs/guides/discovery.md"
+            "placement" "docs/guides/placement.md"
+            "jobs" "docs/guides/jobs.md"
+            "kv" "docs/guides/kv.md"
+            "web-ui" "docs/guides/web-ui.md"
+        },
+    ),
+    (
+        "Operations",
+        pages! {
+            "maintenance" "docs/operations/maintenance.md"
+            "sizing" "docs/operations/sizing.md"
+        },
+    ),
+    (
+        "Reference",
         pages! {
             "app-definition" "docs/reference/app-definition.md"
-            "upgrades" "docs/upgrades.md"
-            "images" "docs/images.md"
-            "traffic" "docs/traffic.md"
-            "discovery" "docs/discovery.md"
-            "jobs" "docs/jobs.md"
-            "kv" "docs/kv.md"
-            "scheduler" "docs/scheduler.md"
-            "marathon" "docs/marathon.md"
-            "http-status" "docs/http-status.md"
-        },
-    ),
-    (
-        "Run the cluster",
-        pages! {
-            "configuration" "docs/configuration.md"
-            "operations" "docs/operations.md"
+            "cli" "docs/reference/cli.md"
+            "configuration" "docs/reference/configuration.md"
+            "http-api" "docs/reference/http-api.md"
             "metrics" "docs/metrics.md"
+            "marathon" "docs/reference/marathon.md"
+            "reliability" "docs/reference/reliability.md"
             "compatibility" "docs/reference/compatibility.md"
-            "gaps" "docs/decisions/gaps.md"
+            "glossary" "docs/reference/glossary.md"
             "changes" "CHANGELOG.md"
         },
     ),
     (
-        "How it works",
+        "Internals",
         pages! {
-            "architecture" "docs/architecture.md"
-            "agent" "docs/agent.md"
-            "containers" "docs/containers.md"
-            "state-machine" "docs/state-machine.md"
-            "reliability" "docs/reliability.md"
-            "performance" "docs/performance.md"
-            "glossary" "docs/glossary.md"
-            "contributing" "docs/contributing.md"
+            "architecture" "docs/internals/architecture.md"
+            "state-machine" "docs/internals/state-machine.md"
+            "agent" "docs/internals/agent.md"
+            "contributing" "docs/internals/contributing.md"
         },
     ),
+];
+
+/// Addresses of earlier releases, and the page that each of them shows now.
+const MOVED: &[(&str, &str)] = &[
+    ("gaps", "limitations"),
+    ("http-status", "http-api"),
+    ("operations", "maintenance"),
+    ("performance", "sizing"),
+    ("scheduler", "placement"),
 ];
 
 macro_rules! files {
@@ -155,6 +169,7 @@ pub(super) async fn file(Path(path): Path<String>, headers: HeaderMap) -> Respon
 }
 
 fn show(name: &str, headers: &HeaderMap) -> Response {
+    let name = MOVED.iter().find(|(earlier, _)| *earlier == name).map_or(name, |(_, current)| *current);
     let Some(page) = pages().find(|page| page.name == name) else {
         return ApiError::unknown_uri().into_response();
     };
@@ -204,14 +219,19 @@ mod tests {
     const TOTAL_BYTES_MAX: usize = 400_000;
 
     #[test]
-    fn embeds_every_page_within_size_limit() {
-        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-        let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
-        let existing = names.map(|name| format!("docs/{}", name.to_str().unwrap()));
-        let missing: Vec<String> =
-            existing.filter(|path| path.ends_with(".md") && address_of(path).is_none()).collect();
-        assert!(missing.is_empty(), "add {missing:?} to GROUPS in src/api/docs.rs");
+    fn embeds_every_page() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        for dir in ["docs", "docs/guides", "docs/operations", "docs/reference", "docs/internals"] {
+            for entry in std::fs::read_dir(root.join(dir)).unwrap() {
+                let path = format!("{dir}/{}", entry.unwrap().file_name().to_str().unwrap());
+                let is_missing = path.ends_with(".md") && address_of(&path).is_none();
+                assert!(!is_missing, "add {path} to GROUPS in src/api/docs.rs");
+            }
+        }
+    }
 
+    #[test]
+    fn stays_within_size_limit() {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         let contents =
             pages().map(|page| page.text.as_bytes()).chain(FILES.iter().map(|(_, content)| *content));
@@ -232,9 +252,8 @@ mod tests {
         let mut broken = Vec::new();
         for page in pages() {
             let document = Document::parse(page);
-            broken.extend(
-                document.unresolved_links.into_iter().filter(|path| !path.starts_with("docs/decisions")),
-            );
+            let unresolved = document.unresolved_links.into_iter();
+            broken.extend(unresolved.filter(|path| !path.starts_with("docs/internals/decisions")));
             for part in document.html.split("href=\"").skip(1) {
                 let link = part.split('"').next().unwrap();
                 let link =

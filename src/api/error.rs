@@ -1,6 +1,6 @@
 //! Maps errors to status codes and Marathon's error bodies.
 //!
-//! `docs/http-status.md` lists the codes and what to do about each.
+//! `docs/reference/http-api.md` lists the codes and what to do about each.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};

@@ -1,6 +1,6 @@
 //! Ids of apps, instances, tasks, agents, deployments and clusters.
 //!
-//! Ids are immutable strings that are cheap to clone. Their forms are Marathon's (docs/marathon.md).
+//! Ids are immutable strings that are cheap to clone. Their forms are Marathon's.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -1,7 +1,7 @@
 //! Validates app definitions.
 //!
-//! The rules are Marathon's (docs/marathon.md), the size limits are platformd's. Features that are not
-//! supported yet are rejected, never ignored (docs/decisions/gaps.md).
+//! The rules are Marathon's, the size limits are platformd's. Features that are not
+//! supported yet are rejected, never ignored (docs/reference/marathon.md).
 
 mod inputs;
 mod parameters;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules that each module may use, lowest layer first. docs/architecture.md has the same table.
+/// The modules that each module may use, lowest layer first, as in docs/internals/architecture.md.
 /// `top` is every file directly in `src/`, and `cli`, `settings` and `daemon`.
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
@@ -300,7 +300,7 @@ fn documentation_links_resolve() {
 #[test]
 fn every_dependency_has_documented_reason() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let reasons = fs::read_to_string(root().join("docs/decisions/0005-dependencies.md")).unwrap();
+    let reasons = fs::read_to_string(root().join("docs/internals/decisions/0005-dependencies.md")).unwrap();
     let named: BTreeSet<String> = reasons
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split(" |").next())
@@ -316,7 +316,7 @@ fn every_dependency_has_documented_reason() {
             && !named.contains(name)
             && name != "platformd"
         {
-            violations.push(format!("{name}: missing in docs/decisions/0005-dependencies.md"));
+            violations.push(format!("{name}: missing in docs/internals/decisions/0005-dependencies.md"));
         }
     }
     expect_none(&violations);

@@ -1,4 +1,4 @@
-//! Records the history of a run and checks it against the promises of docs/reliability.md.
+//! Records the history of a run and checks it against the promises of docs/reference/reliability.md.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

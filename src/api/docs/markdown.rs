@@ -173,12 +173,12 @@ mod tests {
     #[test]
     fn turns_links_between_files_into_links_between_pages() {
         let document = parse(
-            "[a](jobs.md#run-a-job) [b](../README.md) [c](decisions/0001-one-crate.md) [d](../examples/hello.json) [e](https://x/)\n\n![f](images/web-ui.png)",
+            "[a](guides/jobs.md#run-a-job) [b](../README.md) [c](internals/decisions/0001-one-crate.md) [d](../examples/hello.json) [e](https://x/)\n\n![f](images/web-ui.png)",
         );
         let expected = "<p><a href=\"jobs#run-a-job\">a</a> <a href=\"./\">b</a> c <a href=\"examples/hello.json\">d</a> <a href=\"https://x/\">e</a></p>\n\
             <p><img src=\"images/web-ui.png\" alt=\"f\" /></p>\n";
         assert_eq!(document.html, expected);
-        assert_eq!(document.unresolved_links, ["docs/decisions/0001-one-crate.md"]);
+        assert_eq!(document.unresolved_links, ["docs/internals/decisions/0001-one-crate.md"]);
     }
 
     #[test]

@@ -290,11 +290,11 @@ mod tests {
 
     #[test]
     fn parses_and_documents_every_listed_key() {
-        let manual = include_str!("../../../docs/containers.md");
+        let manual = include_str!("../../../docs/guides/containers.md");
         for key in KEYS.split(", ") {
             let values = ["100", "true", "a=1", "/dev/fuse", "target=/a"];
             assert!(values.iter().any(|value| DockerParameter::parse(key, value).is_ok()), "{key}");
-            assert!(manual.contains(&format!("`{key}`")), "{key} is missing in docs/containers.md");
+            assert!(manual.contains(&format!("`{key}`")), "{key} is missing in docs/guides/containers.md");
         }
     }
 

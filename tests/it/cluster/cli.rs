@@ -1,4 +1,4 @@
-//! Runs the commands of documents such as `docs/cli.md`, and compares their output with the transcripts.
+//! Runs the commands of documents such as `docs/reference/cli.md`, and compares their output.
 
 use std::path::Path;
 use std::process::Command;
@@ -90,22 +90,22 @@ impl Drop for StateDir {
 
 #[test]
 fn documented_commands_print_documented_output() {
-    run_transcripts(include_str!("../../../docs/cli.md"));
+    run_transcripts(include_str!("../../../docs/reference/cli.md"));
 }
 
 #[test]
 fn documented_queries_find_apps() {
-    run_transcripts(include_str!("../../../docs/discovery.md"));
+    run_transcripts(include_str!("../../../docs/guides/discovery.md"));
 }
 
 #[test]
 fn documented_key_value_commands_print_documented_output() {
-    run_transcripts(include_str!("../../../docs/kv.md"));
+    run_transcripts(include_str!("../../../docs/guides/kv.md"));
 }
 
 #[test]
 fn documented_job_commands_print_documented_output() {
-    run_transcripts(include_str!("../../../docs/jobs.md"));
+    run_transcripts(include_str!("../../../docs/guides/jobs.md"));
 }
 
 /// Runs the commands of a document against one `platformd dev`, except those of programs that are not installed.

@@ -300,7 +300,7 @@ pub(in super::super) fn read_dependencies(fields: &mut Fields, group: &str) -> B
     dependencies
 }
 
-/// Rejects Marathon's features that are not supported yet; docs/decisions/gaps.md lists them.
+/// Rejects Marathon's features that are not supported yet; docs/reference/marathon.md lists them.
 fn reject_unsupported(fields: &mut Fields) {
     fields.unsupported("check", "checks");
     fields.unsupported("executorResources", "resources of executors");
