@@ -3,9 +3,11 @@
 //! Only `apply` writes it. Cloning is cheap and gives a snapshot.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::brake::Brake;
 use super::failures::DeploymentFailures;
 use super::groups::GroupVersionRow;
 use super::history::History;
@@ -38,6 +40,8 @@ pub struct ClusterState {
     pub epoch: u64,
     #[serde(skip_serializing_if = "Level::is_initial")]
     pub(super) level: Level,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) brake: Option<Arc<Brake>>,
     /// Term of the latest recorded leader.
     #[serde(default)]
     pub leader_term: u64,

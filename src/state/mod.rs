@@ -3,6 +3,7 @@
 //! It is deterministic: the same log gives the same state on every master and in every version.
 
 pub mod apply;
+mod brake;
 mod capabilities;
 mod cluster_state;
 pub mod codec;
@@ -24,6 +25,7 @@ pub mod rows;
 pub mod table;
 
 pub use apply::{Applied, apply};
+pub use brake::{Brake, BrakeCause};
 pub use cluster_state::ClusterState;
 pub use command::{
     AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LogEntry, PinnedRun, Placement, PutJob,
