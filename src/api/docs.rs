@@ -45,21 +45,31 @@ const GROUPS: &[(&str, &[Page])] = &[
     (
         "Guides",
         pages! {
+            "apps" "docs/guides/apps.md"
             "containers" "docs/guides/containers.md"
             "images" "docs/guides/images.md"
+            "health-checks" "docs/guides/health-checks.md"
+            "volumes" "docs/guides/volumes.md"
+            "secrets" "docs/guides/secrets.md"
             "upgrades" "docs/guides/upgrades.md"
             "traffic" "docs/guides/traffic.md"
             "discovery" "docs/guides/discovery.md"
             "placement" "docs/guides/placement.md"
+            "pods-and-groups" "docs/guides/pods-and-groups.md"
             "jobs" "docs/guides/jobs.md"
             "kv" "docs/guides/kv.md"
+            "logs-and-exec" "docs/guides/logs-and-exec.md"
             "web-ui" "docs/guides/web-ui.md"
+            "move-from-marathon" "docs/guides/move-from-marathon.md"
         },
     ),
     (
         "Operations",
         pages! {
+            "install" "docs/operations/install.md"
+            "security" "docs/operations/security.md"
             "maintenance" "docs/operations/maintenance.md"
+            "troubleshooting" "docs/operations/troubleshooting.md"
             "sizing" "docs/operations/sizing.md"
         },
     ),
@@ -83,7 +93,9 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "architecture" "docs/internals/architecture.md"
             "state-machine" "docs/internals/state-machine.md"
+            "scheduling" "docs/internals/scheduling.md"
             "agent" "docs/internals/agent.md"
+            "testing" "docs/internals/testing.md"
             "contributing" "docs/internals/contributing.md"
         },
     ),

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::settings::BadSetting;
 
-/// Exit codes; the same table is in `docs/operations/maintenance.md`.
+/// Exit codes; the same table is in `docs/reference/cli.md`.
 pub mod exit_code {
     pub const OK: u8 = 0;
     /// Any error without a code of its own.

@@ -81,7 +81,7 @@ mod tests {
     fn lists_sections_with_words_in_heading_first() {
         let html = results("Persistent VOLUMES");
         let first = html.split("<li>").nth(1).unwrap();
-        assert!(first.starts_with("<a href=\"marathon#persistent-volumes\">"), "{first}");
+        assert!(first.starts_with("<a href=\"volumes#persistent-volumes\">"), "{first}");
         assert!(first.contains("<mark>"), "{first}");
         assert!(results("xyzzy <b>").starts_with("<h1>No section"));
     }
