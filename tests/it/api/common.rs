@@ -153,6 +153,23 @@ async fn serves_web_ui_with_strict_policy() {
 }
 
 #[tokio::test]
+async fn accepts_example_apps_of_guides() {
+    let pages = [
+        include_str!("../../../docs/guides/apps.md"),
+        include_str!("../../../docs/guides/health-checks.md"),
+        include_str!("../../../docs/guides/secrets.md"),
+    ];
+    let blocks = pages.iter().flat_map(|page| page.split("```json\n").skip(1));
+    let apps: Vec<&str> =
+        blocks.filter_map(|rest| rest.split("```").next()).filter(|it| it.contains("\"cmd\"")).collect();
+    assert!(apps.len() >= pages.len());
+    for app in apps {
+        let created = TestApi::default().post("/v2/apps", serde_json::from_str(app).unwrap()).await;
+        assert_eq!(created.expect_status(201).header("warning"), "", "{app}");
+    }
+}
+
+#[tokio::test]
 async fn serves_documentation_at_addresses_of_earlier_releases() {
     let api = TestApi::default();
     let names = "getting-started cli web-ui upgrades traffic discovery jobs kv scheduler marathon http-status \
