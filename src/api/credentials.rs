@@ -3,7 +3,7 @@
 //! `/ping` and `/ready` need no credentials, so that load balancers can use them.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -42,7 +42,7 @@ pub enum CredentialsError {
 /// Users of the API. Only digests are compared, so that timing reveals nothing about a password.
 pub struct Credentials {
     /// Each user's name, and the digest of `NAME:PASSWORD`.
-    users: Vec<(Arc<str>, Digest)>,
+    users: RwLock<Vec<(Arc<str>, Digest)>>,
     /// `Authorization` header of the first user, for clients that read the same file.
     first: String,
 }
@@ -80,8 +80,16 @@ impl Credentials {
             let name = pair.split(':').next().unwrap_or_default();
             (name.into(), digest(&SHA256, pair.as_bytes()))
         };
-        let users = pairs.into_iter().map(user).collect();
+        let users = RwLock::new(pairs.into_iter().map(user).collect());
         Ok(Self { users, first: format!("Basic {first}") })
+    }
+
+    /// Accepts the users of `other` from now on, and no others. Returns their number.
+    pub fn replace_users(&self, other: &Self) -> usize {
+        let users = other.users.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let count = users.len();
+        *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
+        count
     }
 
     /// Value of the `Authorization` header with the first credentials of the file.
@@ -95,7 +103,8 @@ impl Credentials {
         let parts = value.and_then(|value| value.split_once(' '));
         let encoded = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
         let given = digest(&SHA256, &encoded.and_then(|(_, encoded)| BASE64.decode(encoded.trim()).ok())?);
-        let found = self.users.iter().find(|(_, valid)| valid.as_ref() == given.as_ref());
+        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
+        let found = users.iter().find(|(_, valid)| valid.as_ref() == given.as_ref());
         found.map(|(name, _)| Arc::clone(name))
     }
 }

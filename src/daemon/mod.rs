@@ -23,6 +23,7 @@ mod listen;
 pub mod master;
 #[cfg(not(feature = "sim"))]
 mod process;
+mod reload;
 mod resilience_metrics;
 #[cfg(not(feature = "sim"))]
 mod runtimes;

@@ -12,6 +12,7 @@ use super::agent::AgentRuntimeParts;
 use super::dns::AgentDns;
 use super::listen::{Bound, bind};
 use super::master::{MasterConfig, RunningMaster};
+use super::reload::{Hangups, ReloadedFiles};
 use super::signals::Stop;
 use super::{agent, dev, dns, master, runtimes, secrets};
 use crate::agent::driver::TaskDriver;
@@ -204,8 +205,14 @@ impl api::Readiness for AlwaysReady {
 }
 
 async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
+    let hangups = Hangups::listen()?;
     let security = secrets::for_master(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
+    hangups.reload(ReloadedFiles {
+        credentials: settings.http_credentials.clone().zip(credentials.clone()),
+        secret: settings.cluster_secret_file.clone().map(|path| (path, security.clone())),
+        load_secret: secrets::for_master,
+    });
     let max_connections = settings.checked_max_connections(open_files::api_connections_max())?;
     let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
     let http = bind("--http", &settings.http).await?;
@@ -262,8 +269,14 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
 }
 
 async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(), ExitError> {
+    let hangups = Hangups::listen()?;
     let security = secrets::for_agent(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
+    hangups.reload(ReloadedFiles {
+        credentials: settings.http_credentials.clone().zip(credentials.clone()),
+        secret: settings.cluster_secret_file.clone().map(|path| (path, security.clone())),
+        load_secret: secrets::for_agent,
+    });
     let http = bind("--http", &settings.http).await?;
     let dns = dns::bind(settings.dns.clone()).await?;
     let agent_dir = AgentDataDir::open(&settings.data_dir, &SystemClock)?;

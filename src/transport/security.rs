@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -27,7 +27,7 @@ use crate::env::net::{TcpStream, peek_byte};
 
 /// Opens and accepts connections. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<Keys>>);
+pub struct Security(Option<Arc<RwLock<Arc<Keys>>>>);
 
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -67,13 +67,28 @@ impl Security {
         config.send_tls13_tickets = 0;
         let acceptor =
             Acceptor { tls: TlsAcceptor::from(Arc::new(config)), masters: masters.clone(), agents };
-        Ok(Self(Some(Arc::new(Keys { connector: connector(own, masters)?, acceptor: Some(acceptor) }))))
+        Ok(Self::with(Keys { connector: connector(own, masters)?, acceptor: Some(acceptor) }))
     }
 
     pub fn for_agent(secret: &AgentSecret) -> Result<Self, SecretError> {
         let masters = KnownKeys::new(&secret.master_keys());
         let connector = connector(certified_key(secret.own_key())?, masters)?;
-        Ok(Self(Some(Arc::new(Keys { connector, acceptor: None }))))
+        Ok(Self::with(Keys { connector, acceptor: None }))
+    }
+
+    fn with(keys: Keys) -> Self {
+        Self(Some(Arc::new(RwLock::new(Arc::new(keys)))))
+    }
+
+    fn keys(&self) -> Option<Arc<Keys>> {
+        self.0.as_ref().map(|keys| Arc::clone(&keys.read().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Makes all clones use the keys of `other` for new connections. Does nothing unless both have keys.
+    pub fn replace_keys(&self, other: &Self) {
+        if let Some((own, keys)) = self.0.as_ref().zip(other.keys()) {
+            *own.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        }
     }
 
     /// Connects to the master at `address` for `purpose`, within [`DIAL_TIMEOUT`].
@@ -90,7 +105,7 @@ impl Security {
     }
 
     async fn authenticate(&self, stream: impl Io + 'static, purpose: Purpose) -> io::Result<Connection> {
-        let Some(keys) = &self.0 else { return Connection::send_preamble(stream, purpose).await };
+        let Some(keys) = self.keys() else { return Connection::send_preamble(stream, purpose).await };
         // rustls requires a name, but it is neither sent nor checked.
         let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
         let stream =
@@ -113,7 +128,7 @@ impl Security {
     /// `PermissionDenied` if the peer is not an agent of this cluster.
     pub async fn authenticate_agent(&self, stream: impl Io + 'static) -> io::Result<Connection> {
         let handshake = async {
-            let (connection, purpose) = match &self.0 {
+            let (connection, purpose) = match self.keys() {
                 None => Connection::read_preamble(stream).await?,
                 Some(keys) => keys.acceptor()?.read_preamble(stream).await?,
             };
@@ -129,7 +144,7 @@ impl Security {
     pub async fn accept(&self, mut stream: TcpStream) -> io::Result<(Connection, Purpose)> {
         let handshake = async {
             stream.set_nodelay(true)?;
-            let Some(keys) = &self.0 else { return Connection::read_preamble(stream).await };
+            let Some(keys) = self.keys() else { return Connection::read_preamble(stream).await };
             let acceptor = keys.acceptor()?;
             if peek_byte(&mut stream).await? == MAGIC.first().copied() {
                 return Err(refused("the peer has no cluster secret; set --cluster-secret-file there"));

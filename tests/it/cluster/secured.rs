@@ -1,6 +1,7 @@
 //! Clusters with a cluster secret and API credentials.
 
 mod hosts;
+mod reload;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
