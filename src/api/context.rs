@@ -132,6 +132,11 @@ pub trait Members: Send + Sync + 'static {
     /// Why this master cannot forward requests: it has had no contact with a leader since its start. A
     /// complete sentence.
     fn no_leader_reason(&self) -> Option<String>;
+
+    /// The address of the API and the current time of each master whose clock is known.
+    fn clocks(&self) -> Vec<(String, Timestamp)> {
+        Vec::new()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

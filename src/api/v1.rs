@@ -12,6 +12,7 @@ pub(super) mod flags;
 pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod logs;
+mod notices;
 pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod status;

@@ -1,11 +1,14 @@
 //! Commands for jobs.
 
+mod skipped;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use self::skipped::Skipped;
 use super::client::{now, print};
 use super::deploy::read_input;
 use super::http::{MasterClient, Response, encode_segment, send, send_request};
@@ -412,7 +415,9 @@ async fn history(master: &MasterClient, name: &str, output: OutputFormat) -> Res
             rows(run, "tasks").last().map_or("-".to_owned(), |task| text(task, "/id"))
         }),
     ];
-    print(&format_table(rows(&history, "runs"), &columns, now(), output, &Screen::stdout()))
+    let table = format_table(rows(&history, "runs"), &columns, now(), output, &Screen::stdout());
+    let skipped: Skipped = serde_json::from_value(history).unwrap_or_default();
+    print(&(table + &skipped.format()))
 }
 
 fn status(run: &Value) -> &'static str {

@@ -132,8 +132,10 @@ fn format_cluster(members: &Value, status: &Value) -> String {
         super::versions::summary(members, status).map(|versions| format!("Versions:     {versions}")),
     );
     problems.extend(rows(status, "problems").map(|problem| {
-        let agent = problem.get("agent").and_then(Value::as_str).map(|name| format!("agent {name}"));
-        (agent.unwrap_or_else(|| str_at(problem, "app").to_owned()), str_at(problem, "message").to_owned())
+        let named =
+            |kind: &str| problem.get(kind).and_then(Value::as_str).map(|name| format!("{kind} {name}"));
+        let subject = ["agent", "master", "job"].into_iter().find_map(named);
+        (subject.unwrap_or_else(|| str_at(problem, "app").to_owned()), str_at(problem, "message").to_owned())
     }));
     if !problems.is_empty() {
         lines.push(String::new());

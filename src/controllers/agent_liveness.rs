@@ -44,6 +44,12 @@ pub trait AgentConnections: Send + Sync + 'static {
 
     /// Counts connections that opened or closed.
     fn changes(&self) -> watch::Receiver<u64>;
+
+    /// The latest log index whose tasks this master may have sent to a disconnected agent. `None` if that is unknown, or the
+    /// agent may still get tasks.
+    fn assigned_until(&self, _agent: &AgentId) -> Option<u64> {
+        None
+    }
 }
 
 impl AgentConnections for Sessions {
@@ -53,6 +59,10 @@ impl AgentConnections for Sessions {
 
     fn changes(&self) -> watch::Receiver<u64> {
         Self::changes(self)
+    }
+
+    fn assigned_until(&self, agent: &AgentId) -> Option<u64> {
+        Self::assigned_until(self, agent)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Carries out running deployments with `planner::advance_deployments`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -12,10 +13,15 @@ use crate::domain::{AppId, DeploymentId, InstanceId, Timestamp};
 use crate::env::random_uuid;
 use crate::planner::{NewIds, advance_deployments};
 
+/// If the clock advances this much more than the time that has passed, it was set forward.
+const JUMP_MIN: Duration = Duration::from_secs(30);
+
 pub(super) struct Deployments {
     store: LeaderStore,
     stats: Arc<LeaderStats>,
+    /// Deadlines count from the start of the term or the latest jump of the clock, at the earliest.
     leading_since: Timestamp,
+    last_pass: (Timestamp, Instant),
 }
 
 impl NewIds for InstanceIdGenerator {
@@ -31,11 +37,15 @@ impl NewIds for InstanceIdGenerator {
 impl Deployments {
     pub(super) fn new(store: LeaderStore, stats: Arc<LeaderStats>) -> Self {
         let (_, leading_since) = store.snapshot();
-        Self { store, stats, leading_since }
+        Self { store, stats, leading_since, last_pass: (leading_since, Instant::now()) }
     }
 
-    async fn advance(&self) -> Result<Option<Instant>, ControllerError> {
+    async fn advance(&mut self) -> Result<Option<Instant>, ControllerError> {
         let (view, now) = self.store.snapshot();
+        let (last_time, last_instant) = std::mem::replace(&mut self.last_pass, (now, Instant::now()));
+        if now < self.leading_since || now.since(last_time) > last_instant.elapsed() + JUMP_MIN {
+            self.leading_since = now;
+        }
         LeaderStats::set(&self.stats.deployments_active, view.deployments.len());
         if view.deployments.is_empty() {
             return Ok(None);

@@ -1,12 +1,14 @@
 //! Starts runs of jobs at their scheduled times, and ends those that wait too long, with [`JobPlanner`].
 
+use std::collections::BTreeMap;
+
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::instances::{InstanceIdGenerator, scan};
 use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
-use crate::domain::Timestamp;
+use crate::domain::{JobId, Level, RunCause, Timestamp};
 use crate::env::random_uuid;
 use crate::planner::{JobIntent, JobPlanner, plan_start};
 use crate::state::{ClusterState, Command};
@@ -34,7 +36,9 @@ impl Jobs {
         }
         if !plan.intents.is_empty() {
             let mut ids = InstanceIdGenerator::at(now);
-            let commands = plan.intents.into_iter().map(|intent| command(&view, intent, &mut ids, now));
+            let missed = plan.missed.into_iter().map(|(job, first, last)| ((job, last), first)).collect();
+            let commands =
+                plan.intents.into_iter().map(|intent| command(&view, intent, &missed, &mut ids, now));
             self.store.propose(commands.collect()).await?;
         }
         // After a failed proposal, the next pass checks all jobs.
@@ -43,16 +47,24 @@ impl Jobs {
     }
 }
 
+/// `missed` has the first time that a job passed over, by the time that is due instead.
 fn command(
     state: &ClusterState,
     intent: JobIntent,
+    missed: &BTreeMap<(JobId, Timestamp), Timestamp>,
     ids: &mut InstanceIdGenerator,
     now: Timestamp,
 ) -> Command {
     match intent {
         JobIntent::Start { job, cause } => {
             let start = plan_start(state, job, cause, now, random_uuid().as_u128(), &mut |run| ids.next(run));
-            Command::StartRun(Box::new(start))
+            match start.cause {
+                RunCause::Schedule { due, .. } if state.level() >= Level::RECOVERY => {
+                    let first_missed = missed.get(&(start.job.clone(), due)).copied();
+                    Command::StartScheduledRun { start: Box::new(start), first_missed }
+                }
+                _ => Command::StartRun(Box::new(start)),
+            }
         }
         JobIntent::ExpirePinned { run } => {
             let reason = "its host was unavailable or full for too long".to_owned();

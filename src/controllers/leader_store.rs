@@ -65,8 +65,13 @@ impl LeaderStore {
     /// The latest state and the current time, which is never before the state's time.
     pub fn snapshot(&self) -> (View, Timestamp) {
         let view = self.store.snapshot();
-        let now = Timestamp::from_millis(self.clock.now_millis()).max(view.now);
+        let now = self.clock().max(view.now);
         (view, now)
+    }
+
+    /// The time of this master's clock, even if the state's time is later.
+    pub(super) fn clock(&self) -> Timestamp {
+        Timestamp::from_millis(self.clock.now_millis())
     }
 
     /// Changes with every applied log entry.
@@ -136,7 +141,7 @@ fn entries(commands: Vec<Command>) -> Vec<Vec<Command>> {
 fn weight(command: &Command) -> usize {
     match command {
         Command::CreateInstances { ids, .. } => ids.len(),
-        Command::StartRun(start) => start.pinned.len().max(1),
+        Command::StartRun(start) | Command::StartScheduledRun { start, .. } => start.pinned.len().max(1),
         Command::SetGoal { instances, .. }
         | Command::Decommission { instances, .. }
         | Command::ReturnToService { instances }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::agent_liveness::{AgentConnections, AgentLiveness, LivenessLimits};
+use super::clock::TimeCorrector;
 use super::config_keys::ConfigKeys;
 use super::deployments::Deployments;
 use super::drains::Drains;
@@ -20,6 +21,7 @@ use super::level::{LevelRaiser, MemberLevels};
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
 use super::sessions::Sessions;
+use super::unsent_runs::UnsentRuns;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::dispatcher::Proxies;
 use crate::domain::{ClusterId, Level, Strategy};
@@ -117,6 +119,8 @@ impl ControllerManager {
             ControllerSlot::new(store(), ConfigKeys::new),
             ControllerSlot::new(store(), |store| Sessions::new(store, Arc::clone(&self.renewals))),
             ControllerSlot::new(store(), Jobs::new),
+            ControllerSlot::new(store(), |store| UnsentRuns::new(store, connections())),
+            ControllerSlot::new(store(), TimeCorrector::new),
         ]
     }
 }

@@ -5,6 +5,7 @@
 
 mod agent_eligibility;
 mod agent_liveness;
+mod clock;
 mod config_keys;
 mod deployments;
 mod drains;
@@ -18,6 +19,7 @@ mod run_controller;
 mod scheduling;
 mod sessions;
 mod stats;
+mod unsent_runs;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;

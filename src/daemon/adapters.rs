@@ -92,6 +92,10 @@ impl api::Members for Members {
         Some(reason.to_owned())
     }
 
+    fn clocks(&self) -> Vec<(String, crate::domain::Timestamp)> {
+        self.0.clocks()
+    }
+
     fn no_leader_reason(&self) -> Option<String> {
         (self.0.membership_status() == MembershipStatus::NoLeaderContact).then(|| {
             "This master has found no leader since it started. Check that a majority of masters runs and can \

@@ -295,6 +295,7 @@ impl Session {
         if assignments.is_empty() && !is_complete {
             return Ok(());
         }
+        self.entry.record_assignments(view.index);
         let messages = split_into_messages(assignments);
         let full = is_complete && messages.len() == 1;
         for tasks in messages {

@@ -1,6 +1,7 @@
 //! The agents that are connected to the leader, with the time of their last message. Kept in memory only.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, watch};
@@ -30,6 +31,8 @@ pub enum ConnectionStatus {
 pub(super) struct SessionEntry {
     /// Sequence number that distinguishes this connection from earlier ones of the same agent.
     pub(super) generation: u64,
+    /// See [`Sessions::assigned_until`]. All connections of the agent share it.
+    assigned_until: Arc<AtomicU64>,
     status: Arc<SharedStatus>,
     pub(super) changes: Arc<ChangeSignal>,
     /// Notified when the agent opens another connection.
@@ -40,10 +43,16 @@ impl SessionEntry {
     fn new(generation: u64) -> Self {
         Self {
             generation,
+            assigned_until: Arc::default(),
             status: SharedStatus::connected(),
             changes: Arc::default(),
             replaced: Arc::default(),
         }
+    }
+
+    /// Call before assignments of the state at `index` are sent.
+    pub(super) fn record_assignments(&self, index: u64) {
+        self.assigned_until.fetch_max(index, Ordering::SeqCst);
     }
 
     pub(super) fn record_contact(&self) {
@@ -137,6 +146,14 @@ impl Sessions {
         self.lock().get(agent).map_or(ConnectionStatus::Never, |entry| entry.status.get())
     }
 
+    /// The latest log index whose tasks may have been sent to an agent. `None` unless its connection is closed.
+    pub fn assigned_until(&self, agent: &AgentId) -> Option<u64> {
+        let entries = self.lock();
+        let entry = entries.get(agent)?;
+        let is_closed = matches!(entry.status.get(), ConnectionStatus::Closed { .. });
+        is_closed.then(|| entry.assigned_until.load(Ordering::SeqCst))
+    }
+
     /// Calls `visit` for every agent that has ever connected here, in the order of their ids.
     pub fn visit(&self, visit: &mut dyn FnMut(&AgentId, ConnectionStatus)) {
         self.lock().iter().for_each(|(agent, entry)| visit(agent, entry.status.get()));
@@ -174,10 +191,11 @@ impl Sessions {
         let mut entries = self.lock();
         let earlier = entries.remove(agent);
         let generation = earlier.as_ref().map_or(1, |entry| entry.generation + 1);
+        let mut entry = SessionEntry::new(generation);
         if let Some(earlier) = earlier {
             earlier.replaced.notify_one();
+            entry.assigned_until = earlier.assigned_until;
         }
-        let entry = SessionEntry::new(generation);
         entries.insert(agent.clone(), entry.clone());
         drop(entries);
         self.changes.send_modify(|count| *count += 1);

@@ -267,6 +267,26 @@ async fn sends_full_assignments_then_only_changes() {
 }
 
 #[tokio::test]
+async fn knows_which_tasks_a_disconnected_agent_may_have() {
+    let (rig, agent) = (rig().await, AgentId::new("a1"));
+    let mut connection = rig.connect(info("boot", 1), Vec::new()).await;
+    welcomed(&mut connection).await;
+    assigned(&mut connection).await;
+    rig.place(1);
+    assigned(&mut connection).await;
+    let (sessions, sent) = (rig.dispatcher.sessions(), rig.store.snapshot().index);
+    assert_eq!(sessions.assigned_until(&agent), None);
+    let mut changes = sessions.changes();
+    drop(connection);
+    timeout(DEADLINE, changes.changed()).await.unwrap().unwrap();
+    rig.place(2);
+    assert_eq!(sessions.assigned_until(&agent), Some(sent));
+    // A later connection that ends before its first assignment.
+    sessions.close(&agent, sessions.open(&agent).generation, true);
+    assert_eq!(sessions.assigned_until(&agent), Some(sent));
+}
+
+#[tokio::test]
 async fn acknowledges_recorded_and_repeated_status_updates() {
     let rig = rig().await;
     let mut connection = rig.connect(info("boot", 1), Vec::new()).await;

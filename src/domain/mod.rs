@@ -85,5 +85,5 @@ pub use run_spec::{AppVersion, EnvKey, PortDemand, RunSpec, SpecChange};
 pub use schedule::{ParsedSchedule, Schedule, ScheduleError};
 pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use task::{Exit, HealthResult, MIN_READY, TaskState, TaskStatus, UpdateId};
-pub use time::{SpecVersion, Timestamp};
+pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp};
 pub use violation::Violation;

@@ -33,13 +33,17 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock for tests. Only [`ManualClock::advance`] changes it.
+/// A clock for tests. Only its own methods change it.
 #[derive(Debug, Default)]
 pub struct ManualClock(AtomicI64);
 
 impl ManualClock {
     pub fn at(millis: i64) -> Self {
         Self(AtomicI64::new(millis))
+    }
+
+    pub fn set(&self, millis: i64) {
+        self.0.store(millis, Ordering::SeqCst);
     }
 
     pub fn advance(&self, by: Duration) {

@@ -7,9 +7,7 @@ use crate::domain::{AppId, InstanceId, JobId, RunCause, RunId, Timestamp};
 use crate::scheduler::every_agent_targets;
 use crate::state::{ClusterState, InstanceRow, JobRow, PinnedRun, RunRow, ScheduleRow, StartRun, Table};
 
-/// How long the task of a run may be on an unreachable agent before it counts as failed. Longer than for apps, because it is
-/// usually worse if a job runs twice than if it is late.
-const LOST_AFTER: Duration = Duration::from_secs(5 * 60);
+const LOST_AFTER: Duration = crate::state::jobs::RUN_LOST_AFTER;
 
 /// How long a pinned run waits for its host, which may never return.
 const HOST_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
@@ -185,9 +183,17 @@ pub fn plan_start(
 /// that time stays in the past until the run is recorded.
 fn check_schedule(job: &JobId, row: &ScheduleRow, now: Timestamp, plan: &mut JobPlan) -> Option<Timestamp> {
     let parse_schedule = row.schedule.parse_schedule().ok()?;
-    let first = parse_schedule.next_after(row.settled_until)?;
+    let mut first = parse_schedule.next_after(row.settled_until)?;
+    // After the clock was set back, some times pass again.
+    while let Some((_, last_started)) = row.started.range_of(first) {
+        first = parse_schedule.next_after(last_started)?;
+    }
     if first <= now {
-        let due = parse_schedule.latest(row.settled_until, now).unwrap_or(first);
+        let latest = |until: Timestamp| parse_schedule.latest(row.settled_until, until).unwrap_or(first);
+        let mut due = latest(now);
+        while let Some((first_started, _)) = row.started.range_of(due) {
+            due = latest(first_started.minus(Duration::from_millis(1)));
+        }
         if first < due {
             plan.missed.push((job.clone(), first, due));
         }

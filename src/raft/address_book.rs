@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::level::Release;
 use super::messages::PeerInfo;
 use super::types::MasterNode;
+use crate::domain::Timestamp;
 
 /// Limits memory usage. Far more than any cluster has.
 const MASTERS_MAX: usize = 64;
@@ -33,6 +34,8 @@ struct KnownPeer {
     addresses: MasterNode,
     members: ReportedMembers,
     release: Release,
+    /// Its clock at `last_seen`.
+    clock: Option<Timestamp>,
     last_seen: Instant,
 }
 
@@ -54,9 +57,11 @@ impl AddressBook {
         let release = release.clone();
         let members = ReportedMembers { version: *membership_version, nodes: members.clone() };
         let last_seen = Instant::now();
+        let clock = peer_info.clock.map(Timestamp::from_millis);
         let mut peers = self.peers();
         if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == *addresses) {
-            (known.last_seen, known.members, known.release) = (last_seen, members, release);
+            (known.last_seen, known.members, known.release, known.clock) =
+                (last_seen, members, release, clock);
             return;
         }
         if peers.len() >= MASTERS_MAX && !peers.contains_key(node) {
@@ -64,7 +69,7 @@ impl AddressBook {
         }
         // An address belongs to the master that reported it last.
         peers.retain(|_, known| known.addresses.cluster_address != addresses.cluster_address);
-        peers.insert(*node, KnownPeer { addresses: addresses.clone(), members, release, last_seen });
+        peers.insert(*node, KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen });
         drop(peers);
         self.notify.notify_waiters();
     }
@@ -81,6 +86,12 @@ impl AddressBook {
     /// The release that a master reported last, however long ago.
     pub(crate) fn release(&self, node: u64) -> Option<Release> {
         self.peers().get(&node).map(|peer| peer.release.clone())
+    }
+
+    /// The current time on a master's clock, if it has reported recently.
+    pub(crate) fn clock(&self, node: u64) -> Option<Timestamp> {
+        let (clock, age) = self.peers().get(&node).map(|peer| (peer.clock, peer.last_seen.elapsed()))?;
+        clock.filter(|_| age < PEER_EXPIRY).map(|clock| clock.plus(age))
     }
 
     /// The latest membership that any running master has reported.

@@ -98,6 +98,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let (set_peer_reports, peer_reports) = watch::channel(PeerReports::default());
     let leader_contact = Arc::new(LeaderContact::new());
     let local_node = LocalNode {
+        clock: Arc::clone(&clock),
         node: dir.node,
         addresses: MasterNode {
             cluster_address: settings.advertise_cluster.clone(),

@@ -7,6 +7,7 @@ use super::level::Release;
 use super::membership_status::MembershipStatus;
 use super::messages::{LeaderRecord, PeerInfo};
 use super::types::{LogId, MasterNode, Raft};
+use crate::env::Clock;
 use crate::store::Leadership;
 
 /// Number of log entries up to and including `last`. The first entry has index 0, so 0 means none.
@@ -16,6 +17,7 @@ pub(crate) fn entries_up_to(last: Option<&LogId>) -> u64 {
 
 #[derive(Clone)]
 pub(crate) struct LocalNode {
+    pub(crate) clock: std::sync::Arc<dyn Clock>,
     pub(crate) node: u64,
     pub(crate) addresses: MasterNode,
     pub(crate) raft: Raft,
@@ -30,6 +32,7 @@ impl LocalNode {
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         PeerInfo {
             node: self.node,
+            clock: Some(self.clock.now_millis()),
             addresses: self.addresses.clone(),
             empty,
             members: membership.nodes().map(|(node, addresses)| (*node, addresses.clone())).collect(),

@@ -73,6 +73,9 @@ pub(crate) struct Chunk {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerInfo {
     pub(crate) node: u64,
+    /// Milliseconds since the Unix epoch on its clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clock: Option<i64>,
     #[serde(rename = "at")]
     pub(crate) addresses: MasterNode,
     /// Whether its log is empty.

@@ -11,6 +11,7 @@
 //! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
 
 mod address_book;
+mod clocks;
 mod data_dir;
 mod handle;
 mod leader_contact;

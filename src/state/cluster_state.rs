@@ -32,7 +32,7 @@ use crate::domain::{
 pub struct ClusterState {
     /// Index of the latest applied log entry.
     pub index: u64,
-    /// Time of the latest applied entry. Never decreases.
+    /// Time of the latest applied entry. Only `CorrectTime` decreases it.
     pub now: Timestamp,
     /// `None` until the first leader initializes the cluster.
     pub cluster: Option<ClusterId>,

@@ -232,6 +232,19 @@ pub enum Command {
         /// Id of the new instance that is created if the run retries.
         replacement: InstanceId,
     },
+    /// Like `StartRun` for a scheduled time, and adds the time to `ScheduleRow::started`. Proposed by `controllers::jobs`,
+    /// from [`Level::RECOVERY`] on.
+    StartScheduledRun {
+        start: Box<StartRun>,
+        /// The first of the earlier times that have passed without a run.
+        first_missed: Option<Timestamp>,
+    },
+    /// Makes the instance of a run pending again, because its launch was never sent. Proposed by
+    /// `controllers::unsent_runs`, from [`Level::RECOVERY`] on. Ignored unless the task is staging and unreachable.
+    RequeueUnsentTask { task: TaskId },
+    /// Sets the time of the state back, and the timers with it. Proposed by `controllers::clock`, from
+    /// [`Level::RECOVERY`] on. Ignored unless `to` is earlier.
+    CorrectTime { to: Timestamp },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -409,6 +422,9 @@ impl Command {
             Self::StartRun(_) => "start_run",
             Self::StopRun { .. } => "stop_run",
             Self::ReplaceLostRunTask { .. } => "replace_lost_run_task",
+            Self::StartScheduledRun { .. } => "start_scheduled_run",
+            Self::RequeueUnsentTask { .. } => "requeue_unsent_task",
+            Self::CorrectTime { .. } => "correct_time",
         }
     }
 }

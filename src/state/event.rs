@@ -15,6 +15,11 @@ use crate::domain::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     ClusterInitialized,
+    /// The time of the state was set back to the leader's clock.
+    TimeCorrected {
+        from: Timestamp,
+        to: Timestamp,
+    },
     LeaderElected {
         /// Advertised address of its API.
         master: String,

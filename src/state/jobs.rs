@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, InstanceRow, LaunchDelay, TaskRow};
+use super::{ClusterState, InstanceRow, LaunchDelay, StartedTimes, TaskRow};
 use crate::domain::{
     AgentId, AppId, Exit, JobDefinition, JobId, RestartPolicy, RunCause, RunId, Schedule, SpecVersion,
     TaskId, TaskState, Timestamp,
@@ -16,6 +17,10 @@ use crate::domain::{
 
 /// Maximum number of active runs per job.
 pub const ACTIVE_RUNS_MAX: u32 = 10_000;
+
+/// How long the task of a run may be on an unreachable agent before it counts as failed. Longer than for apps, because it is
+/// usually worse if a job runs twice than if it is late.
+pub const RUN_LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRow {
@@ -37,6 +42,9 @@ pub struct ScheduleRow {
     pub schedule: Arc<Schedule>,
     /// No run starts for scheduled times up to this one (`PutJob`, `StartRun`).
     pub settled_until: Timestamp,
+    /// Times that start no run even after `CorrectTime` has lowered `settled_until` (`StartScheduledRun`).
+    #[serde(default, skip_serializing_if = "StartedTimes::is_empty")]
+    pub started: StartedTimes,
 }
 
 /// Counts of all runs, including those that are not kept.

@@ -18,6 +18,9 @@ const DELETIONS_MAX: usize = 512;
 /// Approximate memory use of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
+/// Longer lock-delays are capped at this. `CorrectTime` depends on the value.
+pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
+
 /// Consul's default.
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 
@@ -478,6 +481,10 @@ impl KvStore {
                 }
             }
         }
+    }
+
+    pub(super) fn lock_delays_mut(&mut self) -> &mut Table<String, Timestamp> {
+        &mut self.lock_delays
     }
 
     /// Forgets lock-delays that are over.

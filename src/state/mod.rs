@@ -22,6 +22,7 @@ pub mod kv;
 pub mod packed;
 pub mod refusal;
 pub mod rows;
+mod started_times;
 pub mod table;
 
 pub use apply::{Applied, apply};
@@ -47,4 +48,5 @@ pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,
     EndedDeployment, InstanceRow, LaunchDelay, RequestRow, TaskDrain, TaskFailure, TaskRow,
 };
+pub use started_times::StartedTimes;
 pub use table::Table;

@@ -18,10 +18,8 @@ use crate::api::extract::{Query, read_body};
 use crate::domain::AgentId;
 use crate::env;
 use crate::service::find_agent;
+use crate::state::kv::LOCK_DELAY_MAX;
 use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
-
-/// Longer lock-delays are capped at this.
-const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
 const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -35,7 +35,8 @@ pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -
     let ineligible_agents = context.ineligible_agents(&view);
     let (now, strategy) = (context.now().max(view.now), context.strategy);
     let closed_ports = context.closed_ports().unwrap_or_default();
-    let work = move || status(&view, &ineligible_agents, closed_ports, now, strategy);
+    let clocks = context.members.clocks();
+    let work = move || status(&view, &ineligible_agents, closed_ports, clocks, now, strategy);
     Ok(Json(blocking(work).await).into_response())
 }
 
@@ -43,6 +44,7 @@ fn status(
     state: &ClusterState,
     ineligible_agents: &IneligibleAgents,
     closed_ports: Vec<(AgentId, ClosedPort)>,
+    clocks: Vec<(String, Timestamp)>,
     now: Timestamp,
     strategy: Strategy,
 ) -> Value {
@@ -96,6 +98,9 @@ fn status(
     }));
     let closed_ports = closed_port_notes(state, closed_ports).into_iter().take(CLOSED_PORTS_MAX);
     problems.extend(closed_ports.map(|(app, note)| json!({ "app": app.as_str(), "message": note })));
+    let notices =
+        super::notices::wrong_clocks(clocks).into_iter().chain(super::notices::unreachable_runs(state));
+    problems.extend(notices.map(|notice| json!(notice)));
     let amounts = |[cpus, mem]: [Scalar; 2]| json!({ "cpus": cpus.to_f64(), "mem": mem.to_f64() });
     json!({
         "index": state.index,

@@ -60,6 +60,7 @@ impl EventKind {
             Event::ClusterInitialized | Event::LeaderElected { .. } => Self::Cluster,
             Event::Agent(agent) if agent.change == AgentChange::HeldPortsChanged => return None,
             Event::Agent(_) => Self::Agent,
+            Event::TimeCorrected { .. } => Self::Cluster,
             Event::App(_) => Self::Change,
             Event::Deployment(_) => Self::Deployment,
             Event::Instance(instance) => match instance.change {
@@ -86,6 +87,7 @@ pub fn is_about(event: &Event, app: &AppId) -> bool {
         id == app || id.as_str().strip_prefix(app.as_str()).is_some_and(|rest| rest.starts_with('/'))
     };
     match event {
+        Event::TimeCorrected { .. } => false,
         Event::App(event) => is_in(&event.app),
         Event::Deployment(event) => event.apps.iter().any(is_in),
         Event::Instance(event) => is_in(&event.app),
@@ -110,6 +112,11 @@ pub fn event_json(past: &PastEvent, state: &ClusterState) -> Option<Value> {
         Event::Deployment(event) => deployment(event),
         Event::Instance(event) => instance(event),
         Event::Job(event) => job(event),
+        Event::TimeCorrected { from, to } => (
+            "time_corrected",
+            format!("time was set back from {from} to {to}, the leader's clock"),
+            Map::new(),
+        ),
     };
     if let Some(user) = user(past.event) {
         map.insert("user".to_owned(), json!(user));
@@ -130,6 +137,7 @@ fn user(event: &Event) -> Option<&Arc<str>> {
         Event::Deployment(event) => event.user.as_ref(),
         Event::Instance(event) => event.user.as_ref(),
         Event::Job(event) => event.user.as_ref(),
+        Event::TimeCorrected { .. } => None,
     }
 }
 

@@ -8,7 +8,7 @@ use super::instances::{insert_pending, set_goal};
 use super::{Recorder, is_repeated};
 use crate::domain::{
     AppId, AppVersion, ConcurrencyPolicy, DeploymentId, Goal, InstanceId, JobId, RestartPolicy, RunCause,
-    RunId, Schedule, SpecVersion, TaskState, Timestamp,
+    RunId, Schedule, SpecVersion, TaskId, TaskState, TaskStatus, Timestamp,
 };
 use crate::state::event::{JobChange, JobEvent};
 use crate::state::jobs::{
@@ -60,7 +60,9 @@ pub(super) fn put(state: &mut ClusterState, put: &PutJob, record: &mut Recorder)
         let earlier = earlier.find(|row| row.schedule == *schedule);
         // A new or changed schedule starts no runs for times in the past.
         let settled_until = earlier.map_or(now, |row| row.settled_until);
-        ScheduleRow { schedule: Arc::clone(schedule), settled_until }
+        let same_id = known.iter().flat_map(|row| &row.schedules).find(|row| row.schedule.id == schedule.id);
+        let started = same_id.map(|row| row.started.clone()).unwrap_or_default();
+        ScheduleRow { schedule: Arc::clone(schedule), settled_until, started }
     });
     let known_dependencies = known.as_ref().map_or(&[][..], |row| &row.definition.dependencies);
     let depends_since = content.definition.dependencies.iter().filter_map(|id| {
@@ -107,6 +109,7 @@ pub(super) fn start_run(state: &mut ClusterState, start: &StartRun, record: &mut
                 row.schedule.id == *id
                     && row.schedule.enabled
                     && row.settled_until < *due
+                    && row.started.range_of(*due).is_none()
                     && *due <= state.now
             };
             let Some(schedule) = job.schedules.iter().find(is_due).map(|row| Arc::clone(&row.schedule))
@@ -141,6 +144,33 @@ pub(super) fn start_run(state: &mut ClusterState, start: &StartRun, record: &mut
         let (run, index, at) = (Some(start.run.clone()), state.index, state.now);
         let (deployment, version) = (DeploymentId::new(""), SpecVersion::default());
         state.requests.insert(key, RequestRow { digest, run, deployment, version, created: true, index, at });
+    }
+}
+
+pub(super) fn start_scheduled_run(
+    state: &mut ClusterState,
+    start: &StartRun,
+    first_missed: Option<Timestamp>,
+    record: &mut Recorder,
+) {
+    let RunCause::Schedule { schedule, due } = &start.cause else { return start_run(state, start, record) };
+    let rows = state.jobs.get(&start.job).map_or(&[][..], |job| &job.schedules);
+    let previous = rows.iter().find(|row| row.schedule.id == *schedule).map(|row| row.settled_until);
+    let Some(previous) = previous.filter(|previous| previous < due) else {
+        return record.refuse(Refusal::NotDue(start.job.clone()));
+    };
+    if let Some(first) = first_missed.filter(|first| *first > previous) {
+        let reason = format!("no master was the leader, or its clock jumped, until {due}");
+        record.job_event(&start.job, JobChange::RunSkipped { due: first, reason });
+    }
+    start_run(state, start, record);
+    if !state.runs.contains(&AppId::of_run(&start.job, &start.run)) {
+        return;
+    }
+    let rows = state.jobs.get_mut(&start.job).into_iter().flat_map(|job| &mut job.schedules);
+    for row in rows.filter(|row| row.schedule.id == *schedule) {
+        let is_consecutive = first_missed.is_none() && row.started.range_of(previous).is_some();
+        row.started.insert(if is_consecutive { previous } else { *due }, *due);
     }
 }
 
@@ -353,6 +383,16 @@ pub(super) fn replace_lost(
     set_goal(state, std::slice::from_ref(lost), Goal::Decommissioned, &reason, true, record);
     if retry(state, &row.app, now, reason, record) {
         insert_pending(state, &row.app, row.version, replacement, record);
+    }
+}
+
+pub(super) fn requeue_unsent(state: &mut ClusterState, id: &TaskId, record: &mut Recorder) {
+    let Some((_, task)) = state.task(id) else { return };
+    if task.status.state == TaskState::Staging && task.unreachable_since.is_some() {
+        let status =
+            TaskStatus::new(TaskState::Dropped, state.now, "its agent was lost before the launch was sent");
+        let agent = task.agent.clone();
+        super::tasks::record_statuses(state, &agent, &[(id.clone(), status)], record);
     }
 }
 

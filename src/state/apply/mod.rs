@@ -3,6 +3,7 @@
 //! Masters of different versions must agree: never change what an existing command does.
 
 mod agents;
+mod clock;
 mod deployments;
 mod drains;
 mod failures;
@@ -201,6 +202,11 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::ReplaceLostRunTask { instance, replacement } => {
             jobs::replace_lost(state, instance, replacement, record);
         }
+        Command::StartScheduledRun { start, first_missed } => {
+            jobs::start_scheduled_run(state, start, *first_missed, record);
+        }
+        Command::RequeueUnsentTask { task } => jobs::requeue_unsent(state, task, record),
+        Command::CorrectTime { to } => clock::correct(state, *to, record),
     }
 }
 

@@ -3,6 +3,7 @@
 mod app_list;
 mod apps;
 mod bad_input;
+mod clocks;
 mod common;
 mod conformance;
 mod deployments;
@@ -18,6 +19,8 @@ mod import;
 mod instances;
 mod jobs;
 mod kv;
+mod leader;
+mod lost_runs;
 mod marathon_schemas;
 mod openapi;
 mod pods;

@@ -60,6 +60,7 @@ pub struct Fakes {
     pub not_ready: Mutex<Option<String>>,
     pub non_member_reason: Mutex<Option<String>>,
     pub no_leader_reason: Mutex<Option<String>>,
+    pub clocks: Mutex<Vec<(String, Timestamp)>>,
     pub step_downs: Mutex<u32>,
     pub replaced: Mutex<Vec<(u64, u64)>>,
     pub ineligible_agents: Mutex<IneligibleAgents>,
@@ -136,6 +137,10 @@ impl Members for Fakes {
 
     fn non_member_reason(&self) -> Option<String> {
         self.non_member_reason.lock().unwrap().clone()
+    }
+
+    fn clocks(&self) -> Vec<(String, Timestamp)> {
+        self.clocks.lock().unwrap().clone()
     }
 
     fn no_leader_reason(&self) -> Option<String> {

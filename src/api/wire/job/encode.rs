@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+use super::skipped::{skipped_times, waiting_for_agent};
 use crate::domain::{JobId, RunCause, RunId, Schedule, TaskState, Timestamp};
 use crate::scheduler::{IneligibleAgents, explain};
 use crate::service::StartedRun;
@@ -198,7 +199,9 @@ pub fn run_list_json(
         map.insert("reason".to_owned(), json!(run.failure));
         Value::Object(map)
     });
-    json!({ "job": job.as_str(), "index": state.index, "runs": active.chain(ended).collect::<Vec<_>>() })
+    let runs: Vec<Value> = active.chain(ended).collect();
+    let skipped = if only.is_none() { skipped_times(state, job) } else { Vec::new() };
+    json!({ "job": job.as_str(), "index": state.index, "runs": runs, "skipped": skipped })
 }
 
 fn active_json(state: &ClusterState, run: &RunRow, explain_context: Option<&ExplainContext<'_>>) -> Value {
@@ -215,7 +218,7 @@ fn active_json(state: &ClusterState, run: &RunRow, explain_context: Option<&Expl
     });
     map.extend(run.host.as_ref().map(|host| ("host".to_owned(), json!(host))));
     map.insert("endedAt".to_owned(), Value::Null);
-    map.insert("reason".to_owned(), json!(reason));
+    map.insert("reason".to_owned(), json!(reason.or_else(|| waiting_for_agent(state, run))));
     Value::Object(map)
 }
 

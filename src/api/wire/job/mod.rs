@@ -4,6 +4,7 @@ mod decode;
 mod encode;
 mod explain;
 mod run;
+mod skipped;
 
 pub use decode::{DecodedJob, decode_job, decode_schedule};
 pub use encode::{
@@ -11,3 +12,4 @@ pub use encode::{
     stopped_run_json,
 };
 pub use explain::job_explanation_json;
+pub use skipped::{SkippedTime, waiting_for_agent};

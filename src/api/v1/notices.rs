@@ -1,0 +1,41 @@
+//! What needs attention in `GET /v1/status` besides agents and apps: clocks of masters, and runs on unreachable agents.
+
+use serde::Serialize;
+
+use crate::api::wire::job::waiting_for_agent;
+use crate::domain::{CLOCK_TOLERANCE, Timestamp};
+use crate::state::ClusterState;
+
+/// Maximum number of runs that are listed.
+const RUNS_MAX: usize = 20;
+
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum Notice {
+    Master { master: String, message: String },
+    Job { job: String, message: String },
+}
+
+/// The masters whose clocks differ from the median. Of two masters, either may be wrong, so the message names both.
+pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Notice> {
+    clocks.sort_by_key(|(_, time)| *time);
+    let Some((reference, median)) = clocks.get(clocks.len() / 2).cloned() else { return Vec::new() };
+    let notice = |(master, time): (String, Timestamp)| {
+        let (difference, direction) =
+            if time > median { (time.since(median), "ahead of") } else { (median.since(time), "behind") };
+        let seconds = difference.as_secs_f64();
+        let message = format!(
+            "its clock is {seconds:.0} s {direction} that of {reference}; synchronize the clocks of all masters"
+        );
+        (difference > CLOCK_TOLERANCE).then_some(Notice::Master { master, message })
+    };
+    clocks.into_iter().filter_map(notice).collect()
+}
+
+pub(super) fn unreachable_runs(state: &ClusterState) -> Vec<Notice> {
+    let notices = state.runs.values().filter_map(|run| {
+        let message = format!("run {}: {}", run.id, waiting_for_agent(state, run)?);
+        Some(Notice::Job { job: run.job.to_string(), message })
+    });
+    notices.take(RUNS_MAX).collect()
+}
