@@ -2,6 +2,11 @@
 //!
 //! The router cannot split them, because ids contain slashes and end where a sub-resource begins.
 
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+
+use super::error::ApiError;
+use super::router::Resource;
 use crate::domain::{AppId, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +34,15 @@ pub enum AppPath {
 /// An app id in a path: absolute and normalized, but not validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathId(String);
+
+/// For routes below `/v2/apps/`, `/v2/groups` and `/v2/pods/`, whose parsers have normalized the id.
+impl<S: Sync> FromRequestParts<S> for PathId {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        Ok(Self(Resource::from_request_parts(parts, state).await?.id))
+    }
+}
 
 impl PathId {
     /// Resolves `.` and `..`.

@@ -12,19 +12,17 @@ mod error;
 mod kv;
 mod query;
 mod records;
+pub(super) mod routes;
 mod session;
 
-use axum::Router;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, any, get, put};
 
 pub use blocking_queries::BlockingQueries;
 
 use error::ConsulError;
 
-use super::context::Context;
 use super::extract::Query;
 
 /// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
@@ -39,31 +37,9 @@ const PREFIXES: [&str; 8] = [
     "/v1/txn",
 ];
 
-pub(super) fn routes() -> Router<Context> {
-    let keys = || allow_methods("GET,PUT,DELETE", get(kv::get).put(kv::put).delete(kv::delete));
-    Router::new()
-        .route("/v1/kv/", keys())
-        .route("/v1/kv/{*key}", keys())
-        .route("/v1/txn", allow_methods("PUT", put(kv::transaction)))
-        .route("/v1/session/create", allow_methods("PUT", put(session::create)))
-        .route("/v1/session/destroy/{id}", allow_methods("PUT", put(session::destroy)))
-        .route("/v1/session/renew/{id}", allow_methods("PUT", put(session::renew)))
-        .route("/v1/session/info/{id}", allow_methods("GET", get(session::info)))
-        .route("/v1/session/node/{node}", allow_methods("GET", get(session::of_node)))
-        .route("/v1/session/list", allow_methods("GET", get(session::list)))
-        .route("/v1/acl/{*rest}", any(acl_disabled))
-        .merge(agent::routes())
-        .merge(catalog::routes())
-}
-
 /// Whether the path belongs to Consul's API.
 pub(super) fn is_consul_path(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix)) || path == "/v1/kv"
-}
-
-/// Whether this is a read through Consul's API.
-pub(super) fn is_read(request: &Request) -> bool {
-    request.method().is_safe() && is_consul_path(request.uri().path())
 }
 
 /// The token of a request to Consul's API. Consul clients cannot send a user name, so the token is `NAME:PASSWORD`.
@@ -91,16 +67,14 @@ async fn acl_disabled() -> ConsulError {
     ConsulError::new(StatusCode::UNAUTHORIZED, "ACL support disabled")
 }
 
-/// Adds Consul's responses to `OPTIONS` and to methods other than `allowed`, which is a list such as `GET,PUT`.
-fn allow_methods(allowed: &'static str, routes: MethodRouter<Context>) -> MethodRouter<Context> {
-    routes.fallback(move |method: Method| async move {
-        let allow = format!("OPTIONS,{allowed}");
-        if method == Method::OPTIONS {
-            return (StatusCode::OK, [(header::ALLOW, allow)]).into_response();
-        }
-        let message = format!("method {method} not allowed");
-        (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, allow)], message).into_response()
-    })
+/// Consul's response to `OPTIONS`, and to methods that the path does not have.
+pub(super) fn method_not_allowed(method: &Method, allowed: &[Method]) -> Response {
+    let names: Vec<&str> = allowed.iter().filter(|it| **it != Method::HEAD).map(Method::as_str).collect();
+    let allow = [(header::ALLOW, format!("OPTIONS,{}", names.join(",")))];
+    if method == Method::OPTIONS {
+        return (StatusCode::OK, allow).into_response();
+    }
+    (StatusCode::METHOD_NOT_ALLOWED, allow, format!("method {method} not allowed")).into_response()
 }
 
 /// Rejects control characters in the path, and redirects paths with empty or relative parts.

@@ -1,6 +1,6 @@
 //! Basic authentication for the API, which all Marathon clients support.
 //!
-//! `/ping` and `/ready` need no credentials, so that load balancers can use them.
+//! Public routes, such as `/ping`, need no credentials, so that load balancers can use them.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,8 +22,6 @@ use crate::service::as_user;
 const USERS_MAX: usize = 100;
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"platformd\", charset=\"UTF-8\"");
-
-const PUBLIC_PATHS: &[&str] = &["/ping", "/ready"];
 
 /// Why a credentials file is invalid. The message is printed after the flag and the file's path.
 #[derive(Debug, thiserror::Error)]
@@ -142,7 +140,7 @@ async fn authenticate(
     if let Some(user) = user {
         return as_user(user, next.run(request)).await;
     }
-    if PUBLIC_PATHS.contains(&request.uri().path()) {
+    if super::router::is_public(request.uri().path()) {
         return next.run(request).await;
     }
     if consul::is_consul_path(request.uri().path()) {

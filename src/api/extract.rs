@@ -100,16 +100,8 @@ impl<S: Sync> FromRequest<S> for JsonBytes {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         if !is_json(request.headers()) {
-            let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-            // Outside `/v1`, the message must match Marathon's.
-            return Err(if request.uri().path().starts_with("/v1/") {
-                ApiError::new(
-                    status,
-                    "The content type is not JSON. Add the header 'Content-Type: application/json'.",
-                )
-            } else {
-                ApiError::from_status(status)
-            });
+            let message = "The content type is not JSON. Add the header 'Content-Type: application/json'.";
+            return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
         }
         read_body(request.into_body()).await.map(Self)
     }

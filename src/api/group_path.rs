@@ -1,11 +1,6 @@
 //! Parses paths below `/v2/groups`.
 
-use axum::extract::FromRequestParts;
-use axum::http::request::Parts;
-
 use super::app_path::PathId;
-use super::error::ApiError;
-use super::extract::path_after;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupPath {
@@ -19,16 +14,8 @@ pub enum GroupPath {
     Version(PathId, String),
 }
 
-impl<S: Sync> FromRequestParts<S> for GroupPath {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Ok(Self::parse(&path_after(&parts.uri, "/v2/groups")))
-    }
-}
-
 impl GroupPath {
-    fn parse(rest: &str) -> Self {
+    pub(super) fn parse(rest: &str) -> Self {
         let segments: Vec<&str> = rest.split('/').filter(|segment| !segment.is_empty()).collect();
         match segments.as_slice() {
             [id @ .., "apps"] => Self::Apps(PathId::of(id)),

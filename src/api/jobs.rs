@@ -1,15 +1,17 @@
 //! Metronome's API: jobs, schedules and runs. It is also served below `/service/metronome`, where its clients expect it.
 
+pub(super) mod routes;
+
 use axum::Json;
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::extract::{FromRequest, FromRequestParts as _, Request};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::context::Context;
 use super::error::ApiError;
 use super::extract::{JSON, Query, read_body};
+use super::router::Resource;
 use super::wire::decode::{AppError, BodyError, parse_body};
 use super::wire::job::{
     Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json, queue_json,
@@ -30,8 +32,6 @@ const METRONOME_LIB_VERSION: &str = "1.7.202";
 
 /// An error response, either specific to Metronome's API or a general [`ApiError`].
 enum JobApiError {
-    /// The request is invalid, regardless of the cluster state. The response also contains the request path.
-    Request(StatusCode, String),
     Job(JobError),
     Other(ApiError),
 }
@@ -62,72 +62,47 @@ struct JobRequest {
     headers: HeaderMap,
     body: axum::body::Bytes,
     key: Option<RequestKey>,
+    uri: Uri,
+    resource: Resource,
 }
 
-pub(super) async fn handle(State(context): State<Context>, request: Request) -> Response {
-    let (parts, body) = request.into_parts();
-    let body = match read_body(body).await {
-        Ok(body) => body,
-        Err(error) => return error.into_response(),
-    };
-    let key = match request_key(&parts, &body) {
-        Ok(key) => key,
-        Err(error) => return error.into_response(),
-    };
-    let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or(parts.uri.path()).to_owned();
-    let segments = path.split('/').filter(|segment| !segment.is_empty());
-    let segments: Vec<String> =
-        segments.map(|segment| percent_decode_str(segment).decode_utf8_lossy().into_owned()).collect();
-    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-    let request = JobRequest { context, query: Query::of(&parts.uri), headers: parts.headers, body, key };
-    request.route(&parts.method, &segments).await.unwrap_or_else(|failure| failure.into_response(&path))
+impl FromRequest<Context> for JobRequest {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, context: &Context) -> Result<Self, ApiError> {
+        let (mut parts, body) = request.into_parts();
+        let resource = Resource::from_request_parts(&mut parts, context).await?;
+        let body = read_body(body).await?;
+        let key = request_key(&parts, &body)?;
+        let (context, query) = (Context::clone(context), Query::of(&parts.uri));
+        Ok(Self { context, query, headers: parts.headers, body, key, uri: parts.uri, resource })
+    }
+}
+
+fn without_prefix(path: &str) -> &str {
+    path.strip_prefix(PREFIX).unwrap_or(path)
+}
+
+/// Metronome's response to a path or a method that it does not have.
+pub(super) fn unknown_route(uri: &Uri) -> Response {
+    request_error(uri, StatusCode::NOT_FOUND, "Unknown route.").into_response()
+}
+
+/// The request is invalid, regardless of the cluster state.
+fn request_error(uri: &Uri, status: StatusCode, message: &str) -> ApiError {
+    let path = escape(without_prefix(uri.path()));
+    ApiError::with_body(status, json!({ "message": message, "requestPath": path }))
 }
 
 impl JobRequest {
-    async fn route(&self, method: &Method, path: &[&str]) -> JobResponse {
-        match (method.as_str(), path) {
-            ("GET", ["v1", "jobs"]) => self.list().await,
-            ("POST", ["v1", "jobs"] | ["v0", "scheduled-jobs"]) => self.create().await,
-            ("GET", ["v1", "jobs", id]) => self.show(id).await,
-            ("PUT", ["v1", "jobs", id]) => self.update(id, true).await,
-            ("PUT", ["v0", "scheduled-jobs", id]) => self.update(id, false).await,
-            ("DELETE", ["v1", "jobs", id]) => self.delete(id).await,
-            ("GET", ["v1", "jobs", id, "schedules"]) => self.schedules(id).await,
-            ("GET", ["v1", "jobs", id, "schedules", schedule]) => self.schedule(id, schedule).await,
-            ("POST", ["v1", "jobs", id, "schedules"]) => self.add_schedule(id).await,
-            ("PUT", ["v1", "jobs", id, "schedules", schedule]) => self.replace_schedule(id, schedule).await,
-            ("DELETE", ["v1", "jobs", id, "schedules", schedule]) => {
-                let change = ScheduleChange::Remove((*schedule).to_owned());
-                self.context.service.change_schedule(&job_id(id)?, change).await?;
-                Ok(StatusCode::OK.into_response())
-            }
-            ("GET", ["v1", "jobs", id, "runs"]) => self.runs(id).await,
-            ("POST", ["v1", "jobs", id, "runs"]) => {
-                let run = self.context.service.start_run(&job_id(id)?, self.key.clone()).await?;
-                Ok((StatusCode::CREATED, Json(started_run_json(&run))).into_response())
-            }
-            ("GET", ["v1", "jobs", id, "runs", run]) => self.run(id, run).await,
-            ("POST", ["v1", "jobs", id, "runs", run, "actions", "stop"]) => self.stop_run(id, run).await,
-            ("GET", ["v1", "jobs", id, "history"]) => self.history(id).await,
-            ("GET", ["v1", "jobs", id, "explain"]) => self.explain(id).await,
-            ("GET", ["v1", "queue"]) => {
-                let view = self.view().await?;
-                Ok(Json(blocking(move || queue_json(&view)).await).into_response())
-            }
-            ("GET", ["v1", "metrics"]) => self.metrics().await,
-            ("GET", ["ping"]) => Ok("pong".into_response()),
-            ("GET", ["info"]) => {
-                let (version, lib) = (METRONOME_VERSION, METRONOME_LIB_VERSION);
-                let config = json!({ "platformd": env!("CARGO_PKG_VERSION") });
-                let info = json!({ "version": version, "libVersion": lib, "config": config });
-                Ok(Json(info).into_response())
-            }
-            ("GET", ["leader"]) => match self.context.leadership().leader {
-                Some(leader) => Ok(Json(json!({ "leader": leader.http })).into_response()),
-                None => Err(ApiError::new(StatusCode::NOT_FOUND, "There is no leader").into()),
-            },
-            _ => Err(JobApiError::Request(StatusCode::NOT_FOUND, "Unknown route.".to_owned())),
-        }
+    fn bad_request(&self, message: &str) -> JobApiError {
+        request_error(&self.uri, StatusCode::BAD_REQUEST, message).into()
+    }
+
+    /// The job in the path.
+    fn job(&self) -> Result<JobId, JobApiError> {
+        let id = &self.resource.id;
+        JobId::parse(id).map_err(|_| self.bad_request(&format!("Not a valid id: {}", escape(id))))
     }
 
     async fn view(&self) -> Result<View, ApiError> {
@@ -138,7 +113,7 @@ impl JobRequest {
         let embeds = Embeds::parse(self.query.all("embed")).ok_or_else(|| {
             let options = "activeRuns, schedules, history, historySummary";
             let message = format!("Unknown embed options. Valid options are: {options}");
-            JobApiError::Request(StatusCode::BAD_REQUEST, message)
+            self.bad_request(&message)
         })?;
         // Not part of Metronome's API.
         let history_limit = self.query.get("historyLimit").and_then(|limit| limit.parse().ok());
@@ -149,23 +124,23 @@ impl JobRequest {
         let kind = self.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let kind = kind.unwrap_or(JSON).split(';').next().unwrap_or_default().trim();
         if ![JSON, "text/json"].iter().any(|json| kind.eq_ignore_ascii_case(json)) {
-            let message = "Expecting text/json or application/json body".to_owned();
-            return Err(JobApiError::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+            let message = "Expecting text/json or application/json body";
+            return Err(request_error(&self.uri, StatusCode::UNSUPPORTED_MEDIA_TYPE, message).into());
         }
         parse_body(&self.body).map_err(|error| {
             let (BodyError::NotJson(details) | BodyError::Empty(details)) = error;
-            JobApiError::Request(StatusCode::BAD_REQUEST, format!("Invalid Json: {}", escape(&details)))
+            self.bad_request(&format!("Invalid Json: {}", escape(&details)))
         })
     }
 
-    async fn list(&self) -> JobResponse {
+    async fn list(self) -> JobResponse {
         let (embeds, view, now) = (self.embeds()?, self.view().await?, self.context.now());
         let work = move || view.jobs.values().map(|row| job_json(&view, row, embeds, true, now)).collect();
         Ok(Json::<Value>(blocking(work).await).into_response())
     }
 
-    async fn show(&self, id: &str) -> JobResponse {
-        let (id, embeds, view) = (job_id(id)?, self.embeds()?, self.view().await?);
+    async fn show(self) -> JobResponse {
+        let (id, embeds, view) = (self.job()?, self.embeds()?, self.view().await?);
         let row = view.jobs.get(&id).ok_or(JobError::UnknownJob(id))?;
         Ok(Json(job_json(&view, row, embeds, false, self.context.now())).into_response())
     }
@@ -175,7 +150,7 @@ impl JobRequest {
         (status, Json(job_json(&view, row, Embeds::default(), false, self.context.now()))).into_response()
     }
 
-    async fn create(&self) -> JobResponse {
+    async fn create(self) -> JobResponse {
         let job = decode_job(&self.json()?, self.context.now())?;
         let row = self.context.service.create_job(&job.id, job.content).await?;
         let mut response = self.changed(StatusCode::CREATED, &row);
@@ -183,8 +158,16 @@ impl JobRequest {
         Ok(response)
     }
 
-    async fn update(&self, id: &str, keeps_schedules: bool) -> JobResponse {
-        let (id, job) = (job_id(id)?, decode_job(&self.json()?, self.context.now())?);
+    async fn update(self) -> JobResponse {
+        self.replace(/* keeps_schedules */ true).await
+    }
+
+    async fn update_with_schedules(self) -> JobResponse {
+        self.replace(/* keeps_schedules */ false).await
+    }
+
+    async fn replace(&self, keeps_schedules: bool) -> JobResponse {
+        let (id, job) = (self.job()?, decode_job(&self.json()?, self.context.now())?);
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row = self.context.service.update_job(&id, job.content.definition, schedules).await?;
@@ -193,23 +176,23 @@ impl JobRequest {
         Ok(response)
     }
 
-    async fn delete(&self, id: &str) -> JobResponse {
+    async fn delete(self) -> JobResponse {
         let stop_runs = self.query.flag("stopCurrentJobRuns", false);
-        let row = self.context.service.delete_job(&job_id(id)?, stop_runs).await?;
+        let row = self.context.service.delete_job(&self.job()?, stop_runs).await?;
         Ok(self.changed(StatusCode::OK, &row))
     }
 
-    async fn schedules(&self, id: &str) -> JobResponse {
-        let (id, view, now) = (job_id(id)?, self.view().await?, self.context.now());
+    async fn schedules(self) -> JobResponse {
+        let (id, view, now) = (self.job()?, self.view().await?, self.context.now());
         let row = view.jobs.get(&id).ok_or(JobError::UnknownJob(id))?;
         let schedules = row.schedules.iter().map(|row| schedule_json(&row.schedule, now));
         Ok(Json(schedules.collect::<Value>()).into_response())
     }
 
-    async fn schedule(&self, id: &str, schedule: &str) -> JobResponse {
-        let (id, view) = (job_id(id)?, self.view().await?);
+    async fn schedule(self) -> JobResponse {
+        let (id, view) = (self.job()?, self.view().await?);
         let row = view.jobs.get(&id).ok_or(JobError::UnknownJob(id))?;
-        self.schedule_response(StatusCode::OK, row, schedule)
+        self.schedule_response(StatusCode::OK, row, &self.resource.item)
     }
 
     fn schedule_response(&self, status: StatusCode, row: &JobRow, id: &str) -> JobResponse {
@@ -219,21 +202,33 @@ impl JobRequest {
         Ok((status, Json(schedule_json(&row.schedule, self.context.now()))).into_response())
     }
 
-    async fn add_schedule(&self, id: &str) -> JobResponse {
-        let (id, schedule) = (job_id(id)?, decode_schedule(&self.json()?, None, self.context.now())?);
+    async fn add_schedule(self) -> JobResponse {
+        let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, None, self.context.now())?);
         let name = schedule.id.clone();
         let row = self.context.service.change_schedule(&id, ScheduleChange::Add(schedule)).await?;
         self.schedule_response(StatusCode::CREATED, &row, &name)
     }
 
-    async fn replace_schedule(&self, id: &str, name: &str) -> JobResponse {
-        let (id, schedule) = (job_id(id)?, decode_schedule(&self.json()?, Some(name), self.context.now())?);
+    async fn replace_schedule(self) -> JobResponse {
+        let name = self.resource.item.as_str();
+        let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, Some(name), self.context.now())?);
         let row = self.context.service.change_schedule(&id, ScheduleChange::Replace(schedule)).await?;
         self.schedule_response(StatusCode::OK, &row, name)
     }
 
-    async fn runs(&self, id: &str) -> JobResponse {
-        let (id, view) = (job_id(id)?, self.view().await?);
+    async fn remove_schedule(self) -> JobResponse {
+        let change = ScheduleChange::Remove(self.resource.item.clone());
+        self.context.service.change_schedule(&self.job()?, change).await?;
+        Ok(StatusCode::OK.into_response())
+    }
+
+    async fn start_run(self) -> JobResponse {
+        let run = self.context.service.start_run(&self.job()?, self.key.clone()).await?;
+        Ok((StatusCode::CREATED, Json(started_run_json(&run))).into_response())
+    }
+
+    async fn runs(self) -> JobResponse {
+        let (id, view) = (self.job()?, self.view().await?);
         if !view.jobs.contains(&id) {
             return Err(JobError::UnknownJob(id).into());
         }
@@ -241,8 +236,8 @@ impl JobRequest {
         Ok(Json(runs).into_response())
     }
 
-    async fn run(&self, job: &str, run: &str) -> JobResponse {
-        let (job, run, view) = (job_id(job)?, RunId::new(run), self.view().await?);
+    async fn run(self) -> JobResponse {
+        let (job, run, view) = (self.job()?, RunId::new(self.resource.item.as_str()), self.view().await?);
         if !view.jobs.contains(&job) {
             return Err(JobError::UnknownJob(job).into());
         }
@@ -252,8 +247,8 @@ impl JobRequest {
         }
     }
 
-    async fn stop_run(&self, job: &str, run: &str) -> JobResponse {
-        let (job, run, view) = (job_id(job)?, RunId::new(run), self.context.read(/* stale */ false).await?);
+    async fn stop_run(self) -> JobResponse {
+        let (job, run, view) = (self.job()?, RunId::new(self.resource.item.as_str()), self.context.read(/* stale */ false).await?);
         let unknown = || JobError::UnknownRun { job: job.clone(), run: run.clone() };
         let row = view.runs.get(&AppId::of_run(&job, &run)).ok_or_else(unknown)?;
         self.context.service.stop_run(&job, &run).await?;
@@ -262,8 +257,8 @@ impl JobRequest {
     }
 
     /// All runs with exit codes and reasons. Not part of Metronome's API.
-    async fn history(&self, id: &str) -> JobResponse {
-        let (id, view) = (job_id(id)?, self.view().await?);
+    async fn history(self) -> JobResponse {
+        let (id, view) = (self.job()?, self.view().await?);
         if !view.jobs.contains(&id) {
             return Err(JobError::UnknownJob(id).into());
         }
@@ -275,8 +270,8 @@ impl JobRequest {
     }
 
     /// Why runs wait, with the same details as `GET /v2/apps/{id}/explain`. Not part of Metronome's API.
-    async fn explain(&self, id: &str) -> JobResponse {
-        let (id, view) = (job_id(id)?, self.view().await?);
+    async fn explain(self) -> JobResponse {
+        let (id, view) = (self.job()?, self.view().await?);
         let job = view.jobs.get(&id).cloned().ok_or(JobError::UnknownJob(id))?;
         let run = self.query.get("run").map(RunId::new);
         let work = self.with_explain_context(&view, move |view, explain_context| {
@@ -299,8 +294,24 @@ impl JobRequest {
         .await
     }
 
+    async fn queue(self) -> JobResponse {
+        let view = self.view().await?;
+        Ok(Json(blocking(move || queue_json(&view)).await).into_response())
+    }
+
+    async fn info(self) -> Json<Value> {
+        let config = json!({ "platformd": env!("CARGO_PKG_VERSION") });
+        Json(json!({ "version": METRONOME_VERSION, "libVersion": METRONOME_LIB_VERSION, "config": config }))
+    }
+
+    async fn leader(self) -> JobResponse {
+        let missing = || ApiError::new(StatusCode::NOT_FOUND, "There is no leader");
+        let leader = self.context.leadership().leader.ok_or_else(missing)?;
+        Ok(Json(json!({ "leader": leader.http })).into_response())
+    }
+
     /// Metronome's metrics in Marathon's JSON format.
-    async fn metrics(&self) -> JobResponse {
+    async fn metrics(self) -> JobResponse {
         let view = self.view().await?;
         let sum = |count: fn(&JobRow) -> u64| view.jobs.values().map(|row| count(row)).sum::<u64>();
         let (active, failed) = (sum(|row| u64::from(row.summary.active)), sum(|row| row.summary.failed));
@@ -318,27 +329,17 @@ impl JobRequest {
     }
 }
 
-fn job_id(raw: &str) -> Result<JobId, JobApiError> {
-    JobId::parse(raw).map_err(|_| {
-        JobApiError::Request(StatusCode::BAD_REQUEST, format!("Not a valid id: {}", escape(raw)))
-    })
-}
-
 /// Escapes HTML, as Metronome does for text that clients may show on a web page.
 fn escape(text: &str) -> String {
     let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     escaped.replace('"', "&quot;").replace('\'', "&#x27;")
 }
 
-impl JobApiError {
-    fn into_response(self, path: &str) -> Response {
+impl IntoResponse for JobApiError {
+    fn into_response(self) -> Response {
         let error = match self {
             Self::Other(error) => return error.into_response(),
             Self::Job(error) => error,
-            Self::Request(status, message) => {
-                let body = json!({ "message": message, "requestPath": escape(path) });
-                return ApiError::with_body(status, body).into_response();
-            }
         };
         let message = error.to_string();
         let (status, body) = match &error {

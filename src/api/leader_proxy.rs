@@ -24,6 +24,7 @@ use super::error::ApiError;
 use super::event_stream;
 use super::extract::{Query, incomplete};
 use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
+use super::route::{Route, ServedBy};
 use crate::env::{self, injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
@@ -90,22 +91,24 @@ enum ForwardError {
 /// Handles the request `locally` if this master is the leader or the route is local, and forwards it otherwise.
 pub(super) async fn forward_unless_leader<Responding: Future<Output = Response>>(
     context: &Context,
+    route: &Route,
     request: Request,
     locally: impl Fn(Request) -> Responding,
 ) -> Response {
-    if request.uri().path() == "/v1/members"
+    let is_read = route.is_read(request.method());
+    if route.served_by == ServedBy::LeaderIfReachable
         && let Some(copy) = copy_if_repeatable(&request)
         && let Some(response) = try_forward_read(context, copy).await
     {
         return response;
     }
-    if is_local_route(&request) {
+    if is_local(route, &request) {
         return locally(request).await;
     }
     if !context.leadership().is_leader && has_forwarded(request.headers(), &context.local_master) {
         return bad_gateway("Detected proxying loop.").into_response();
     }
-    respond(context, request, locally).await.unwrap_or_else(IntoResponse::into_response)
+    respond(context, request, is_read, locally).await.unwrap_or_else(IntoResponse::into_response)
 }
 
 /// A copy of the state that includes every write acknowledged before this call. Works on every master: the leader tells
@@ -147,7 +150,7 @@ async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> R
         request.headers_mut().insert(header::AUTHORIZATION, credentials.clone());
     }
     request.headers_mut().insert(header::HOST, HeaderValue::from_static("leader"));
-    let response = match forward(context, &leader, sender, request).await {
+    let response = match forward(context, &leader, sender, request, /* is_read */ true).await {
         Ok(response) => response,
         Err(ForwardError::Final(error)) => return Err(error),
         Err(ForwardError::Lost) => {
@@ -167,7 +170,7 @@ async fn try_forward_read(context: &Context, request: Request) -> Option<Respons
     let leader = Leader { master, term };
     let forwarding = async {
         let sender = connect(&leader.master).await.ok()?;
-        forward(context, &leader, sender, request).await.ok()
+        forward(context, &leader, sender, request, /* is_read */ true).await.ok()
     };
     tokio::time::timeout(LEADER_WAIT, forwarding).await.ok().flatten()
 }
@@ -177,11 +180,11 @@ async fn try_forward_read(context: &Context, request: Request) -> Option<Respons
 async fn respond<Responding: Future<Output = Response>>(
     context: &Context,
     mut request: Request,
+    is_read: bool,
     locally: impl Fn(Request) -> Responding,
 ) -> Result<Response, ApiError> {
     // Only the master that received the request from the client repeats it.
     let is_forwarded = request.headers().contains_key(VIA);
-    let is_read = is_read(&request);
     let mut until = Instant::now() + LEADER_WAIT;
     let mut was_lost = false;
     loop {
@@ -189,7 +192,7 @@ async fn respond<Responding: Future<Output = Response>>(
         let (leader, response) = match find_responder(context, until).await? {
             Responder::Local(leader) => (leader, Ok(locally(request).await)),
             Responder::Remote(leader, sender) => {
-                let response = forward(context, &leader, sender, request).await;
+                let response = forward(context, &leader, sender, request, is_read).await;
                 (leader, response)
             }
         };
@@ -233,11 +236,6 @@ fn copy_if_repeatable(request: &Request) -> Option<Request> {
     Some(repeat)
 }
 
-/// A what-if simulation is a read, although it is a POST.
-pub(super) fn is_read(request: &Request) -> bool {
-    request.method().is_safe() || request.uri().path() == "/v1/what-if"
-}
-
 /// The leader failed after it had received the request.
 fn leader_failure(what_happened: &str, is_read: bool) -> ApiError {
     let outcome = if is_read { "Try again." } else { "The change may or may not have happened." };
@@ -248,18 +246,14 @@ fn bad_gateway(message: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, message)
 }
 
-/// Whether every master handles the request itself: information about the master, streams, and stale reads.
-fn is_local_route(request: &Request) -> bool {
-    let path = request.uri().path();
-    let is_local = matches!(path, "/" | "/ui" | "/ping" | "/ready" | "/metrics" | "/v1/members")
-        || path.starts_with("/ui/")
-        || path.starts_with("/v1/tasks/")
-        || (path.starts_with("/v1/apps/") && path.ends_with("/logs"))
-        || path.starts_with("/metrics/")
-        || path == "/v2/openapi.json"
-        || path.trim_end_matches('/') == "/v2/events"
-        || (path == "/v1/events" && event_stream::accepts_event_stream(request.headers()));
-    is_local || (is_read(request) && Query::of(request.uri()).is_stale())
+/// Whether this master handles the request even if it is not the leader.
+fn is_local(route: &Route, request: &Request) -> bool {
+    let is_local = match route.served_by {
+        ServedBy::AnyMaster | ServedBy::LeaderIfReachable => true,
+        ServedBy::LeaderUnlessStream => event_stream::accepts_event_stream(request.headers()),
+        ServedBy::Leader | ServedBy::AnyMasterIfRead => false,
+    };
+    is_local || (route.is_read(request.method()) && Query::of(request.uri()).is_stale())
 }
 
 /// This master's entry in the via header.
@@ -368,8 +362,8 @@ async fn forward(
     leader: &Leader,
     mut sender: SendRequest<Body>,
     request: Request,
+    is_read: bool,
 ) -> Result<Response, ForwardError> {
-    let is_read = is_read(&request);
     let body_failed = Arc::new(AtomicBool::new(false));
     let request = request.map(|body| watch_body(body, Arc::clone(&body_failed)));
     let outgoing = leader_request(request, &context.local_master).map_err(ForwardError::Final)?;

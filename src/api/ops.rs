@@ -5,19 +5,57 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use super::accept;
 use super::context::Context;
 use super::extract::JSON;
+use super::route::Permission::{Public, View};
+use super::route::ServedBy::AnyMaster;
+use super::route::{Route, TEXT, route, unlisted};
+use super::{accept, docs, ui};
 
 /// Media type of Prometheus' text format.
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4";
+
+/// The routes that are about this master, and those of the web UI.
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route("GET /ping", Public, ping, "Check whether this master is up")
+            .ok(TEXT)
+            .or(204, "The Accept header allows no text response", "")
+            .served_by(AnyMaster)
+            .reserved(),
+        route("GET /ready", Public, ready, "Check whether this master can serve")
+            .ok("Ready")
+            .served_by(AnyMaster)
+            .reserved(),
+        route("GET /metrics", View, metrics, "Read metrics for Prometheus")
+            .ok(TEXT)
+            .served_by(AnyMaster)
+            .reserved(),
+        route(
+            "GET /metrics/prometheus",
+            View,
+            metrics_prometheus,
+            "Read metrics in Prometheus format, whatever the Accept header",
+        )
+        .ok(TEXT)
+        .served_by(AnyMaster)
+        .reserved(),
+        unlisted("GET /", View, ui::home).served_by(AnyMaster),
+        unlisted("GET /ui", View, ui::home).served_by(AnyMaster),
+        unlisted("GET /ui/", View, ui::page).served_by(AnyMaster),
+        unlisted("GET /ui/{*path}", View, ui::file).served_by(AnyMaster),
+        unlisted("GET /ui/docs", View, docs::redirect).served_by(AnyMaster),
+        unlisted("GET /ui/docs/", View, docs::home).served_by(AnyMaster),
+        unlisted("GET /ui/docs/{*path}", View, docs::file).served_by(AnyMaster),
+    ]
+}
 
 pub(super) fn accept_header(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::ACCEPT)?.to_str().ok()
 }
 
 /// `GET /ping`: whether the process is up, in the media type that the client prefers.
-pub(super) async fn ping(State(context): State<Context>, headers: HeaderMap) -> Response {
+async fn ping(State(context): State<Context>, headers: HeaderMap) -> Response {
     let media_type = accept::best(accept_header(&headers), &["text/plain", JSON, "text/html"]);
     let (status, text) = match context.ready.not_ready_reason() {
         None => (StatusCode::OK, "pong".to_owned()),
@@ -33,7 +71,7 @@ pub(super) async fn ping(State(context): State<Context>, headers: HeaderMap) -> 
 
 /// `GET /ready`: whether this master can handle requests. A master that waits to become a member is not
 /// ready, although `/ping` succeeds.
-pub(super) async fn ready(State(context): State<Context>) -> Response {
+async fn ready(State(context): State<Context>) -> Response {
     let (status, body) = match context.not_ready_reason() {
         None => (StatusCode::OK, json!({ "ready": true })),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, json!({ "ready": false, "message": reason })),
@@ -42,12 +80,12 @@ pub(super) async fn ready(State(context): State<Context>) -> Response {
 }
 
 /// `GET /metrics`: Marathon's JSON, OpenMetrics or Prometheus' text, depending on `Accept`.
-pub(super) async fn metrics(State(context): State<Context>, headers: HeaderMap) -> Response {
+async fn metrics(State(context): State<Context>, headers: HeaderMap) -> Response {
     metrics_response(&context, accept_header(&headers))
 }
 
 /// `GET /metrics/prometheus`: always Prometheus' text.
-pub(super) async fn metrics_prometheus(State(context): State<Context>) -> Response {
+async fn metrics_prometheus(State(context): State<Context>) -> Response {
     metrics_response(&context, Some(PROMETHEUS_TEXT))
 }
 

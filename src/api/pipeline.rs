@@ -6,9 +6,8 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use tokio::time::Instant;
@@ -17,68 +16,94 @@ use super::connections::Connection;
 use super::context::Context;
 use super::error::ApiError;
 use super::extract::{self, BODY_BYTES_MAX, Query};
+use super::route::{Dialect, Route, ServedBy};
+use super::router::Resolved;
 use super::{consul, cross_origin, headers, leader_proxy, response_memory, write_request};
 use crate::service::ServiceError;
 
-/// Responds to a request, and counts it.
-pub(super) async fn handle(State(context): State<Context>, request: Request, handler: Next) -> Response {
+/// Responds to a request, and counts it under the `pattern` that its path has matched.
+pub(super) async fn handle(
+    context: Context,
+    pattern: Option<&'static str>,
+    resolved: Resolved,
+    mut request: Request,
+) -> Response {
     let started_at = Instant::now();
     let metrics = context.metrics.api();
     let _active = metrics.begin();
-    let method = request.method().clone();
-    let route = request.extensions().get::<MatchedPath>().cloned();
-    let is_consul = consul::is_consul_path(request.uri().path());
-    let responding = AssertUnwindSafe(respond(&context, request, handler)).catch_unwind();
+    let (method, route) = (request.method().clone(), resolved.route);
+    request.extensions_mut().insert(resolved);
+    let responding = AssertUnwindSafe(respond(&context, route, request)).catch_unwind();
     let mut response = responding.await.unwrap_or_else(|cause| panicked(&*cause));
-    if is_consul {
+    if route.dialect == Dialect::Consul {
         headers::add_for_consul(response.headers_mut());
     } else {
         headers::add_for_marathon(&context, response.headers_mut());
     }
-    let route = route.as_ref().map(MatchedPath::as_str);
-    metrics.answered(method.as_str(), route, response.status().as_u16(), started_at.elapsed());
+    metrics.answered(method.as_str(), pattern, response.status().as_u16(), started_at.elapsed());
     response
 }
 
-async fn respond(context: &Context, request: Request, handler: Next) -> Response {
-    if let Err(error) = check_head(&request) {
+async fn respond(context: &Context, route: &'static Route, request: Request) -> Response {
+    if let Err(error) = check_head(route, &request) {
         return error.into_response();
     }
-    if consul::is_consul_path(request.uri().path())
+    if route.dialect == Dialect::Consul
         && let Some(response) = consul::response_to_invalid_path(request.uri())
     {
         return response;
     }
-    if consul::is_read(&request) {
-        // Every master answers these, and the client chooses how long a blocking query waits.
+    if route.served_by == ServedBy::AnyMasterIfRead && route.is_read(request.method()) {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
-        return response_memory::limit(handler.run(request).await, connection, /* is_read */ true).await;
+        let response = route.call(request, Arc::clone(context)).await;
+        return response_memory::limit(response, connection, /* is_read */ true).await;
     }
-    let locally = |request| respond_locally(context, request, handler.clone());
+    let locally = |request| respond_locally(context, route, request);
     // Boxed, since this future is large, and thousands of blocking queries would each hold its memory.
-    Box::pin(leader_proxy::forward_unless_leader(context, request, locally)).await
+    Box::pin(leader_proxy::forward_unless_leader(context, route, request, locally)).await
 }
 
-fn check_head(request: &Request) -> Result<(), ApiError> {
+fn check_head(route: &Route, request: &Request) -> Result<(), ApiError> {
     cross_origin::check_write(request)?;
-    if extract::declared_length(request.headers()).is_some_and(|size| size > BODY_BYTES_MAX as u64) {
+    let is_too_large = |size| size > BODY_BYTES_MAX as u64;
+    if !route.is_upload && extract::declared_length(request.headers()).is_some_and(is_too_large) {
         return Err(extract::too_large());
     }
-    write_request::check_dry_run(request)
+    write_request::check_dry_run(route, request)
 }
 
 /// Runs the handler within the limits of time and memory. Warns about boolean query parameters such as `force=1`, which
 /// count as false.
-async fn respond_locally(context: &Context, request: Request, handler: Next) -> Response {
-    let is_consul = consul::is_consul_path(request.uri().path());
-    let warnings = if is_consul { Vec::new() } else { Query::of(request.uri()).invalid_flags() };
+async fn respond_locally(context: &Context, route: &'static Route, request: Request) -> Response {
+    let query = Query::of(request.uri());
+    let warnings = if route.dialect == Dialect::Consul { Vec::new() } else { query.invalid_flags() };
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
-    let is_read = leader_proxy::is_read(&request);
-    let responding = tokio::time::timeout(leader_proxy::WORK_TIMEOUT, handler.run(request));
-    let response = responding.await.unwrap_or_else(|_| timed_out(is_read));
+    let is_read = route.is_read(request.method());
+    let response = match check_query(route, &query) {
+        Err(error) => error.into_response(),
+        Ok(()) if route.is_upload => route.call(request, Arc::clone(context)).await,
+        Ok(()) => {
+            let responding = route.call(request, Arc::clone(context));
+            let response = tokio::time::timeout(leader_proxy::WORK_TIMEOUT, responding).await;
+            response.unwrap_or_else(|_| timed_out(is_read))
+        }
+    };
     let mut response = old_masters::name_in(context, response).await;
     write_request::warn(&mut response, &warnings);
     response_memory::limit(response, connection, is_read).await
+}
+
+/// Rejects unknown query parameters of platformd's own API. The other dialects ignore them, as their originals do.
+fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
+    if route.dialect != Dialect::Native || route.is_refusal() {
+        return Ok(());
+    }
+    let Some(name) = query.names().find(|name| route.query.iter().all(|known| known != name)) else {
+        return Ok(());
+    };
+    let known = if route.query.is_empty() { "none".to_owned() } else { route.query.join(", ") };
+    let message = format!("unknown query parameter '{name}'; expected: {known}");
+    Err(ApiError::new(StatusCode::BAD_REQUEST, message))
 }
 
 fn timed_out(is_read: bool) -> Response {

@@ -171,6 +171,5 @@ async fn respond(
 
 /// Whether a request is handled even under overload: requests from other masters, and monitoring requests.
 fn is_reserved(request: &Request<Incoming>) -> bool {
-    let path = request.uri().path();
-    matches!(path, "/ping" | "/ready") || path.starts_with("/metrics") || request.headers().contains_key(VIA)
+    super::router::is_reserved(request.uri().path()) || request.headers().contains_key(VIA)
 }

@@ -15,6 +15,7 @@ pub(super) mod logs;
 mod notices;
 pub(super) mod rebalance;
 pub(super) mod resilience;
+pub(super) mod routes;
 pub(super) mod status;
 pub(super) mod usage;
 pub(super) mod what_if;
@@ -39,21 +40,8 @@ use crate::service::{BlockedRelocation, drain_progress};
 use crate::state::{AgentAvailability, AgentRow};
 use crate::store::View;
 
-/// Rejects unknown query parameters.
-fn allow_only(query: &Query, known: &[&str]) -> Result<(), ApiError> {
-    match query.names().find(|name| !known.contains(name)) {
-        Some(name) => {
-            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            let message = format!("unknown query parameter '{name}'; expected: {known}");
-            Err(ApiError::new(StatusCode::BAD_REQUEST, message))
-        }
-        None => Ok(()),
-    }
-}
-
 /// Reads the state for a list that the parameter `app` may limit to one app, which must exist.
 async fn read_for_optional_app(context: &Context, query: &Query) -> Result<(View, Option<AppId>), ApiError> {
-    allow_only(query, &["app", "stale"])?;
     let parse = |id: &str| {
         AppId::parse(id)
             .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, format!("invalid app '{id}': {error}")))
@@ -68,14 +56,12 @@ async fn read_for_optional_app(context: &Context, query: &Query) -> Result<(View
 
 /// `GET /v1/index`: log index of a state that includes every acknowledged write.
 pub(super) async fn index(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let index = context.read(query.is_stale()).await?.index;
     Ok(change_response(StatusCode::OK, &json!({ "index": index }), index))
 }
 
 /// `GET /v1/offers`: free resources of agents that get new tasks, and why other reachable agents get none.
 pub(super) async fn offers(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let offers = scheduler::make_offers(&view, &context.ineligible_agents(&view));
     let mut body = wire::offer::offers_json(view.index, &offers);
@@ -85,7 +71,6 @@ pub(super) async fn offers(State(context): State<Context>, query: Query) -> Resu
 
 /// `GET /v1/agents`: every agent that ever registered.
 pub(super) async fn agents(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let index = view.index;
     let agents = agents_json(&context, view, None).await;
@@ -171,8 +156,7 @@ fn resources_json(resources: &Resources) -> Value {
 
 /// `GET /v1/members`: the masters of the cluster, as the leader sees them. If there is no leader, a master responds with
 /// its own view.
-pub(super) async fn members(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
+pub(super) async fn members(State(context): State<Context>) -> Result<Response, ApiError> {
     let leadership = context.leadership();
     // This master does not report itself as the leader if it was elected but has lost contact with the majority.
     let leader = leadership.leader.map(|leader| leader.node);
@@ -255,10 +239,8 @@ fn invalid_fields(violations: &[Violation]) -> ApiError {
 /// `POST /v1/members/replace`: replaces a lost master. Repeating the request is harmless.
 pub(super) async fn replace_member(
     State(context): State<Context>,
-    query: Query,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     let (old, new) = decode_replacement(&bytes)?;
     let message = match context.members.replace(old, new).await? {
         ReplaceOutcome::Replaced => format!("replaced master {old} with {new}"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,6 +17,8 @@ use super::error::ApiError;
 use super::event_stream::client_ip;
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX};
+use super::route::{Dialect, Route};
+use super::router::Resolved;
 use crate::domain::{SpecVersion, Timestamp};
 use crate::service::{Edit, StartedDeployment, WriteOptions, current_user};
 use crate::state::{Origin, RequestKey};
@@ -107,12 +109,8 @@ impl WriteRequest {
 
 /// Rejects `dryRun` on writes that do not support it. `/v2` ignores other unknown parameters, as Marathon does, but
 /// ignoring this one would make a change that the client only wanted to preview.
-pub(super) fn check_dry_run(request: &Request) -> Result<(), ApiError> {
-    let path = request.uri().path();
-    let is_write = path.starts_with("/v2/") && !request.method().is_safe();
-    let supports_dry_run =
-        request.method() == Method::PUT && (path == "/v2/groups" || path.starts_with("/v2/groups/"));
-    if !is_write {
+pub(super) fn check_dry_run(route: &Route, request: &Request) -> Result<(), ApiError> {
+    if route.dialect != Dialect::Marathon || route.is_read(request.method()) {
         return Ok(());
     }
     let query = Query::of(request.uri());
@@ -120,7 +118,7 @@ pub(super) fn check_dry_run(request: &Request) -> Result<(), ApiError> {
     if names().next().is_none() {
         return Ok(());
     }
-    let problem = if !supports_dry_run {
+    let problem = if !route.query.contains(&"dryRun") {
         "This request has no dry run; only PUT /v2/groups supports 'dryRun'."
     } else if names().any(|name| name != "dryRun") {
         "The parameter is spelled 'dryRun'."
@@ -145,18 +143,11 @@ pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, 
 
 /// Who sent a request, and for which app.
 fn origin(request: &Parts) -> Origin {
-    let path = request.uri.path();
-    let is_below = |prefix: &str| path.strip_prefix(prefix).is_some_and(|id| !id.is_empty());
-    let targets_one_app = match request.method {
-        Method::POST => matches!(path.trim_end_matches('/'), "/v2/apps" | "/v2/pods"),
-        Method::PUT | Method::PATCH => is_below("/v2/apps/") || is_below("/v2/pods/"),
-        Method::DELETE => is_below("/v2/pods/"),
-        _ => false,
-    };
+    let is_reported = request.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
     Origin {
         user: current_user(),
         client_ip: client_ip(request),
-        app_uri: targets_one_app.then(|| path.to_owned()),
+        app_uri: is_reported.then(|| request.uri.path().to_owned()),
     }
 }
 

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
 use serde_json::{Map, Value, json};
 
-use super::allow_methods;
 use super::body::{Object, parse_body};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{check_datacenter, json_response};
@@ -30,29 +27,6 @@ const MEMBER_PORT: u16 = 8301;
 /// The error that Consul returns if its operator has disabled registrations.
 const REGISTRATION_BLOCKED: &str = "Endpoint is blocked by agent configuration: platformd registers services itself; \
                                     set the labels of the app";
-
-pub(super) fn routes() -> Router<Context> {
-    let read = |routes| allow_methods("GET", routes);
-    let write = |routes| allow_methods("PUT", routes);
-    Router::new()
-        .route("/v1/agent/self", read(get(agent_self)))
-        .route("/v1/agent/members", read(get(members)))
-        .route("/v1/agent/services", read(get(services)))
-        .route("/v1/agent/service/{id}", read(get(service)))
-        .route("/v1/agent/checks", read(get(checks)))
-        .route("/v1/agent/health/service/name/{name}", read(get(service_health)))
-        .route("/v1/agent/health/service/id/{id}", read(get(instance_health)))
-        .route("/v1/agent/service/register", write(put(register)))
-        .route("/v1/agent/service/deregister/{id}", write(put(deregister)))
-        .route("/v1/agent/check/register", write(put(refuse)))
-        .route("/v1/agent/check/{action}/{id}", write(put(update_check)))
-        .route("/v1/agent/maintenance", write(put(refuse_maintenance)))
-        .route("/v1/agent/service/maintenance/{id}", write(put(refuse_maintenance)))
-        .route("/v1/catalog/register", write(put(refuse)))
-        .route("/v1/catalog/deregister", write(put(refuse)))
-        .route("/v1/status/leader", read(get(leader)))
-        .route("/v1/status/peers", read(get(peers)))
-}
 
 /// This master's copy of the state.
 async fn read(context: &Context, query: &Query) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {

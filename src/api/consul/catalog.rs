@@ -2,14 +2,11 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use serde_json::{Value, json};
 
-use super::allow_methods;
 use super::blocking_queries::Topic;
 use super::error::{ConsulError, ConsulResult};
 use super::query::ReadQuery;
@@ -19,21 +16,6 @@ use crate::api::extract::JSON;
 use crate::endpoints::{Catalog, SharedCatalog};
 use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
-
-pub(super) fn routes() -> Router<Context> {
-    let read = |routes| allow_methods("GET", routes);
-    Router::new()
-        .route("/v1/catalog/datacenters", read(get(datacenters)))
-        .route("/v1/catalog/services", read(get(services)))
-        .route("/v1/catalog/service/{name}", read(get(service)))
-        .route("/v1/catalog/nodes", read(get(nodes)))
-        .route("/v1/catalog/node/{name}", read(get(node)))
-        .route("/v1/catalog/node-services/{name}", read(get(node_services)))
-        .route("/v1/health/service/{name}", read(get(health)))
-        .route("/v1/health/checks/{name}", read(get(service_checks)))
-        .route("/v1/health/node/{name}", read(get(node_checks)))
-        .route("/v1/health/state/{state}", read(get(checks_in_state)))
-}
 
 /// The catalog for one request. The index in a response must match its content, so both come from the same catalog.
 struct CatalogReader<'a> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, Uri};
+use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -14,11 +14,11 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use super::logs::{self, LOG_PARAMETERS};
-use super::{agent_client, allow_only};
+use super::{agent_client, logs};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::extract::{Query, path_after};
+use crate::api::extract::Query;
+use crate::api::router::Resource;
 use crate::api::write_request;
 use crate::domain::{AppId, TaskId, TaskState, Timestamp};
 use crate::state::ClusterState;
@@ -38,12 +38,9 @@ pub(in crate::api) async fn stream(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,
-    uri: Uri,
+    Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
-    let path = path_after(&uri, "/v1/apps/");
-    let app = path.strip_suffix("/logs").and_then(|id| AppId::parse(id).ok());
-    let app = app.ok_or_else(ApiError::unknown_uri)?;
-    allow_only(&query, &LOG_PARAMETERS)?;
+    let app = AppId::parse(&id).map_err(|_| ApiError::unknown_uri())?;
     let permit = logs::permit()?;
     let find = |state: &ClusterState| state.apps.contains(&app).then_some(());
     let missing = || ApiError::missing_app(&app);

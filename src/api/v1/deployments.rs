@@ -6,7 +6,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
@@ -19,7 +18,6 @@ use crate::state::ClusterState;
 
 /// `GET /v1/deployments`: running deployments, or with `ended=true` the latest that have ended.
 pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["ended", "stale"])?;
     let view = context.read(query.is_stale()).await?;
     let (now, are_ended) = (context.now().max(view.now), query.flag("ended", false));
     let work = move || {
@@ -39,7 +37,6 @@ pub(in crate::api) async fn show(
     Path(id): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let now = context.now().max(view.now);
     let body = deployment_json(&view, &DeploymentId::new(&*id), now).ok_or_else(|| missing(&id))?;
@@ -50,9 +47,7 @@ pub(in crate::api) async fn show(
 pub(in crate::api) async fn promote(
     State(context): State<Context>,
     Path(id): Path<String>,
-    query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     context.service.promote(&DeploymentId::new(&*id)).await?;
     respond_with_deployment(&context, &id)
 }
@@ -61,9 +56,7 @@ pub(in crate::api) async fn promote(
 pub(in crate::api) async fn pause(
     State(context): State<Context>,
     Path(id): Path<String>,
-    query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     context.service.set_paused(&DeploymentId::new(&*id), true).await?;
     respond_with_deployment(&context, &id)
 }
@@ -72,9 +65,7 @@ pub(in crate::api) async fn pause(
 pub(in crate::api) async fn resume(
     State(context): State<Context>,
     Path(id): Path<String>,
-    query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     context.service.set_paused(&DeploymentId::new(&*id), false).await?;
     respond_with_deployment(&context, &id)
 }

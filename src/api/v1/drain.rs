@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 
-use super::{agents_json, allow_only, invalid};
+use super::{agents_json, invalid};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
@@ -18,10 +18,8 @@ use crate::store::View;
 pub(in crate::api) async fn start(
     State(context): State<Context>,
     Path(name): Path<String>,
-    query: Query,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     let request: DrainRequest = if bytes.is_empty() {
         DrainRequest::default()
     } else {
@@ -37,7 +35,6 @@ pub(in crate::api) async fn show(
     Path(name): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let agent = find_agent(&view, &name)?;
     show_agent(&context, view, agent).await
@@ -47,9 +44,7 @@ pub(in crate::api) async fn show(
 pub(in crate::api) async fn end(
     State(context): State<Context>,
     Path(name): Path<String>,
-    query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     let agent = context.service.activate_agent(&name).await?;
     show_agent(&context, context.store().snapshot(), agent).await
 }
@@ -60,7 +55,6 @@ pub(in crate::api) async fn remove(
     Path(name): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["force"])?;
     let view = context.read(/* stale */ false).await?;
     let agent = find_agent(&view, &name)?;
     let ineligible_agents = context.ineligible_agents(&view);

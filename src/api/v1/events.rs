@@ -9,7 +9,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::event_stream::{self, Subscription};
@@ -90,7 +89,6 @@ pub(in crate::api) async fn list_or_stream(
 ) -> Result<Response, ApiError> {
     let (request, _) = request.into_parts();
     let query = Query::of(&request.uri);
-    allow_only(&query, &["app", "kind", "since", "limit", "stale"])?;
     let mut filter = Filter::parse(&query)?;
     if !event_stream::accepts_event_stream(&request.headers) {
         return list(&context, &query, &filter).await;

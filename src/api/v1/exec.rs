@@ -15,10 +15,9 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::{agent_client, allow_only};
+use super::agent_client;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::extract::Query;
 use crate::domain::TaskId;
 use crate::env;
 use crate::protocol::{EXEC_PROTOCOL, ExecRequest};
@@ -36,10 +35,8 @@ static COMMANDS: Semaphore = Semaphore::const_new(COMMANDS_MAX);
 pub(in crate::api) async fn run(
     State(context): State<Context>,
     Path(id): Path<String>,
-    query: Query,
     mut request: Request,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != EXEC_PROTOCOL) {
         let message = format!("Expected an upgrade to {EXEC_PROTOCOL}. Use 'platformd exec'.");
         return Err(ApiError::new(StatusCode::UPGRADE_REQUIRED, message));

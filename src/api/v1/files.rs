@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
 
-use super::{agent_client, allow_only, logs};
+use super::{agent_client, logs};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
@@ -17,7 +17,6 @@ pub(in crate::api) async fn read(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["path"])?;
     let permit = logs::permit()?;
     let task = TaskId::new(id);
     let agent = agent_client::find_agent(&context, &task).await?;

@@ -6,7 +6,6 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use super::allow_only;
 use crate::api::accept;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -22,7 +21,6 @@ pub(in crate::api) async fn list(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale", "user"])?;
     let view = context.read(query.is_stale()).await?;
     if accept::best(accept_header(&headers), &[JSON, "text/plain"]) == Some("text/plain") {
         // For shells, and languages that cannot read JSON without a library.
@@ -47,7 +45,6 @@ pub(in crate::api) async fn show(
     Path(name): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let flag = find_flag(&view, &name)
         .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, format!("Flag '{name}' does not exist")))?;
@@ -60,7 +57,6 @@ pub(in crate::api) async fn put(
     Path(name): Path<String>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    allow_only(&request.query, &[])?;
     let update: FlagUpdate = serde_json::from_slice(request.any_bytes()).map_err(|error| {
         let message = format!("invalid flag: {error}; expected {{\"type\": \"bool\", \"value\": true}}");
         ApiError::new(StatusCode::BAD_REQUEST, message)
@@ -75,7 +71,6 @@ pub(in crate::api) async fn delete(
     Path(name): Path<String>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    allow_only(&request.query, &[])?;
     let flag = context.service.set_flag(&name, None, request.client_ip()).await?;
     Ok(Json(flag).into_response())
 }

@@ -10,7 +10,6 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::etag::ETag;
@@ -33,7 +32,6 @@ pub(in crate::api) async fn list(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     // The log index alone is not unique: a new or restored cluster reuses indexes.
     let tag = ETag::of(format!("{:?} {} {}", view.cluster, view.epoch, view.index).as_bytes());

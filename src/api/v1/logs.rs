@@ -12,13 +12,11 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::{agent_client, allow_only};
+use super::agent_client;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::domain::TaskId;
-
-pub(super) const LOG_PARAMETERS: [&str; 5] = ["follow", "tail", "since", "previous", "timestamps"];
 
 /// Maximum number of concurrent responses. Each one uses two connections.
 const STREAMS_MAX: usize = 256;
@@ -63,7 +61,6 @@ pub(in crate::api) async fn stream(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &LOG_PARAMETERS)?;
     let permit = permit()?;
     let mut task = TaskId::new(id);
     if query.flag("previous", false) {

@@ -6,7 +6,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
@@ -17,7 +16,6 @@ use crate::what_if::{MoveLimits, RebalancePlan, Relocation};
 
 /// `GET`: plans moves.
 pub(in crate::api) async fn plan(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["maxMoves", "maxMovesPerApp", "stale"])?;
     let limits = limits(&query, &MoveLimitsBody::default())?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
@@ -31,7 +29,6 @@ pub(in crate::api) async fn apply(
     query: Query,
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["maxMoves", "maxMovesPerApp"])?;
     let limits = limits(&query, &MoveLimitsBody::decode(&body)?)?;
     let ineligible_agents = context.ineligible_agents(&context.store().snapshot());
     let plan = context.service.rebalance(limits, ineligible_agents).await?;
@@ -41,9 +38,7 @@ pub(in crate::api) async fn apply(
 /// `DELETE`: cancels moves that are not finished.
 pub(in crate::api) async fn cancel(
     State(context): State<Context>,
-    query: Query,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &[])?;
     let cancelled = context.service.cancel_rebalance().await?;
     let mut body = json!({ "cancelled": cancelled });
     deprecated::extend_cancelled(&mut body);

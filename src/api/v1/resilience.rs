@@ -8,7 +8,6 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::allow_only;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
@@ -17,7 +16,6 @@ use crate::domain::AppId;
 use crate::what_if::CriticalAgent;
 
 pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let started = Instant::now();

@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::allow_only;
 use super::endpoints::closed_port_notes;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -30,7 +29,6 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
 
 /// `GET /v1/status`
 pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
-    allow_only(&query, &["stale"])?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let (now, strategy) = (context.now().max(view.now), context.strategy);

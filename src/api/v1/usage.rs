@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{agent_client, allow_only};
+use super::agent_client;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
@@ -115,7 +115,6 @@ pub(in crate::api) async fn show(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["app", "stale"])?;
     let view = context.read(query.is_stale()).await?;
     let agents = view.agents.values().filter(|row| row.can_run_tasks()).map(|row| Arc::clone(&row.info));
     let app_filter = query.get("app");

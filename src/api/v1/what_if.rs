@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
-use super::{allow_only, invalid};
+use super::invalid;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
@@ -24,7 +24,6 @@ pub(in crate::api) async fn simulate(
     query: Query,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
-    allow_only(&query, &["force", "stale"])?;
     let mut body = parse_body(&bytes)?;
     let mut add = deprecated::take_added_agents(&mut body)?;
     let request: WhatIfRequest = serde_json::from_value(body).map_err(invalid)?;

@@ -1,6 +1,7 @@
 //! Lists and kills the tasks of an app or group.
 
 use axum::Json;
+use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
+use crate::api::router::Resource;
 use crate::api::wire::task::TaskContext;
 use crate::api::write_request::WriteRequest;
 use crate::domain::{AppVersion, TaskId};
@@ -18,28 +20,28 @@ use crate::state::ClusterState;
 
 /// `GET /v2/apps/{id}/tasks`
 pub(super) async fn list(
-    context: &Context,
-    id: &PathId,
-    query: &Query,
-    headers: &HeaderMap,
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    Ok(tasks_response(&view, &[find_app(&view, id)?], headers))
+    Ok(tasks_response(&view, &[find_app(&view, &id)?], &headers))
 }
 
 /// `GET /v2/apps/{group}/*/tasks`
 pub(super) async fn list_group(
-    context: &Context,
-    group: &str,
-    query: &Query,
-    headers: &HeaderMap,
+    State(context): State<Context>,
+    Resource { id: group, .. }: Resource,
+    query: Query,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    if !view.has_group(group) {
-        return Err(ApiError::missing_group(group));
+    if !view.has_group(&group) {
+        return Err(ApiError::missing_group(&group));
     }
-    let apps: Vec<&AppVersion> = view.apps_in_group(group).filter_map(|app| view.current(app)).collect();
-    Ok(tasks_response(&view, &apps, headers))
+    let apps: Vec<&AppVersion> = view.apps_in_group(&group).filter_map(|app| view.current(app)).collect();
+    Ok(tasks_response(&view, &apps, &headers))
 }
 
 fn tasks_response(state: &ClusterState, apps: &[&AppVersion], headers: &HeaderMap) -> Response {
@@ -54,29 +56,30 @@ fn tasks_response(state: &ClusterState, apps: &[&AppVersion], headers: &HeaderMa
 
 /// `DELETE /v2/apps/{id}/tasks`
 pub(super) async fn kill_all(
-    context: &Context,
-    id: &PathId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
     let view = context.read(/* stale */ false).await?;
-    let app = &find_app(&view, id)?.app;
+    let app = &find_app(&view, &id)?.app;
     let host = request.query.get("host").filter(|host| *host != "*");
     let on_host = visible_tasks(&view, app).filter(|(_, task)| host.is_none_or(|host| task.hostname == host));
     let ids: Vec<TaskId> = on_host.map(|(_, task)| task.id.clone()).collect();
-    kill(context, &view, TasksToKill::Several(ids), request).await
+    kill(&context, &view, TasksToKill::Several(ids), &request).await
 }
 
 /// `DELETE /v2/apps/{id}/tasks/{task}`
 pub(super) async fn kill_one(
-    context: &Context,
-    id: &PathId,
-    task: &TaskId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    Resource { item, .. }: Resource,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
+    let task = TaskId::new(item);
     let view = context.read(/* stale */ false).await?;
-    let app = &find_app(&view, id)?.app;
-    if !visible_tasks(&view, app).any(|(_, shown)| shown.id == *task) {
+    let app = &find_app(&view, &id)?.app;
+    if !visible_tasks(&view, app).any(|(_, shown)| shown.id == task) {
         return Err(ApiError::missing(format!("Task '{task}' does not exist")));
     }
-    kill(context, &view, TasksToKill::One(task.clone()), request).await
+    kill(&context, &view, TasksToKill::One(task), &request).await
 }

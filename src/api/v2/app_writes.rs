@@ -152,7 +152,7 @@ pub(super) fn set_location(response: &mut Response, request: &WriteRequest, id: 
 }
 
 /// Adds warnings about ignored fields to a validation error.
-pub(super) fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
+fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
     if error.status() != StatusCode::UNPROCESSABLE_ENTITY {
         return error;
     }
@@ -195,10 +195,14 @@ async fn create_app(context: &Context, request: &WriteRequest) -> Result<Respons
 
 /// `PUT /v2/apps/{id}`
 pub(super) async fn put(
-    context: &Context,
-    id: &PathId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
+    put_app(&context, &id, &request).await.map_err(|error| with_warnings(error, &request))
+}
+
+async fn put_app(context: &Context, id: &PathId, request: &WriteRequest) -> Result<Response, ApiError> {
     let app = AppId::parse(id.as_str())
         .map_err(|error| AppError::NotValid(vec![Violation::new("/id", error.to_string())]))?;
     let body = parse_body(request.json_bytes()?)?;
@@ -217,10 +221,14 @@ pub(super) async fn put(
 
 /// `PATCH /v2/apps/{id}`
 pub(super) async fn patch(
-    context: &Context,
-    id: &PathId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
+    patch_app(&context, &id, &request).await.map_err(|error| with_warnings(error, &request))
+}
+
+async fn patch_app(context: &Context, id: &PathId, request: &WriteRequest) -> Result<Response, ApiError> {
     let body = parse_body(request.json_bytes()?)?;
     let mut change = ParsedChange::parse_at_path(parse_id(id)?, body, true)?;
     let warnings = std::mem::take(&mut change.warnings);
@@ -289,22 +297,22 @@ fn id_in(body: &Value) -> Result<AppId, AppError> {
 
 /// `POST /v2/apps/{id}/restart`
 pub(super) async fn restart(
-    context: &Context,
-    id: &PathId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let edits = vec![(parse_id(id)?, Edit::Restart)];
+    let edits = vec![(parse_id(&id)?, Edit::Restart)];
     let started = context.service.edit_apps(edits, request.options(false)).await?;
     Ok(started_response(StatusCode::OK, &started))
 }
 
 /// `DELETE /v2/apps/{id}`. As in Marathon, `force` is on by default.
 pub(super) async fn remove(
-    context: &Context,
-    id: &PathId,
-    request: &WriteRequest,
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let edits = vec![(parse_id(id)?, Edit::Remove)];
+    let edits = vec![(parse_id(&id)?, Edit::Remove)];
     let started = context.service.edit_apps(edits, request.options(true)).await?;
     Ok(started_response(StatusCode::OK, &started))
 }

@@ -14,6 +14,7 @@ use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JSON, Query};
+use crate::api::router::Resource;
 use crate::api::wire::app::{AppInfo, Embeds, app_json, readiness_results_json};
 use crate::api::wire::counts::{Counts, task_stats};
 use crate::api::wire::selector::Selector;
@@ -163,21 +164,21 @@ pub(in crate::api) async fn list(
 
 /// `GET /v2/apps/{id}`
 pub(super) async fn show(
-    context: &Context,
-    id: &PathId,
-    query: &Query,
-    headers: &HeaderMap,
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let (embedded, warnings) = EmbedOptions::of(query);
+    let (embedded, warnings) = EmbedOptions::of(&query);
     let embeds = EmbedOptions { tasks: true, last_task_failure: true, ..embedded };
-    let app = find_app(&view, id)?;
+    let app = find_app(&view, &id)?;
     let encoded = match context.encoded_apps.get(view.index, &app.app, embeds) {
         Some(encoded) => encoded,
-        None => encode_app(context, &view, app, embeds).await,
+        None => encode_app(&context, &view, app, embeds).await,
     };
     let respond = || ([(header::CONTENT_TYPE, JSON)], encoded.text.clone()).into_response();
-    let mut response = encoded.tag.clone().respond(headers, respond);
+    let mut response = encoded.tag.clone().respond(&headers, respond);
     warn(&mut response, &warnings);
     Ok(response)
 }
@@ -203,13 +204,12 @@ fn one_app(state: &ClusterState, app: &AppVersion, embeds: EmbedOptions, now: Ti
 
 /// `GET /v2/apps/{group}/*`
 pub(super) async fn list_group(
-    context: &Context,
-    group: &str,
-    query: &Query,
-    headers: &HeaderMap,
+    State(context): State<Context>,
+    Resource { id: group, .. }: Resource,
+    query: Query,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (group, headers) = (group.to_owned(), headers.clone());
-    respond_from_list(context, query.is_stale(), EmbedOptions::of(query), move |list| {
+    respond_from_list(&context, query.is_stale(), EmbedOptions::of(&query), move |list| {
         if !list.view.has_group(&group) {
             return Err(ApiError::missing_group(&group));
         }
@@ -219,9 +219,13 @@ pub(super) async fn list_group(
 }
 
 /// `GET /v2/apps/{id}/versions`
-pub(super) async fn versions(context: &Context, id: &PathId, query: &Query) -> Result<Response, ApiError> {
+pub(super) async fn versions(
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let app = &find_app(&view, id)?.app;
+    let app = &find_app(&view, &id)?.app;
     let mut versions: Vec<String> = view.app_versions(app).map(|(version, _)| version.to_string()).collect();
     versions.reverse();
     Ok(Json(json!({ "versions": versions })).into_response())
@@ -237,14 +241,14 @@ pub(super) fn parse_version(text: &str) -> Result<Timestamp, ApiError> {
 
 /// `GET /v2/apps/{id}/versions/{version}`
 pub(super) async fn version(
-    context: &Context,
-    id: &PathId,
-    version: &str,
-    query: &Query,
+    State(context): State<Context>,
+    id: PathId,
+    Resource { item: version, .. }: Resource,
+    query: Query,
 ) -> Result<Response, ApiError> {
-    let at = parse_version(version)?;
+    let at = parse_version(&version)?;
     let view = context.read(query.is_stale()).await?;
-    let app = &find_app(&view, id)?.app;
+    let app = &find_app(&view, &id)?.app;
     let app_version = view.versions.get(&(app.clone(), SpecVersion(at)));
     let app_version = app_version
         .ok_or_else(|| ApiError::missing(format!("App '{app}' does not exist in version {at}")))?;

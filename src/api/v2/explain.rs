@@ -1,6 +1,7 @@
 //! Explains why instances of an app are pending or where they are placed. Not part of Marathon's API.
 
 use axum::Json;
+use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 
@@ -19,22 +20,22 @@ use crate::service::key_status;
 
 /// `GET /v2/apps/{id}/explain`. If there is an app with the id `{id}/explain`, returns that app instead.
 pub(super) async fn show(
-    context: &Context,
-    id: &PathId,
-    query: &Query,
-    headers: &HeaderMap,
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let literal_id = AppPath::Explain(id.clone()).as_app();
     let view = context.read(query.is_stale()).await?;
     let is_app = |id: &PathId| id.app().is_some_and(|app| view.apps.contains(&app));
     if let Some(literal_id) = literal_id.filter(is_app) {
-        return apps::show(context, &literal_id, query, headers).await;
+        return apps::show(State(context), literal_id, query, headers).await;
     }
     let now = context.now();
     let (ineligible_agents, strategy) = (context.ineligible_agents(&view), context.strategy);
     let missing = || ApiError::missing_app(id.as_str());
     let app = id.app().ok_or_else(missing)?;
-    let mut proxy_notes = proxy_notes(context, &view, &app);
+    let mut proxy_notes = proxy_notes(&context, &view, &app);
     proxy_notes.extend(marathon_lb_note(&view, &app));
     let work = move || {
         let mut explanation = scheduler::explain(&view, &app, &ineligible_agents, now, strategy)?;

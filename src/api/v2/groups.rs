@@ -14,7 +14,7 @@ use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JSON, Query};
-use crate::api::group_path::GroupPath;
+use crate::api::router::Resource;
 use crate::api::wire::app::app_json;
 use crate::api::wire::decode::{AppError, parse_body};
 use crate::api::wire::deployment::step_json;
@@ -26,29 +26,14 @@ use crate::env::blocking;
 use crate::service::GroupEdit;
 use crate::state::ClusterState;
 
-/// `GET /v2/groups` and all paths below it.
-pub(in crate::api) async fn get(
+pub(super) async fn show(
     State(context): State<Context>,
-    path: GroupPath,
+    group: PathId,
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    match path {
-        GroupPath::Group(group) => show(&context, group, &query, headers).await,
-        GroupPath::Apps(group) => apps(&context, group, &query, headers).await,
-        GroupPath::Versions(group) => versions(&context, &group, &query).await,
-        GroupPath::Version(group, version) => show_version(&context, &group, &version, &query).await,
-    }
-}
-
-async fn show(
-    context: &Context,
-    group: PathId,
-    query: &Query,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    let (embeds, warnings) = GroupEmbeds::of(query);
-    respond_from_list(context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
+    let (embeds, warnings) = GroupEmbeds::of(&query);
+    respond_from_list(&context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
         let (state, id) = (&*list.view, group.as_str());
         if !state.has_group(id) {
             return Err(ApiError::missing_group(id));
@@ -71,14 +56,14 @@ async fn show(
 }
 
 /// All apps in a group and its subgroups. The list is empty if the group does not exist.
-async fn apps(
-    context: &Context,
+pub(super) async fn apps(
+    State(context): State<Context>,
     group: PathId,
-    query: &Query,
+    query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (embeds, warnings) = GroupEmbeds::of(query);
-    respond_from_list(context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
+    let (embeds, warnings) = GroupEmbeds::of(&query);
+    respond_from_list(&context, query.is_stale(), (embeds.app_embeds, warnings), move |list| {
         let texts: Vec<&[u8]> = list.apps_in_group(group.as_str()).map(|(_, text)| text).collect();
         Ok(list.etag(group.as_str().as_bytes()).respond(&headers, || {
             let text = [&b"["[..], &texts.join(&b','), b"]"].concat();
@@ -89,9 +74,12 @@ async fn apps(
 }
 
 /// Versions at which the group existed, latest first.
-async fn versions(context: &Context, group: &PathId, query: &Query) -> Result<Response, ApiError> {
+pub(super) async fn versions(
+    State(context): State<Context>,
+    group: PathId,
+    query: Query,
+) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let group = group.clone();
     let work = move || {
         let versions = view.versions_of_group(group.as_str());
         if versions.is_empty() && !view.has_group(group.as_str()) {
@@ -103,15 +91,15 @@ async fn versions(context: &Context, group: &PathId, query: &Query) -> Result<Re
     blocking(work).await
 }
 
-async fn show_version(
-    context: &Context,
-    group: &PathId,
-    version: &str,
-    query: &Query,
+pub(super) async fn show_version(
+    State(context): State<Context>,
+    group: PathId,
+    Resource { item: version, .. }: Resource,
+    query: Query,
 ) -> Result<Response, ApiError> {
-    let at = parse_version(version)?;
+    let at = parse_version(&version)?;
     let view = context.read(query.is_stale()).await?;
-    let (embeds, warnings) = GroupEmbeds::of(query);
+    let (embeds, warnings) = GroupEmbeds::of(&query);
     let id = group.as_str().to_owned();
     let text = blocking(move || group_json_at_version(&view, &id, SpecVersion(at), embeds)).await;
     let missing = || ApiError::missing(format!("Group '{}' does not exist in version {at}", group.as_str()));
@@ -144,8 +132,8 @@ fn group_json_at_version(
 }
 
 /// Decodes a body, whose id may be relative to the path.
-fn parse(path: GroupPath, request: &WriteRequest) -> Result<GroupUpdate, ApiError> {
-    let base = valid_id(&path.into_id())?;
+fn parse(id: &PathId, request: &WriteRequest) -> Result<GroupUpdate, ApiError> {
+    let base = valid_id(id)?;
     Ok(decode_group(&parse_body(request.any_bytes())?, &base)?)
 }
 
@@ -162,10 +150,10 @@ fn valid_id(id: &PathId) -> Result<String, ApiError> {
 /// `POST /v2/groups/{parent}`
 pub(in crate::api) async fn post(
     State(context): State<Context>,
-    path: GroupPath,
+    id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let GroupUpdate { group, change, warnings } = parse(path, &request)?;
+    let GroupUpdate { group, change, warnings } = parse(&id, &request)?;
     let edit = match change {
         GroupUpdateKind::Define(definition) => GroupEdit::Create(definition),
         other => to_group_edit(group.clone(), other),
@@ -180,10 +168,10 @@ pub(in crate::api) async fn post(
 /// `PUT /v2/groups/{id}`. With `dryRun`, returns the steps of the deployment and changes nothing.
 pub(in crate::api) async fn put(
     State(context): State<Context>,
-    path: GroupPath,
+    id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let GroupUpdate { group, change, warnings } = parse(path, &request)?;
+    let GroupUpdate { group, change, warnings } = parse(&id, &request)?;
     let edit = to_group_edit(group, change);
     let mut response = if request.query.flag("dryRun", false) {
         let plan = context.service.plan_group(edit).await?;
@@ -209,10 +197,10 @@ fn to_group_edit(group: String, change: GroupUpdateKind) -> GroupEdit {
 /// `PATCH /v2/groups/{id}`: changes only `enforceRole`.
 pub(in crate::api) async fn patch(
     State(context): State<Context>,
-    path: GroupPath,
+    id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let group = valid_id(&path.into_id())?;
+    let group = valid_id(&id)?;
     let body = parse_body(request.any_bytes())?;
     let enforce = match body.get("enforceRole") {
         Some(Value::Bool(enforce)) => Ok(*enforce),
@@ -231,10 +219,10 @@ pub(in crate::api) async fn patch(
 /// `DELETE /v2/groups/{id}`: removes the group with everything in it.
 pub(in crate::api) async fn delete(
     State(context): State<Context>,
-    path: GroupPath,
+    id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let group = path.into_id().as_str().to_owned();
+    let group = id.as_str().to_owned();
     let started = context.service.edit_group(GroupEdit::Remove { group }, request.options(false)).await?;
     Ok(started_response(StatusCode::OK, &started))
 }

@@ -2,7 +2,6 @@
 
 mod app_list;
 mod app_lists;
-pub(super) mod app_path;
 pub(super) mod app_tasks;
 pub(super) mod app_writes;
 pub(super) mod apps;
@@ -16,6 +15,7 @@ pub(super) mod info;
 pub(super) mod leader;
 pub(super) mod pods;
 pub(super) mod queue;
+pub(super) mod routes;
 pub(super) mod tasks;
 
 pub use app_lists::AppLists;

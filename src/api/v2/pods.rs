@@ -2,17 +2,18 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::app_writes::set_location;
 use super::apps::{all_apps, parse_version};
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::extract::{Query, path_after};
+use crate::api::extract::Query;
 use crate::api::headers::{DEPLOYMENT, INDEX};
+use crate::api::router::Resource;
 use crate::api::wire::app::Decoded;
 use crate::api::wire::decode::{AppError, parse_body};
 use crate::api::wire::pod::{decode_pod, pod_json, status_json};
@@ -22,37 +23,9 @@ use crate::env::blocking;
 use crate::service::{Edit, KillMode, ServiceError, StartedDeployment};
 use crate::state::ClusterState;
 
-const PREFIX: &str = "/v2/pods/";
-
 /// All pods in id order.
 pub(super) fn all_pods(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
     all_apps(state).filter(|app| app.spec.pod.is_some())
-}
-
-/// A path below `/v2/pods/`: an id, and what follows `::`.
-struct PodPath {
-    id: PathId,
-    part: Option<String>,
-}
-
-impl PodPath {
-    fn parse(uri: &Uri) -> Self {
-        let path = path_after(uri, PREFIX);
-        let (id, part) = match path.split_once("::") {
-            Some((id, part)) => (id, Some(part.trim_end_matches('/').to_owned())),
-            None => (path.as_str(), None),
-        };
-        let segments: Vec<&str> = id.split('/').filter(|segment| !segment.is_empty()).collect();
-        Self { id: PathId::of(&segments), part }
-    }
-
-    /// The id, if the path has nothing else.
-    fn only_id(self) -> Result<PathId, ApiError> {
-        match self.part {
-            None => Ok(self.id),
-            Some(_) => Err(ApiError::from_status(StatusCode::METHOD_NOT_ALLOWED)),
-        }
-    }
 }
 
 fn missing(id: &PathId) -> ApiError {
@@ -71,38 +44,56 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
     Ok(blocking(work).await)
 }
 
-/// `GET /v2/pods/{id}` with `::status`, `::versions` or `::versions/{version}`, and `GET /v2/pods/::status`
-pub(in crate::api) async fn get(
+pub(super) async fn show(
     State(context): State<Context>,
-    uri: Uri,
+    id: PathId,
     query: Query,
 ) -> Result<Response, ApiError> {
-    let PodPath { id, part } = PodPath::parse(&uri);
     let view = context.read(query.is_stale()).await?;
-    let body = match part.as_deref() {
-        Some("status") if id.as_str() == "/" => {
-            let all = move || all_pods(&view).map(|pod| status_json(&view, pod)).collect();
-            Value::Array(blocking(all).await)
-        }
-        None => pod_json(find(&view, &id)?),
-        Some("status") => status_json(&view, find(&view, &id)?),
-        Some("versions") => {
-            let pod = find(&view, &id)?;
-            let mut versions: Vec<String> =
-                view.app_versions(&pod.app).map(|(version, _)| version.to_string()).collect();
-            versions.reverse();
-            json!(versions)
-        }
-        Some(part) => {
-            let version = part.strip_prefix("versions/").ok_or_else(ApiError::unknown_uri)?;
-            let (pod, at) = (find(&view, &id)?, parse_version(version)?);
-            let app_version = view.versions.get(&(pod.app.clone(), SpecVersion(at)));
-            let message = format!("Pod '{}' does not exist in version {at}", pod.app);
-            let app_version = app_version.filter(|app_version| app_version.spec.pod.is_some());
-            pod_json(app_version.ok_or_else(|| ApiError::missing(message))?)
-        }
-    };
-    Ok(Json(body).into_response())
+    Ok(Json(pod_json(find(&view, &id)?)).into_response())
+}
+
+pub(super) async fn statuses(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let all = move || all_pods(&view).map(|pod| status_json(&view, pod)).collect();
+    Ok(Json(Value::Array(blocking(all).await)).into_response())
+}
+
+pub(super) async fn status(
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    Ok(Json(status_json(&view, find(&view, &id)?)).into_response())
+}
+
+/// Latest first.
+pub(super) async fn versions(
+    State(context): State<Context>,
+    id: PathId,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let pod = find(&view, &id)?;
+    let mut versions: Vec<String> =
+        view.app_versions(&pod.app).map(|(version, _)| version.to_string()).collect();
+    versions.reverse();
+    Ok(Json(versions).into_response())
+}
+
+pub(super) async fn version(
+    State(context): State<Context>,
+    id: PathId,
+    Resource { item: version, .. }: Resource,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let (pod, at) = (find(&view, &id)?, parse_version(&version)?);
+    let app_version = view.versions.get(&(pod.app.clone(), SpecVersion(at)));
+    let message = format!("Pod '{}' does not exist in version {at}", pod.app);
+    let app_version = app_version.filter(|app_version| app_version.spec.pod.is_some());
+    Ok(Json(pod_json(app_version.ok_or_else(|| ApiError::missing(message))?)).into_response())
 }
 
 fn decode(request: &WriteRequest) -> Result<(AppId, Decoded), ApiError> {
@@ -148,10 +139,9 @@ pub(in crate::api) async fn create(
 /// `PUT /v2/pods/{id}`: creates or replaces a pod.
 pub(in crate::api) async fn put(
     State(context): State<Context>,
-    uri: Uri,
+    path: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let path = PodPath::parse(&uri).only_id()?;
     let (id, decoded) = decode(&request)?;
     if id.as_str() != path.as_str() {
         let message = format!("'{}' does not match definition's id ('{id}')", path.as_str());
@@ -162,28 +152,44 @@ pub(in crate::api) async fn put(
     Ok(started_response(StatusCode::OK, id, decoded.spec, &started, &decoded.warnings))
 }
 
-/// `DELETE /v2/pods/{id}`: removes the pod. With `::instances` or `::instances/{instance}`, kills instances instead.
-pub(in crate::api) async fn delete(
+pub(super) async fn kill_several(
     State(context): State<Context>,
-    uri: Uri,
+    id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let PodPath { id, part } = PodPath::parse(&uri);
     let view = context.read(/* stale */ false).await?;
     let pod = find(&view, &id)?;
-    match part.as_deref() {
-        None => {}
-        Some("instances") => {
-            let ids = parse_instances(&parse_body(request.json_bytes()?)?)?;
-            return Ok(Json(kill(&context, &view, pod, &ids, &request).await?).into_response());
-        }
-        Some(part) => {
-            let instance = part.strip_prefix("instances/").ok_or_else(ApiError::unknown_uri)?;
-            let killed = kill(&context, &view, pod, &[InstanceId::new(instance)], &request).await?;
-            let missing = || ApiError::missing(format!("Instance '{instance}' does not exist"));
-            return Ok(Json(killed.into_iter().next().ok_or_else(missing)?).into_response());
-        }
-    }
+    let ids = parse_instances(&parse_body(request.json_bytes()?)?)?;
+    Ok(Json(kill(&context, &view, pod, &ids, &request).await?).into_response())
+}
+
+pub(super) async fn kill_one(
+    State(context): State<Context>,
+    id: PathId,
+    Resource { item: instance, .. }: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let view = context.read(/* stale */ false).await?;
+    let killed =
+        kill(&context, &view, find(&view, &id)?, &[InstanceId::new(instance.as_str())], &request).await?;
+    let missing = || ApiError::missing(format!("Instance '{instance}' does not exist"));
+    Ok(Json(killed.into_iter().next().ok_or_else(missing)?).into_response())
+}
+
+/// `DELETE` with anything else after `::`. An unknown pod is reported first.
+pub(super) async fn unknown_part(State(context): State<Context>, id: PathId) -> Result<Response, ApiError> {
+    let view = context.read(/* stale */ false).await?;
+    find(&view, &id).and(Err(ApiError::unknown_uri()))
+}
+
+/// `DELETE /v2/pods/{id}`
+pub(super) async fn delete(
+    State(context): State<Context>,
+    id: PathId,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let view = context.read(/* stale */ false).await?;
+    let pod = find(&view, &id)?;
     let edits = vec![(pod.app.clone(), Edit::Remove)];
     let started = context.service.edit_apps(edits, request.options(false)).await?;
     let mut response = StatusCode::ACCEPTED.into_response();

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::api::app_path::AppPath;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::extract::{Query, path_after};
+use crate::api::extract::Query;
 use crate::api::headers::INDEX;
+use crate::api::router::Resource;
 use crate::api::wire::app::app_json;
 use crate::api::wire::pod::pod_json;
 use crate::api::wire::queue::{QueueItem, item_json};
@@ -74,11 +75,9 @@ fn queue_item(
 /// `DELETE /v2/queue/{id}/delay`
 pub(in crate::api) async fn reset_delay(
     State(context): State<Context>,
-    uri: Uri,
+    Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
-    let rest = path_after(&uri, "/v2/queue/");
-    let id = rest.trim_end_matches('/').strip_suffix("/delay").ok_or_else(ApiError::unknown_uri)?;
-    let AppPath::App(id) = AppPath::parse(id) else { return Err(ApiError::unknown_uri()) };
+    let AppPath::App(id) = AppPath::parse(&id) else { return Err(ApiError::unknown_uri()) };
     let missing = || ApiError::missing(format!("Application {} not found in tasks queue.", id.as_str()));
     context.service.reset_delay(&id.app().ok_or_else(missing)?).await?;
     let index = context.store().snapshot().index;

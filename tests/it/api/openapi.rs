@@ -16,7 +16,7 @@ const LOCATION: &str = "http://localhost/v2/openapi.json";
 const UNDOCUMENTED: &[&str] = &[
     "/",
     // The same as without this prefix.
-    "/service/metronome/{*rest}",
+    "/service/metronome/ping",
     "/ui",
     "/ui/",
     "/ui/docs",
@@ -29,9 +29,9 @@ const UNDOCUMENTED: &[&str] = &[
     "/v1/agent/service/maintenance/{}",
     "/v1/catalog/deregister",
     "/v1/catalog/register",
-    // `/v1/kv/{key}` with an empty key.
-    "/v1/kv/",
     "/v2/plugins/{}/{*rest}",
+    // Always a 404.
+    "/v2/pods/{}::{}",
 ];
 
 pub static DOCUMENT: LazyLock<Value> =
@@ -132,30 +132,12 @@ fn without_names(path: &str) -> String {
     Regex::new(r"\{\w+\}").unwrap().replace_all(path, "{}").into_owned()
 }
 
-/// Paths in the source of the routers.
-fn routes() -> BTreeSet<String> {
-    let source = include_str!("../../../src/api/mod.rs");
-    let literals = source.split('"').skip(1).step_by(2).filter(|text| text.starts_with('/'));
-    let consul = concat!(
-        include_str!("../../../src/api/consul.rs"),
-        include_str!("../../../src/api/consul/agent.rs"),
-        include_str!("../../../src/api/consul/catalog.rs"),
-    );
-    let of_consul = consul.split(".route(\"").skip(1).filter_map(|rest| rest.split('"').next());
-    literals.chain(of_consul).map(without_names).collect()
-}
-
 #[test]
 fn document_names_every_route() {
-    let paths: Vec<String> = operations().map(|(path, ..)| without_names(path)).collect();
-    let is_documented = |route: &String| {
-        let start = route.split("{*").next().unwrap();
-        paths
-            .iter()
-            .any(|path| path == route.trim_end_matches('/') || (start != route && path.starts_with(start)))
-    };
-    let missing: Vec<String> = routes().into_iter().filter(|route| !is_documented(route)).collect();
-    assert_eq!(missing, UNDOCUMENTED, "add routes to src/api/openapi.rs");
+    let unlisted = platformd::api::routes().iter().filter(|route| !route.is_documented);
+    let unlisted: BTreeSet<String> = unlisted.map(|route| without_names(route.path)).collect();
+    assert_eq!(Vec::from_iter(unlisted), UNDOCUMENTED, "give the route a summary");
+    assert_eq!(operations().count() + UNDOCUMENTED.len(), platformd::api::routes().len());
 }
 
 #[tokio::test]

@@ -1,0 +1,124 @@
+//! The routes of platformd's own API.
+
+use super::{
+    app_logs, deployments, drain, endpoints, events, exec, files, flags, images, instances, logs, rebalance,
+    resilience, status, usage, what_if,
+};
+use crate::api::route::Permission::{Admin, Deploy, View};
+use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
+use crate::api::route::{BYTES, Route, STRING, TEXT, route};
+use crate::api::router::{Wildcard, by_suffix};
+
+const LOG_QUERY: &str = "follow tail since previous timestamps";
+
+pub(in crate::api) const WILDCARDS: &[Wildcard] =
+    &[Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix }];
+
+pub(in crate::api) fn all() -> Vec<Route> {
+    vec![
+        route("GET /v1/agents", View, super::agents, "List agents").query("stale").ok("AgentList"),
+        route("DELETE /v1/agents/{agent}", Admin, drain::remove, "Remove a lost agent")
+            .query("force")
+            .ok("Agent"),
+        route("GET /v1/agents/{agent}/drain", View, drain::show, "Show an agent and its drain")
+            .query("stale")
+            .ok("Agent"),
+        route("POST /v1/agents/{agent}/drain", Admin, drain::start, "Drain an agent")
+            .body("DrainRequest")
+            .ok("Agent"),
+        route("DELETE /v1/agents/{agent}/drain", Admin, drain::end, "End a drain").ok("Agent"),
+        route("GET /v1/apps/{app}/logs", View, app_logs::stream, "Read the output of an app")
+            .query(LOG_QUERY)
+            .ok(TEXT)
+            .served_by(AnyMaster),
+        route("GET /v1/deployments", View, deployments::list, "List deployments")
+            .query("ended stale")
+            .ok("DeploymentList"),
+        route("GET /v1/deployments/{deployment}", View, deployments::show, "Show a deployment")
+            .query("stale")
+            .ok("Upgrade"),
+        route("POST /v1/deployments/{deployment}/pause", Deploy, deployments::pause, "Pause an upgrade")
+            .ok("Upgrade"),
+        route(
+            "POST /v1/deployments/{deployment}/promote",
+            Deploy,
+            deployments::promote,
+            "Promote an upgrade that is in its canary or bake phase",
+        )
+        .ok("Upgrade"),
+        route(
+            "POST /v1/deployments/{deployment}/resume",
+            Deploy,
+            deployments::resume,
+            "Resume a paused upgrade",
+        )
+        .ok("Upgrade"),
+        route("GET /v1/endpoints", View, endpoints::list, "List service ports with their instances")
+            .query("app stale")
+            .ok("Endpoints"),
+        route("GET /v1/events", View, events::list_or_stream, "List events")
+            .query("app kind since limit stale")
+            .ok("EventList")
+            .served_by(LeaderUnlessStream),
+        route("GET /v1/flags", View, flags::list, "List feature flags").query("stale user").ok("FlagList"),
+        route("GET /v1/flags/{flag}", View, flags::show, "Show a flag with its history")
+            .query("stale")
+            .ok("Flag"),
+        route("PUT /v1/flags/{flag}", Deploy, flags::put, "Create or change a flag")
+            .body("FlagUpdate")
+            .ok("Flag"),
+        route("DELETE /v1/flags/{flag}", Deploy, flags::delete, "Delete a flag").ok("Flag"),
+        route("GET /v1/images", View, images::list, "List digests of images, and pulls")
+            .query("app stale")
+            .ok("ImageList"),
+        route("GET /v1/index", View, super::index, "Show the index of the latest change")
+            .query("stale")
+            .ok("StateIndex"),
+        route("GET /v1/instances", View, instances::list, "List all instances in compact form")
+            .query("stale")
+            .ok("InstanceTable"),
+        route("GET /v1/members", View, super::members, "List masters")
+            .ok("MemberList")
+            .served_by(LeaderIfReachable),
+        route("POST /v1/members/replace", Admin, super::replace_member, "Replace a lost master")
+            .body("ReplaceRequest")
+            .ok("Message"),
+        route("GET /v1/offers", View, super::offers, "List free resources").query("stale").ok("Offers"),
+        route("GET /v1/rebalance", View, rebalance::plan, "Plan moves")
+            .query("maxMoves maxMovesPerApp stale")
+            .ok("MovePlan"),
+        route("POST /v1/rebalance", Admin, rebalance::apply, "Start moves")
+            .query("maxMoves maxMovesPerApp")
+            .body("DeprecatedMoveLimits")
+            .ok("MovePlan"),
+        route("DELETE /v1/rebalance", Admin, rebalance::cancel, "Cancel moves").ok("Cancelled"),
+        route(
+            "GET /v1/resilience",
+            View,
+            resilience::show,
+            "List agents whose loss would leave instances pending",
+        )
+        .query("stale")
+        .ok("Resilience"),
+        route("GET /v1/status", View, status::show, "Show what needs attention").query("stale").ok("Status"),
+        route("POST /v1/tasks/{task}/exec", Deploy, exec::run, "Run a command in a task")
+            .responds(101, "")
+            .served_by(AnyMaster),
+        route("GET /v1/tasks/{task}/files", Deploy, files::read, "Read a sandbox")
+            .parameter("path", STRING, "File or directory in the sandbox")
+            .ok(BYTES)
+            .served_by(AnyMaster),
+        route("GET /v1/tasks/{task}/logs", View, logs::stream, "Read the output of a task")
+            .query(LOG_QUERY)
+            .ok(TEXT)
+            .served_by(AnyMaster),
+        route("GET /v1/usage", View, usage::show, "Show CPU usage, memory usage and HTTP traffic")
+            .query("app stale")
+            .ok("Usage"),
+        route("POST /v1/what-if", View, what_if::simulate, "Simulate changes")
+            .query("force stale")
+            .body("WhatIf")
+            .ok("Outcome")
+            .read_only(),
+    ]
+}

@@ -1,0 +1,261 @@
+//! The routes of Marathon's API.
+
+use axum::http::{Method, Uri};
+
+use super::{
+    app_tasks, app_writes, apps, deployments, events, explain, groups, info, leader, pods, queue, tasks,
+};
+use crate::api::app_path::{AppPath, PathId};
+use crate::api::extract::path_after;
+use crate::api::group_path::GroupPath;
+use crate::api::openapi;
+use crate::api::route::Permission::{Admin, Deploy, View};
+use crate::api::route::ServedBy::AnyMaster;
+use crate::api::route::{EVENTS, Route, route, unlisted};
+use crate::api::router::{Resource, Selection, Unmatched, Wildcard, by_suffix, find};
+use crate::domain::ROOT_GROUP;
+
+pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
+    Wildcard { prefix: "/v2/apps/", patterns: &["/v2/apps/{*rest}"], select: below_apps },
+    Wildcard {
+        prefix: "/v2/groups",
+        patterns: &["/v2/groups", "/v2/groups/", "/v2/groups/{*rest}"],
+        select: below_groups,
+    },
+    Wildcard { prefix: "/v2/pods/", patterns: &["/v2/pods/{*rest}"], select: below_pods },
+    Wildcard { prefix: "/v2/queue/", patterns: &["/v2/queue/{*rest}"], select: by_suffix },
+];
+
+pub(in crate::api) fn all() -> Vec<Route> {
+    vec![
+        route("GET /v2/apps", View, apps::list, "List apps").query("id cmd label embed stale").ok("AppList"),
+        route("POST /v2/apps", Deploy, app_writes::create, "Create an app")
+            .query("force")
+            .body("App")
+            .responds(201, "App")
+            .reported(),
+        route("PUT /v2/apps", Deploy, app_writes::put_all, "Create or change several apps")
+            .query("force partialUpdate")
+            .body("Apps")
+            .ok("Started"),
+        route("PATCH /v2/apps", Deploy, app_writes::patch_all, "Change several apps")
+            .query("force")
+            .body("Apps")
+            .ok("Started"),
+        route("GET /v2/apps/{app}", View, apps::show, "Show an app").query("embed stale").ok("OneApp"),
+        route("PUT /v2/apps/{app}", Deploy, app_writes::put, "Create or change an app")
+            .query("force partialUpdate imagesOf")
+            .body("App")
+            .ok("Started")
+            .or(201, "The app is new", "Started")
+            .reported(),
+        route("PATCH /v2/apps/{app}", Deploy, app_writes::patch, "Change an app")
+            .query("force")
+            .body("App")
+            .ok("Started")
+            .reported(),
+        route("DELETE /v2/apps/{app}", Deploy, app_writes::remove, "Delete an app")
+            .query("force")
+            .ok("Started"),
+        route("GET /v2/apps/{group}/*", View, apps::list_group, "List the apps in a group")
+            .query("embed stale")
+            .ok("AppsOfGroup"),
+        route("GET /v2/apps/{group}/*/tasks", View, app_tasks::list_group, "List the tasks in a group")
+            .query("stale")
+            .ok("Tasks"),
+        route("POST /v2/apps/{app}/restart", Deploy, app_writes::restart, "Replace all instances")
+            .query("force")
+            .ok("Started"),
+        route("GET /v2/apps/{app}/explain", View, explain::show, "Explain where instances run")
+            .query("stale")
+            .ok("Explanation"),
+        route("GET /v2/apps/{app}/versions", View, apps::versions, "List versions, the latest first")
+            .query("stale")
+            .ok("Versions"),
+        route("GET /v2/apps/{app}/versions/{version}", View, apps::version, "Show an earlier version")
+            .query("stale")
+            .ok("App"),
+        route("GET /v2/apps/{app}/tasks", View, app_tasks::list, "List the tasks of an app")
+            .query("stale")
+            .ok("Tasks"),
+        route("DELETE /v2/apps/{app}/tasks", Deploy, app_tasks::kill_all, "Kill tasks")
+            .query("host scale wipe force")
+            .ok("Tasks"),
+        route("DELETE /v2/apps/{app}/tasks/{task}", Deploy, app_tasks::kill_one, "Kill a task")
+            .query("scale wipe force")
+            .ok("OneTask"),
+        route("GET /v2/groups", View, groups::show, "Show the root group").query("embed stale").ok("Group"),
+        route("POST /v2/groups", Deploy, groups::post, "Create a group")
+            .query("force")
+            .body("Group")
+            .responds(201, "Started"),
+        route("PUT /v2/groups", Deploy, groups::put, "Change the root group")
+            .query("force dryRun")
+            .body("Group")
+            .ok("GroupChange"),
+        route("DELETE /v2/groups", Deploy, groups::delete, "Delete all apps and groups")
+            .query("force")
+            .ok("Started"),
+        route("GET /v2/groups/{group}", View, groups::show, "Show a group").query("embed stale").ok("Group"),
+        route("POST /v2/groups/{group}", Deploy, groups::post, "Create a group in a group")
+            .query("force")
+            .body("Group")
+            .responds(201, "Started"),
+        route("PUT /v2/groups/{group}", Deploy, groups::put, "Create or change a group")
+            .query("force dryRun")
+            .body("Group")
+            .ok("GroupChange"),
+        route("PATCH /v2/groups/{group}", Deploy, groups::patch, "Set the role of new apps")
+            .body("GroupRole")
+            .ok(""),
+        route("DELETE /v2/groups/{group}", Deploy, groups::delete, "Delete a group and all in it")
+            .query("force")
+            .ok("Started"),
+        route("GET /v2/groups/{group}/apps", View, groups::apps, "List the apps in a group")
+            .query("embed stale")
+            .ok("Apps"),
+        route("GET /v2/groups/{group}/versions", View, groups::versions, "List versions of a group")
+            .query("stale")
+            .ok("VersionList"),
+        route(
+            "GET /v2/groups/{group}/versions/{version}",
+            View,
+            groups::show_version,
+            "Show an earlier version",
+        )
+        .query("embed stale")
+        .ok("Group"),
+        route("GET /v2/pods", View, pods::list, "List pods").query("stale").ok("Pods"),
+        route("POST /v2/pods", Deploy, pods::create, "Create a pod")
+            .query("force")
+            .body("Pod")
+            .responds(201, "Pod")
+            .reported(),
+        route("GET /v2/pods/{pod}", View, pods::show, "Show a pod").query("stale").ok("Pod"),
+        route("PUT /v2/pods/{pod}", Deploy, pods::put, "Create or replace a pod")
+            .query("force imagesOf")
+            .body("Pod")
+            .ok("Pod")
+            .reported(),
+        route("DELETE /v2/pods/{pod}", Deploy, pods::delete, "Delete a pod")
+            .query("force")
+            .responds(202, "")
+            .reported(),
+        route("GET /v2/pods/::status", View, pods::statuses, "Show the state of all pods")
+            .query("stale")
+            .ok("PodStatuses"),
+        route("GET /v2/pods/{pod}::status", View, pods::status, "Show the state of a pod")
+            .query("stale")
+            .ok("PodStatus"),
+        route("GET /v2/pods/{pod}::versions", View, pods::versions, "List versions of a pod")
+            .query("stale")
+            .ok("VersionList"),
+        route("GET /v2/pods/{pod}::versions/{version}", View, pods::version, "Show an earlier version")
+            .query("stale")
+            .ok("Pod"),
+        route("DELETE /v2/pods/{pod}::instances", Deploy, pods::kill_several, "Kill instances")
+            .query("wipe")
+            .body("InstanceIds")
+            .ok("PodInstances"),
+        route("DELETE /v2/pods/{pod}::instances/{instance}", Deploy, pods::kill_one, "Kill an instance")
+            .query("wipe")
+            .ok("PodInstance"),
+        route("GET /v2/tasks", View, tasks::list, "List tasks").query("status stale").ok("Tasks"),
+        route("POST /v2/tasks/delete", Deploy, tasks::delete, "Kill tasks by id")
+            .query("scale wipe force")
+            .body("TaskIds")
+            .ok("Tasks"),
+        route("GET /v2/deployments", View, deployments::list, "List running deployments")
+            .query("stale")
+            .ok("Deployments"),
+        route("DELETE /v2/deployments/{deployment}", Deploy, deployments::cancel, "Undo a deployment")
+            .query("force")
+            .ok("Started")
+            .or(202, "With force=true: cancelled, and nothing is undone", ""),
+        route("GET /v2/queue", View, queue::list, "List pending instances").query("embed stale").ok("Queue"),
+        route(
+            "DELETE /v2/queue/{app}/delay",
+            Deploy,
+            queue::reset_delay,
+            "Reset the launch backoff of an app",
+        )
+        .responds(204, ""),
+        route("GET /v2/events", View, events::stream, "Follow events in Marathon's format")
+            .query("event_type plan-format")
+            .ok(EVENTS)
+            .served_by(AnyMaster),
+        route("GET /v2/info", View, info::info, "Show settings").query("stale").ok("Info"),
+        route("GET /v2/leader", View, leader::get, "Show the address of the leader").ok("Leader"),
+        route("DELETE /v2/leader", Admin, leader::step_down, "Let another master lead").ok("Message"),
+        route("GET /v2/plugins", View, info::plugins, "List plugins; there are none").ok("Plugins"),
+        route("GET /v2/openapi.json", View, openapi::document, "Show this document")
+            .ok("Document")
+            .served_by(AnyMaster),
+        unlisted("DELETE /v2/pods/{pod}::{other}", Deploy, pods::unknown_part),
+        unlisted("* /v2/plugins/{plugin}/{*rest}", View, info::plugin),
+    ]
+}
+
+fn below_apps(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
+    const APP: &str = "/v2/apps/{app}";
+    let parsed = AppPath::parse(&path_after(uri, "/v2/apps/"));
+    let (path, id, item) = match &parsed {
+        AppPath::App(id) => (APP, id.as_str(), ""),
+        AppPath::Group(group) => ("/v2/apps/{group}/*", group.as_str(), ""),
+        AppPath::GroupTasks(group) => ("/v2/apps/{group}/*/tasks", group.as_str(), ""),
+        AppPath::Tasks(id) => ("/v2/apps/{app}/tasks", id.as_str(), ""),
+        AppPath::Task(id, task) => ("/v2/apps/{app}/tasks/{task}", id.as_str(), task.as_str()),
+        AppPath::Versions(id) => ("/v2/apps/{app}/versions", id.as_str(), ""),
+        AppPath::Version(id, at) => ("/v2/apps/{app}/versions/{version}", id.as_str(), at.as_str()),
+        AppPath::Restart(id) => ("/v2/apps/{app}/restart", id.as_str(), ""),
+        AppPath::Explain(id) => ("/v2/apps/{app}/explain", id.as_str(), ""),
+    };
+    if let Some(route) = find(routes, method, path) {
+        return Ok((route, resource(id, item)));
+    }
+    let (route, id) = find(routes, method, APP).zip(parsed.as_app()).ok_or(Unmatched::Method)?;
+    Ok((route, resource(id.as_str(), "")))
+}
+
+fn below_groups(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
+    let parsed = GroupPath::parse(&path_after(uri, "/v2/groups"));
+    let (path, id, item) = match &parsed {
+        GroupPath::Group(id) if id.as_str() == ROOT_GROUP => ("/v2/groups", id, ""),
+        GroupPath::Group(id) => ("/v2/groups/{group}", id, ""),
+        GroupPath::Apps(id) => ("/v2/groups/{group}/apps", id, ""),
+        GroupPath::Versions(id) => ("/v2/groups/{group}/versions", id, ""),
+        GroupPath::Version(id, at) => ("/v2/groups/{group}/versions/{version}", id, at.as_str()),
+    };
+    if let Some(route) = find(routes, method, path) {
+        return Ok((route, resource(id.as_str(), item)));
+    }
+    let route = find(routes, method, "/v2/groups/{group}").ok_or(Unmatched::Method)?;
+    Ok((route, resource(parsed.into_id().as_str(), "")))
+}
+
+fn below_pods(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
+    const OTHER: &str = "/v2/pods/{pod}::{other}";
+    let rest = path_after(uri, "/v2/pods/");
+    let (id, part) = match rest.split_once("::") {
+        Some((id, part)) => (id, Some(part.trim_end_matches('/'))),
+        None => (rest.as_str(), None),
+    };
+    let id = PathId::of(&id.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>());
+    let (path, item) = match part.map(|part| part.split_once('/').unwrap_or((part, ""))) {
+        None => ("/v2/pods/{pod}", ""),
+        Some(("status", "")) if id.as_str() == ROOT_GROUP => ("/v2/pods/::status", ""),
+        Some(("status", "")) => ("/v2/pods/{pod}::status", ""),
+        Some(("versions", "")) => ("/v2/pods/{pod}::versions", ""),
+        Some(("versions", version)) => ("/v2/pods/{pod}::versions/{version}", version),
+        Some(("instances", "")) => ("/v2/pods/{pod}::instances", ""),
+        Some(("instances", instance)) => ("/v2/pods/{pod}::instances/{instance}", instance),
+        Some(_) => (OTHER, ""),
+    };
+    let route = find(routes, method, path).or_else(|| find(routes, method, OTHER));
+    let route = route.ok_or(if method.is_safe() { Unmatched::Path } else { Unmatched::Method })?;
+    Ok((route, resource(id.as_str(), item)))
+}
+
+fn resource(id: &str, item: &str) -> Resource {
+    Resource { id: id.to_owned(), item: item.to_owned() }
+}
