@@ -110,7 +110,7 @@ impl AgentDataDir {
         }
     }
 
-    pub(super) fn identity_token(&self) -> &IdentityToken {
+    pub fn identity_token(&self) -> &IdentityToken {
         &self.state.identity_token
     }
 

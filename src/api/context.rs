@@ -43,7 +43,7 @@ pub struct ApiState {
     pub encoded_apps: Arc<EncodedApps>,
     pub events: Arc<EventFeed>,
     pub blocking_queries: Arc<BlockingQueries>,
-    /// Authenticates agents on the connections for `exec` commands.
+    /// Authenticates this master and the agents that it sends requests to.
     pub security: Security,
 }
 

@@ -10,6 +10,7 @@ use crate::agent::{
     Agent, AgentDataDir, AgentDependencies, AgentError, AgentSettings, AgentView, HostDns, HostProxy,
     PortProbe,
 };
+use crate::api::MasterAccess;
 use crate::env::{self, Clock};
 use crate::telemetry::Registry;
 
@@ -29,6 +30,7 @@ pub struct RunningAgent {
     pub registry: Arc<Registry>,
     pub driver: Arc<dyn TaskDriver>,
     pub proxy: Option<Arc<dyn HostProxy>>,
+    pub master_access: MasterAccess,
     shutdown: CancellationToken,
     running: JoinHandle<()>,
 }
@@ -43,6 +45,10 @@ pub fn start(
     if let Some(proxy) = proxy.clone() {
         registry.add_source(Box::new(move |samples| proxy.sample(samples)));
     }
+    let master_access = MasterAccess {
+        security: settings.security.clone(),
+        token_digest: agent_dir.identity_token().digest(),
+    };
     let agent = Agent::open(
         agent_dir,
         settings,
@@ -60,7 +66,7 @@ pub fn start(
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let shutdown = CancellationToken::new();
     let running = env::spawn(agent.run(shutdown.clone()));
-    Ok(RunningAgent { view, registry, driver, proxy, shutdown, running })
+    Ok(RunningAgent { view, registry, driver, proxy, master_access, shutdown, running })
 }
 
 impl RunningAgent {

@@ -83,7 +83,10 @@ async fn start_agent(
     };
     let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))?;
     let shutdown = CancellationToken::new();
-    let access = (None, AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()));
+    let access = (
+        crate::api::AgentClients::Anybody,
+        AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()),
+    );
     // The server stops when `shutdown` is cancelled.
     let _server =
         runtimes::serve(&running, http.listener, &data_dir, access, Some(Security::off()), shutdown.clone());

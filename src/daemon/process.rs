@@ -318,6 +318,11 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let agent_name = hostname.clone();
     let names = settings.http_hosts.iter().cloned().chain([hostname.clone()]).collect();
     let hosts = api::AllowedHosts::of_server(credentials.is_some(), names);
+    let clients = match credentials {
+        Some(credentials) => api::AgentClients::Users(credentials),
+        None if settings.is_for_masters_only => api::AgentClients::Nobody,
+        None => api::AgentClients::Anybody,
+    };
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
     let exec = settings.allow.exec.then(|| security.clone());
@@ -344,7 +349,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         &running,
         http.listener,
         &settings.data_dir,
-        (credentials, hosts),
+        (clients, hosts),
         exec,
         http_shutdown.clone(),
     );

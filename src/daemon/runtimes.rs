@@ -261,7 +261,7 @@ pub(super) fn serve(
     running: &RunningAgent,
     listener: TcpListener,
     data_dir: &Path,
-    (credentials, hosts): (Option<Arc<api::Credentials>>, api::AllowedHosts),
+    (clients, hosts): (api::AgentClients, api::AllowedHosts),
     exec: Option<Security>,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
@@ -270,7 +270,7 @@ pub(super) fn serve(
     let (view, driver, proxy) =
         (Arc::clone(&running.view), Arc::clone(&running.driver), running.proxy.clone());
     let router = crate::agent::router(view, metrics, tasks_dir(data_dir), driver, proxy, exec);
-    let router = api::require_credentials(router, credentials);
+    let router = running.master_access.clone().guard(router, clients, shutdown.clone());
     crate::env::spawn(api::serve_for_hosts(
         listener,
         router,

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::ConnectionStatus;
 use crate::domain::{AgentInfo, agent_limits};
-use crate::protocol::{IdentityToken, PROTOCOL_VERSION, Register};
+use crate::protocol::{PROTOCOL_VERSION, Register};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, Command};
 
 /// How long the recorded agent must have been silent before a copy of it can take over its id.
@@ -53,7 +53,7 @@ pub(super) fn admit(
     if let Some(error) = validation_error {
         return refuse(format!("agent {error}"));
     }
-    let identity_token = digest(&register.identity_token);
+    let identity_token = register.identity_token.digest();
     let Some(row) = state.agents.get(&info.id) else { return record(info, register, identity_token) };
     if row.identity_token.is_some() && row.identity_token != identity_token {
         return refuse(format!(
@@ -80,13 +80,6 @@ fn record(info: &AgentInfo, register: &Register, identity_token: Option<String>)
         held_ports: register.held_ports.clone(),
         identity_token,
     })
-}
-
-/// The state contains only a digest, so that it cannot be used to impersonate an agent.
-fn digest(identity_token: &IdentityToken) -> Option<String> {
-    let digest = || ring::digest::digest(&ring::digest::SHA256, identity_token.expose().as_bytes());
-    (!identity_token.expose().is_empty())
-        .then(|| digest().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Whether the recorded agent may still run, so that an agent with another boot id or data directory cannot take over its

@@ -132,6 +132,13 @@ impl IdentityToken {
     pub fn expose(&self) -> &str {
         &self.0
     }
+
+    /// What the state contains instead of the token, so that it cannot be used to impersonate an agent. Masters show it to
+    /// the agent with each request, so no API may return it.
+    pub fn digest(&self) -> Option<String> {
+        let digest = || ring::digest::digest(&ring::digest::SHA256, self.0.as_bytes());
+        (!self.0.is_empty()).then(|| digest().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    }
 }
 
 impl fmt::Debug for IdentityToken {

@@ -43,8 +43,10 @@ pub struct AgentSettings {
     pub name_server: Option<IpAddr>,
     /// File with the agent secret; without it connections are not encrypted.
     pub cluster_secret_file: Option<PathBuf>,
-    /// File with credentials for logs and metrics; without it these endpoints need no password.
+    /// File with credentials for logs and metrics; masters need none.
     pub http_credentials: Option<PathBuf>,
+    /// Whether the HTTP server refuses all other clients: it listens beyond loopback and has no passwords.
+    pub is_for_masters_only: bool,
     /// The names in `--http-hosts` and `--http`.
     pub http_hosts: Vec<String>,
     pub log: LogSettings,
@@ -78,7 +80,10 @@ impl AgentSettings {
         let http = values::address("--http", flags.http, "127.0.0.1:5051")?;
         let (secret, credentials) = (flags.cluster_secret_file.as_deref(), flags.http_credentials.as_deref());
         let exposure = Exposure::new(secret, credentials, flags.insecure);
-        exposure.check_http(&http)?;
+        let is_for_masters_only = match exposure.check_http(&http) {
+            Err(error) if secret.is_none() => return Err(error),
+            checked => checked.is_err(),
+        };
         exposure.check_cluster("--masters", masters.iter())?;
         let dns = dns::for_agent(dns::dns(flags.dns, flags.dns_ttl)?, flags.dns_for_tasks);
         let is_local = masters.iter().all(Address::is_loopback);
@@ -107,6 +112,7 @@ impl AgentSettings {
             dns,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            is_for_masters_only,
             log: values::log(flags.log, flags.log_format.as_deref())?,
             masters,
         })

@@ -149,7 +149,7 @@ pub struct AgentFlags {
     /// File with the agent secret from 'platformd secret agent'; required beyond loopback
     #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// File with one line NAME:PASSWORD per user of task logs and /metrics; required beyond loopback
+    /// File with one line NAME:PASSWORD per user of /metrics and task logs; masters need no password
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
     /// Further names that browsers may use without --http-credentials, such as '*.example.com'

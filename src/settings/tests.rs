@@ -96,6 +96,19 @@ fn requires_security_or_insecure_flag_beyond_loopback() {
 }
 
 #[test]
+fn agent_without_passwords_answers_only_masters_beyond_loopback() {
+    let with = |http: &str, has_secret: bool| {
+        agent(|flags| {
+            flags.http = Some(http.into());
+            flags.cluster_secret_file = has_secret.then(|| "secret".into());
+        })
+    };
+    assert!(with("10.0.0.1:5051", true).unwrap().is_for_masters_only);
+    assert!(!with("127.0.0.1:5051", true).unwrap().is_for_masters_only);
+    check_error(with("10.0.0.1:5051", false), &["--http", "--http-credentials"]);
+}
+
+#[test]
 fn serves_service_ports_on_loopback_for_local_clusters() {
     let proxy = |proxy: Option<&str>, masters: &str| {
         let settings = agent(|flags| {

@@ -3,6 +3,7 @@
 //! [`Security::dial`] and [`Security::accept`] open connections. With a secret, both sides authenticate by TLS.
 //! Then the client sends a preamble with the protocol version and the [`Purpose`] of the connection.
 
+mod http;
 mod https;
 mod secret;
 mod security;
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+pub use http::send_http;
 pub use https::HttpsConnector;
 pub use secret::{AgentSecret, ClusterSecret, SecretError};
 pub use security::{Security, crypto_provider};
@@ -50,7 +52,8 @@ pub enum Purpose {
     Masters,
     /// From an agent to a master.
     Agent,
-    /// For a command that runs in a task. The master opens the connection, but the agent is the client in the handshake.
+    /// For a command that runs in a task, or an HTTP request to an agent. The master opens the connection, but the agent is
+    /// the client in the handshake.
     Exec,
 }
 
@@ -88,6 +91,10 @@ impl Purpose {
 /// A byte stream in both directions: TCP or TLS.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Marks an HTTP request that has reached an agent through a connection on which a master has authenticated.
+#[derive(Clone, Copy, Debug)]
+pub struct MasterPeer;
 
 type Frames = Framed<Box<dyn Io>, LengthDelimitedCodec>;
 
@@ -160,6 +167,11 @@ impl Connection {
     /// Waits for a message; `None` if the peer has closed the connection. Cancel-safe.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         decode_next(self.frames.next().await)
+    }
+
+    /// The stream below a connection that has not carried a message yet.
+    pub fn into_stream(self) -> Box<dyn Io> {
+        self.frames.into_inner()
     }
 
     /// Splits the connection for use by two tasks.

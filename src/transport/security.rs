@@ -53,6 +53,10 @@ impl Security {
         Self(None)
     }
 
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
     pub fn for_master(secret: &ClusterSecret) -> Result<Self, SecretError> {
         let own = certified_key(secret.own_key())?;
         let (masters, agents) =

@@ -1,29 +1,29 @@
 //! Sends requests from this master to the HTTP servers of agents.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, Request, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::domain::{AgentInfo, TaskId};
-use crate::env::{self, net::TcpStream};
+use crate::api::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
+use crate::domain::{AgentInfo, Level, TaskId};
+use crate::env::net::TcpStream;
 use crate::state::{AgentAvailability, ClusterState};
+use crate::transport::{Io, send_http};
 
 /// Longest wait for the agent to respond.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum duration of an HTTP exchange with an agent, such as following the output of a task.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest wait for this master's copy of the state to include a new task.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of agents that are asked for the output of a task that the state no longer contains.
@@ -36,56 +36,116 @@ pub(super) fn task_path(task: &TaskId, resource: &str) -> String {
     format!("/v1/tasks/{}/{resource}", utf8_percent_encode(task.as_str(), NON_ALPHANUMERIC))
 }
 
-/// Sends a request to an agent and returns its successful response. The body may continue for [`EXCHANGE_TIMEOUT`]. If
-/// `upgrade` is set, asks the agent to upgrade the connection to that protocol.
+/// Sends a request without a body to an agent, and returns its successful response. If `upgrade` is set, asks the agent to
+/// upgrade the connection to that protocol.
 pub(super) async fn request(
+    context: &Context,
     agent: &AgentInfo,
     method: Method,
     path: &str,
     client_headers: &HeaderMap,
     upgrade: Option<&str>,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
-    let address = http_address(agent);
-    let mut request = Request::builder().method(method).uri(path).header(header::HOST, &address);
-    // Agents and masters have the same users.
-    if let Some(authorization) = client_headers.get(header::AUTHORIZATION) {
+    let mut request = Request::builder().method(method).uri(path);
+    // Older agents do not recognize masters, and have the same users.
+    if let Some(authorization) = client_headers.get(header::AUTHORIZATION).filter(|_| !knows_masters(agent)) {
         request = request.header(header::AUTHORIZATION, authorization);
     }
     if let Some(protocol) = upgrade {
         request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
     }
-    let response = send(&address, request).await.map_err(|error| {
-        let message = format!(
-            "Cannot reach agent {} at {address}: {error}. Check that it is running, and that its --http is an \
-             address that masters can connect to.",
-            agent.hostname
-        );
-        ApiError::new(StatusCode::BAD_GATEWAY, message)
-    })?;
-    let expected = if upgrade.is_some() { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::OK };
-    if response.status() == expected { Ok(response) } else { Err(response_error(agent, response).await) }
+    let request = request.body(Body::empty()).map_err(|error| unreachable(agent, &error))?;
+    send(context, agent, request, AGENT_TIMEOUT).await
 }
 
-async fn send(
-    address: &str,
-    request: axum::http::request::Builder,
-) -> Result<hyper::Response<Incoming>, String> {
-    let exchange = async {
-        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        // Interactive commands send single keystrokes, which must not be delayed.
-        let _ = stream.set_nodelay(true);
-        let connected = handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
-        // The task ends with the exchange. Errors also end the response body, where they are handled.
-        env::spawn(async move {
-            let _ = timeout(EXCHANGE_TIMEOUT, connection.with_upgrades()).await;
-        });
-        let request = request.body(Body::empty()).map_err(|error| error.to_string())?;
-        sender.send_request(request).await.map_err(|error| error.to_string())
-    };
-    timeout(AGENT_TIMEOUT, exchange)
-        .await
-        .unwrap_or_else(|_| Err(format!("no response within {} s", AGENT_TIMEOUT.as_secs())))
+/// Sends a request to an agent, and returns its successful response, which must start within `response_timeout`. Its body
+/// may continue for [`EXCHANGE_TIMEOUT`].
+pub(super) async fn send(
+    context: &Context,
+    agent: &AgentInfo,
+    request: Request<Body>,
+    response_timeout: Duration,
+) -> Result<hyper::Response<Incoming>, ApiError> {
+    let stream = within(AGENT_TIMEOUT, agent, connect(context, agent)).await?;
+    let response = within(response_timeout, agent, exchange(stream, agent, request)).await?;
+    let status = response.status();
+    if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
+        Ok(response)
+    } else {
+        Err(response_error(agent, response).await)
+    }
+}
+
+fn knows_masters(agent: &AgentInfo) -> bool {
+    agent.level >= Level::RECOVERY
+}
+
+/// Opens a connection, and authenticates on it if the agent supports that. See `master_access`.
+async fn connect(context: &Context, agent: &AgentInfo) -> Result<Box<dyn Io>, ApiError> {
+    let failed = |error: std::io::Error| unreachable(agent, &error);
+    let stream = TcpStream::connect(http_address(agent).as_str()).await.map_err(failed)?;
+    // Interactive commands send single keystrokes, which must not be delayed.
+    let _ = stream.set_nodelay(true);
+    if !knows_masters(agent) {
+        return Ok(Box::new(stream));
+    }
+    let mut request = Request::post(MASTER_PATH)
+        .header(header::CONNECTION, "upgrade")
+        .header(header::UPGRADE, MASTER_PROTOCOL);
+    if let Some(digest) =
+        context.store().snapshot().agents.get(&agent.id).and_then(|row| row.identity_token.as_deref())
+    {
+        request = request.header(AGENT_DIGEST, digest);
+    }
+    let request = request.body(Body::empty()).map_err(|error| unreachable(agent, &error))?;
+    let response = exchange(stream, agent, request).await?;
+    match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => {}
+        StatusCode::SERVICE_UNAVAILABLE => return Err(response_error(agent, response).await),
+        status => return Err(refused(agent, &status)),
+    }
+    let stream = hyper::upgrade::on(response).await.map_err(|error| refused(agent, &error))?;
+    let connection = context.security.authenticate_agent(TokioIo::new(stream)).await;
+    Ok(connection.map_err(|error| refused(agent, &error))?.into_stream())
+}
+
+async fn exchange(
+    stream: impl Io + 'static,
+    agent: &AgentInfo,
+    mut request: Request<Body>,
+) -> Result<hyper::Response<Incoming>, ApiError> {
+    let host = HeaderValue::try_from(http_address(agent)).map_err(|error| unreachable(agent, &error))?;
+    request.headers_mut().insert(header::HOST, host);
+    send_http(stream, request, sleep(EXCHANGE_TIMEOUT)).await.map_err(|error| unreachable(agent, &error))
+}
+
+async fn within<T>(
+    limit: Duration,
+    agent: &AgentInfo,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let late = |_| unreachable(agent, &format!("no response within {} s", limit.as_secs()));
+    timeout(limit, work).await.map_err(late)?
+}
+
+fn unreachable(agent: &AgentInfo, why: &dyn Display) -> ApiError {
+    let message = format!(
+        "Cannot reach agent {} at {}: {why}. Check that it is running, and that its --http is an address that \
+         masters can connect to.",
+        agent.hostname,
+        http_address(agent)
+    );
+    ApiError::new(StatusCode::BAD_GATEWAY, message)
+}
+
+fn refused(agent: &AgentInfo, why: &dyn Display) -> ApiError {
+    let message = format!(
+        "The server at {} did not accept this master as a master of agent {}: {why}. Check that this agent listens \
+         there, and that it has the secret of this cluster.",
+        http_address(agent),
+        agent.hostname
+    );
+    ApiError::new(StatusCode::BAD_GATEWAY, message)
 }
 
 async fn response_error(agent: &AgentInfo, response: hyper::Response<Incoming>) -> ApiError {
@@ -97,7 +157,7 @@ async fn response_error(agent: &AgentInfo, response: hyper::Response<Incoming>) 
     match status {
         StatusCode::UNAUTHORIZED => {
             let message = format!(
-                "Agent {} refused the user of this request. Give agents the same --http-credentials as masters.",
+                "Agent {} refused the user of this request. Upgrade it, or give it the same --http-credentials as masters.",
                 agent.hostname
             );
             ApiError::new(StatusCode::BAD_GATEWAY, message)
@@ -147,13 +207,14 @@ pub(super) async fn get_task_resource(
         agent => Some(agent),
     };
     if let Some(agent) = wait_for(context, find).await?.flatten() {
-        return request(&agent, Method::GET, path, client_headers, None).await;
+        return request(context, &agent, Method::GET, path, client_headers, None).await;
     }
     let view = context.read(/* stale */ true).await?;
     let reachable = view.agents.values().filter(|row| row.availability == AgentAvailability::Registered);
     let agents: Vec<_> = reachable.take(AGENTS_ASKED_MAX).map(|row| Arc::clone(&row.info)).collect();
     drop(view);
-    let requests = agents.iter().map(|agent| request(agent, Method::GET, path, client_headers, None));
+    let requests =
+        agents.iter().map(|agent| request(context, agent, Method::GET, path, client_headers, None));
     let mut responses = requests.collect::<FuturesUnordered<_>>();
     while let Some(response) = responses.next().await {
         if response.is_ok() {

@@ -49,6 +49,7 @@ pub(in crate::api) async fn run(
     let task = TaskId::new(id.as_str());
     let agent = agent_client::find_agent(&context, &task).await?;
     let response = agent_client::request(
+        &context,
         &agent,
         axum::http::Method::POST,
         "/v1/exec",

@@ -23,7 +23,8 @@ pub(in crate::api) async fn read(
     let query = [("path", query.get("path").unwrap_or_default())];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     let path = agent_client::task_path(&task, &format!("files?{query}"));
-    let (parts, body) = agent_client::request(&agent, Method::GET, &path, &headers, None).await?.into_parts();
+    let (parts, body) =
+        agent_client::request(&context, &agent, Method::GET, &path, &headers, None).await?.into_parts();
     let mut response = logs::continuing(Body::new(body).into_data_stream(), permit);
     for name in [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CONTENT_DISPOSITION] {
         if let Some(value) = parts.headers.get(&name) {

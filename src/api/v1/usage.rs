@@ -122,7 +122,8 @@ pub(in crate::api) async fn show(
         || "/v1/usage".to_owned(),
         |app| format!("/v1/usage?app={}", utf8_percent_encode(app, NON_ALPHANUMERIC)),
     );
-    let requests: Vec<_> = agents.map(|agent| query_agent(agent, path.clone(), headers.clone())).collect();
+    let requests: Vec<_> =
+        agents.map(|agent| query_agent(Arc::clone(&context), agent, path.clone(), headers.clone())).collect();
     let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
     let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
     let mut apps: BTreeMap<AppId, UsageSum> = BTreeMap::new();
@@ -192,16 +193,22 @@ pub(in crate::api) async fn show(
 }
 
 async fn query_agent(
+    context: Context,
     agent: Arc<AgentInfo>,
     path: String,
     headers: HeaderMap,
 ) -> (Arc<AgentInfo>, Result<AgentUsage, String>) {
-    let usage = read_usage(&agent, &path, &headers).await;
+    let usage = read_usage(&context, &agent, &path, &headers).await;
     (agent, usage)
 }
 
-async fn read_usage(agent: &AgentInfo, path: &str, headers: &HeaderMap) -> Result<AgentUsage, String> {
-    let request = agent_client::request(agent, Method::GET, path, headers, None);
+async fn read_usage(
+    context: &Context,
+    agent: &AgentInfo,
+    path: &str,
+    headers: &HeaderMap,
+) -> Result<AgentUsage, String> {
+    let request = agent_client::request(context, agent, Method::GET, path, headers, None);
     let response = timeout(AGENT_TIMEOUT, request).await.map_err(|_| "no response".to_owned())?;
     let response = response.map_err(|error| error.message().to_owned())?;
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

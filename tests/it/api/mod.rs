@@ -1,5 +1,6 @@
 //! Tests of the HTTP API over an in-memory store.
 
+mod agent_access;
 mod app_list;
 mod apps;
 mod bad_input;
@@ -25,6 +26,7 @@ mod marathon_schemas;
 mod openapi;
 mod pods;
 mod proxy;
+mod routes;
 mod serving;
 mod status;
 mod tasks;

@@ -164,6 +164,26 @@ fn requires_secrets_and_credentials_for_access() {
 }
 
 #[test]
+fn reads_logs_from_agent_that_has_other_passwords() {
+    let secured = SecuredCluster::start();
+    let own_users = write_private(&secured.path("agent-credentials"), b"prometheus:other\n");
+    let (dir, masters, secret) =
+        (secured.file("agent"), secured.cluster.join(","), secured.file("agent.secret"));
+    let resources = format!("cpus:4;mem:2048;disk:1000;{}", task_ports());
+    let mut args = vec!["agent", "--data-dir", &dir, "--masters", &masters, "--http", "127.0.0.1:0"];
+    args.extend(["--hostname", "localhost", "--runtime", "process", "--resources", &resources]);
+    args.extend(["--cluster-secret-file", &secret, "--http-credentials", &own_users]);
+    let _agent = Process::start(&args.into_iter().map(str::to_owned).collect::<Vec<_>>());
+    let app = json!({"cmd": "echo hello; exec sleep 1000", "cpus": 0.1, "mem": 16}).to_string();
+    eventually("the app is created", || secured.ask_as_ann("PUT", "/v2/apps/a", &app));
+    eventually("a master shows its output", || {
+        secured.ask_as_ann("GET", "/v1/apps/a/logs", "").filter(|logs| logs.body.contains("hello"))
+    });
+    let usage = eventually("usage is shown", || secured.ask_as_ann("GET", "/v1/usage", "")).json();
+    assert_eq!((&usage["agents"][0]["name"], &usage["unavailable"]), (&json!("localhost"), &json!([])));
+}
+
+#[test]
 fn rejects_nodes_with_wrong_or_missing_secret() {
     let secured = SecuredCluster::start();
     let wrong = run(&["secret", "create"]);
