@@ -5,18 +5,20 @@
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::{Digest, SHA256, digest};
 
+use super::event_stream::client_ip;
 use super::{ApiError, consul};
 use crate::env::private_file::{PrivateFileError, read_private};
-use crate::service::as_user;
+use crate::service::Caller;
 
 /// Maximum number of users per file. Larger organizations need a proxy with a user directory.
 const USERS_MAX: usize = 100;
@@ -107,6 +109,23 @@ impl Credentials {
     }
 }
 
+/// The extension of a request whose user is known.
+#[derive(Clone)]
+struct User(Arc<str>);
+
+pub(super) fn caller_of(request: &Parts) -> Caller {
+    let user = request.extensions.get::<User>().map(|User(name)| Arc::clone(name));
+    Caller { user, client_ip: client_ip(request) }
+}
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Ok(caller_of(parts))
+    }
+}
+
 /// Requires `credentials`, if there are any, for all requests to `router`.
 pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>) -> Router {
     match credentials {
@@ -119,9 +138,7 @@ pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>
 pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
     match user {
         None => router,
-        Some(user) => router.layer(middleware::from_fn(move |request: Request, next: Next| {
-            as_user(Arc::clone(&user), next.run(request))
-        })),
+        Some(user) => router.layer(Extension(User(user))),
     }
 }
 
@@ -138,7 +155,8 @@ async fn authenticate(
     }
     let user = credentials.authorize(request.headers());
     if let Some(user) = user {
-        return as_user(user, next.run(request)).await;
+        request.extensions_mut().insert(User(user));
+        return next.run(request).await;
     }
     if super::router::is_public(request.uri().path()) {
         return next.run(request).await;

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::context::Context;
+use super::credentials::caller_of;
 use super::error::ApiError;
 use super::extract::{JSON, Query, read_body};
 use super::router::Resource;
@@ -20,7 +21,7 @@ use super::wire::job::{
 use super::write_request::{request_key, warn};
 use crate::domain::{AppId, JobId, RunId, Violation};
 use crate::env::blocking;
-use crate::service::{JobError, NewSchedules, ScheduleChange};
+use crate::service::{Caller, JobError, NewSchedules, ScheduleChange};
 use crate::state::{JobRow, RequestKey, ScheduleRow};
 use crate::store::View;
 
@@ -58,6 +59,7 @@ type JobResponse = Result<Response, JobApiError>;
 
 struct JobRequest {
     context: Context,
+    caller: Caller,
     query: Query,
     headers: HeaderMap,
     body: axum::body::Bytes,
@@ -75,7 +77,16 @@ impl FromRequest<Context> for JobRequest {
         let body = read_body(body).await?;
         let key = request_key(&parts, &body)?;
         let (context, query) = (Context::clone(context), Query::of(&parts.uri));
-        Ok(Self { context, query, headers: parts.headers, body, key, uri: parts.uri, resource })
+        Ok(Self {
+            context,
+            caller: caller_of(&parts),
+            query,
+            headers: parts.headers,
+            body,
+            key,
+            uri: parts.uri,
+            resource,
+        })
     }
 }
 
@@ -152,7 +163,7 @@ impl JobRequest {
 
     async fn create(self) -> JobResponse {
         let job = decode_job(&self.json()?, self.context.now())?;
-        let row = self.context.service.create_job(&job.id, job.content).await?;
+        let row = self.context.service.create_job(&self.caller, &job.id, job.content).await?;
         let mut response = self.changed(StatusCode::CREATED, &row);
         warn(&mut response, &job.warnings);
         Ok(response)
@@ -170,7 +181,8 @@ impl JobRequest {
         let (id, job) = (self.job()?, decode_job(&self.json()?, self.context.now())?);
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
-        let row = self.context.service.update_job(&id, job.content.definition, schedules).await?;
+        let row =
+            self.context.service.update_job(&self.caller, &id, job.content.definition, schedules).await?;
         let mut response = self.changed(StatusCode::OK, &row);
         warn(&mut response, &job.warnings);
         Ok(response)
@@ -178,7 +190,7 @@ impl JobRequest {
 
     async fn delete(self) -> JobResponse {
         let stop_runs = self.query.flag("stopCurrentJobRuns", false);
-        let row = self.context.service.delete_job(&self.job()?, stop_runs).await?;
+        let row = self.context.service.delete_job(&self.caller, &self.job()?, stop_runs).await?;
         Ok(self.changed(StatusCode::OK, &row))
     }
 
@@ -205,25 +217,30 @@ impl JobRequest {
     async fn add_schedule(self) -> JobResponse {
         let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, None, self.context.now())?);
         let name = schedule.id.clone();
-        let row = self.context.service.change_schedule(&id, ScheduleChange::Add(schedule)).await?;
+        let row =
+            self.context.service.change_schedule(&self.caller, &id, ScheduleChange::Add(schedule)).await?;
         self.schedule_response(StatusCode::CREATED, &row, &name)
     }
 
     async fn replace_schedule(self) -> JobResponse {
         let name = self.resource.item.as_str();
         let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, Some(name), self.context.now())?);
-        let row = self.context.service.change_schedule(&id, ScheduleChange::Replace(schedule)).await?;
+        let row = self
+            .context
+            .service
+            .change_schedule(&self.caller, &id, ScheduleChange::Replace(schedule))
+            .await?;
         self.schedule_response(StatusCode::OK, &row, name)
     }
 
     async fn remove_schedule(self) -> JobResponse {
         let change = ScheduleChange::Remove(self.resource.item.clone());
-        self.context.service.change_schedule(&self.job()?, change).await?;
+        self.context.service.change_schedule(&self.caller, &self.job()?, change).await?;
         Ok(StatusCode::OK.into_response())
     }
 
     async fn start_run(self) -> JobResponse {
-        let run = self.context.service.start_run(&self.job()?, self.key.clone()).await?;
+        let run = self.context.service.start_run(&self.caller, &self.job()?, self.key.clone()).await?;
         Ok((StatusCode::CREATED, Json(started_run_json(&run))).into_response())
     }
 
@@ -248,10 +265,14 @@ impl JobRequest {
     }
 
     async fn stop_run(self) -> JobResponse {
-        let (job, run, view) = (self.job()?, RunId::new(self.resource.item.as_str()), self.context.read(/* stale */ false).await?);
+        let (job, run, view) = (
+            self.job()?,
+            RunId::new(self.resource.item.as_str()),
+            self.context.read(/* stale */ false).await?,
+        );
         let unknown = || JobError::UnknownRun { job: job.clone(), run: run.clone() };
         let row = view.runs.get(&AppId::of_run(&job, &run)).ok_or_else(unknown)?;
-        self.context.service.stop_run(&job, &run).await?;
+        self.context.service.stop_run(&self.caller, &job, &run).await?;
         let body = stopped_run_json(row, &view.tasks_of_run(row), self.context.now());
         Ok(Json(body).into_response())
     }

@@ -1,7 +1,5 @@
 //! Requests that change something, and the responses to them.
 
-use std::sync::Arc;
-
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
@@ -13,15 +11,15 @@ use ring::digest::SHA256;
 use serde_json::Value;
 
 use super::context::Context;
+use super::credentials::caller_of;
 use super::error::ApiError;
-use super::event_stream::client_ip;
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX};
 use super::route::{Dialect, Route};
 use super::router::Resolved;
 use crate::domain::{SpecVersion, Timestamp};
-use crate::service::{Edit, StartedDeployment, WriteOptions, current_user};
-use crate::state::{Origin, RequestKey};
+use crate::service::{Caller, Edit, StartedDeployment, WriteOptions};
+use crate::state::RequestKey;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -40,7 +38,8 @@ pub struct WriteRequest {
     is_json: bool,
     key: Option<RequestKey>,
     host: String,
-    origin: Arc<Origin>,
+    pub caller: Caller,
+    app_uri: Option<String>,
 }
 
 impl FromRequest<Context> for WriteRequest {
@@ -52,8 +51,9 @@ impl FromRequest<Context> for WriteRequest {
         let key = request_key(&parts, &body)?;
         let host = host_of(&parts.headers).unwrap_or(&context.local_master.http).to_owned();
         let query = Query::of(&parts.uri);
-        let origin = Arc::new(origin(&parts));
-        Ok(Self { query, body, is_json: is_json(&parts.headers), key, host, origin })
+        let is_reported = parts.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
+        let (caller, app_uri) = (caller_of(&parts), is_reported.then(|| parts.uri.path().to_owned()));
+        Ok(Self { query, body, is_json: is_json(&parts.headers), key, host, caller, app_uri })
     }
 }
 
@@ -78,7 +78,8 @@ impl WriteRequest {
         WriteOptions {
             force: self.query.flag("force", force),
             request: self.key.clone(),
-            origin: Some(Arc::clone(&self.origin)),
+            caller: self.caller.clone(),
+            app_uri: self.app_uri.clone(),
         }
     }
 
@@ -94,11 +95,6 @@ impl WriteRequest {
             (None, _) => "invalid imagesOf; expected a version such as 2026-01-31T12:00:00.000Z",
         };
         Err(ApiError::new(StatusCode::BAD_REQUEST, problem))
-    }
-
-    /// Address of the client.
-    pub fn client_ip(&self) -> String {
-        self.origin.client_ip.clone()
     }
 
     /// URL of a new app or group for the `Location` header.
@@ -139,16 +135,6 @@ pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, 
     let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
     let digest = digest(&[request.method.as_str().as_bytes(), target.as_bytes(), body]);
     Ok(Some(RequestKey { key: checked_key(value)?, digest }))
-}
-
-/// Who sent a request, and for which app.
-fn origin(request: &Parts) -> Origin {
-    let is_reported = request.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
-    Origin {
-        user: current_user(),
-        client_ip: client_ip(request),
-        app_uri: is_reported.then(|| request.uri.path().to_owned()),
-    }
 }
 
 fn host_of(headers: &HeaderMap) -> Option<&str> {

@@ -23,7 +23,7 @@ use crate::controllers::LivenessLimits;
 use crate::domain::Timestamp;
 use crate::env::{Clock as _, SystemClock};
 use crate::raft::RaftSettings;
-use crate::service::as_user;
+use crate::service::Caller;
 use crate::settings::{Address, DevSettings};
 use crate::store::StateStore;
 
@@ -143,12 +143,8 @@ async fn deploy_and_report(
     let apps = match definition {
         Some((definition, warnings)) => {
             warnings.iter().for_each(|warning| print_line(&format!("Warning  {warning}")));
-            let put = dev_app::put(masters, &definition);
-            let put = match current_user() {
-                Some(user) => as_user(user, put).await,
-                None => put.await,
-            };
-            if let Err(error) = put {
+            let caller = Caller { user: current_user(), ..Caller::default() };
+            if let Err(error) = dev_app::put(masters, &caller, &definition).await {
                 return error;
             }
             definition.app_ids()

@@ -14,7 +14,7 @@ use crate::api::wire::group::{GroupUpdateKind, decode_group};
 use crate::api::wire::pod::decode_pod;
 use crate::cli::{ExitError, exit_code};
 use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Violation};
-use crate::service::{Edit, GroupEdit, ServiceError, WriteOptions};
+use crate::service::{Caller, Edit, GroupEdit, ServiceError, WriteOptions};
 use crate::store::StateStore;
 
 /// Content of the given file.
@@ -83,11 +83,15 @@ fn join(violations: &[Violation]) -> String {
 
 /// Creates or updates the apps through the leader. Retries while there is none, and while a deployment of
 /// an earlier run still locks an app.
-pub(super) async fn put(masters: &[RunningMaster], definition: &Definition) -> Result<(), ExitError> {
+pub(super) async fn put(
+    masters: &[RunningMaster],
+    caller: &Caller,
+    definition: &Definition,
+) -> Result<(), ExitError> {
     let put = async {
         loop {
             for master in masters {
-                match put_once(master, definition).await {
+                match put_once(master, caller, definition).await {
                     Err(ServiceError::NotLeader | ServiceError::Unavailable(_) | ServiceError::Locked(_)) => {
                     }
                     other => return other,
@@ -113,8 +117,13 @@ pub(super) async fn put(masters: &[RunningMaster], definition: &Definition) -> R
     }
 }
 
-async fn put_once(master: &RunningMaster, definition: &Definition) -> Result<(), ServiceError> {
-    let (service, options) = (&master.service, WriteOptions::default());
+async fn put_once(
+    master: &RunningMaster,
+    caller: &Caller,
+    definition: &Definition,
+) -> Result<(), ServiceError> {
+    let (service, options) =
+        (&master.service, WriteOptions { caller: caller.clone(), ..WriteOptions::default() });
     let started = match definition {
         Definition::App(id, spec) => {
             service.edit_apps(vec![(id.clone(), Edit::Put(spec.clone()))], options).await

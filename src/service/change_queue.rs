@@ -225,7 +225,7 @@ fn plan_request(
         request: options.request.clone(),
         is_rollback: edits.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_))),
         failed: None,
-        origin: options.origin.clone(),
+        origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
     };
     let mut commands = try_apply(state, now, vec![Command::StartDeployment(Box::new(start))])?;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {

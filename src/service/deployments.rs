@@ -1,14 +1,12 @@
 //! Cancels, promotes and pauses deployments.
 
-use std::sync::Arc;
-
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::Edits;
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, current_user};
+use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::{DeploymentId, Timestamp};
 use crate::planner;
-use crate::state::{ClusterState, Command, DeploymentRow, Origin, Refusal};
+use crate::state::{ClusterState, Command, DeploymentRow, Refusal};
 
 impl ClusterService {
     /// Starts a deployment that restores the apps as they were before deployment `id`. With `force`, ends the
@@ -18,6 +16,7 @@ impl ClusterService {
     /// `NotFound` if the deployment is not running, and every error of [`ClusterService::edit_apps`].
     pub async fn cancel_deployment(
         &self,
+        caller: &Caller,
         id: &DeploymentId,
         force: bool,
     ) -> Result<Option<StartedDeployment>, ServiceError> {
@@ -25,17 +24,16 @@ impl ClusterService {
         let missing = || ServiceError::NotFound(format!("DeploymentPlan {id} does not exist"));
         let row = state.deployments.get(id).ok_or_else(missing)?;
         if force {
-            self.end_deployment(id).await?;
+            self.end_deployment(caller, id).await?;
             return Ok(None);
         }
-        let origin = Origin { user: current_user(), ..Origin::default() };
-        let options = WriteOptions { force: true, request: None, origin: Some(Arc::new(origin)) };
+        let options = WriteOptions { force: true, caller: caller.clone(), ..WriteOptions::default() };
         let change = Change::Undo(rollback_edits(&state, row));
         let request = ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options };
         let started = self.changes.record(request).await?;
         // Starting the rollback cancels the deployment, unless the rollback has no steps. Then end it here.
         if self.store.snapshot().deployments.contains(id) {
-            self.end_deployment(id).await?;
+            self.end_deployment(caller, id).await?;
         }
         Ok(Some(started))
     }
@@ -46,7 +44,7 @@ impl ClusterService {
     /// # Errors
     /// `NotFound` if the deployment is not running, and `CannotPromote` if it is not waiting for promotion, is
     /// paused, or has too few ready new instances.
-    pub async fn promote(&self, id: &DeploymentId) -> Result<(), ServiceError> {
+    pub async fn promote(&self, caller: &Caller, id: &DeploymentId) -> Result<(), ServiceError> {
         let state = self.store.snapshot();
         let missing = || ServiceError::NotFound(format!("deployment {id} is not running"));
         let row = state.deployments.get(id).ok_or_else(missing)?;
@@ -54,7 +52,7 @@ impl ClusterService {
         let cannot = |why| ServiceError::CannotPromote(id.clone(), why);
         let not_waiting = "it is not waiting to be promoted; 'GET /v1/deployments' shows its phase";
         let commands = planner::promote(&state, row, now).ok_or_else(|| cannot(not_waiting))?;
-        match self.propose(commands).await?.refusal() {
+        match self.propose(caller, commands).await?.refusal() {
             None => Ok(()),
             Some(Refusal::StepConflict(_)) => Err(cannot("it has continued in the meantime")),
             Some(Refusal::Paused(_)) => Err(cannot("it is paused; resume it first")),
@@ -66,14 +64,19 @@ impl ClusterService {
     ///
     /// # Errors
     /// `NotFound` if the deployment is not running, and `Conflict` if it is not replacing instances.
-    pub async fn set_paused(&self, id: &DeploymentId, is_paused: bool) -> Result<(), ServiceError> {
+    pub async fn set_paused(
+        &self,
+        caller: &Caller,
+        id: &DeploymentId,
+        is_paused: bool,
+    ) -> Result<(), ServiceError> {
         let deployment = id.clone();
         let command = if is_paused {
             Command::PauseUpgrade { deployment }
         } else {
             Command::ResumeUpgrade { deployment }
         };
-        match self.propose(vec![command]).await?.refusal() {
+        match self.propose(caller, vec![command]).await?.refusal() {
             None => Ok(()),
             Some(Refusal::UnknownDeployment(_)) => {
                 Err(ServiceError::NotFound(format!("deployment {id} is not running")))
@@ -86,8 +89,9 @@ impl ClusterService {
         }
     }
 
-    async fn end_deployment(&self, id: &DeploymentId) -> Result<(), ServiceError> {
-        let applied = self.propose(vec![Command::CancelDeployment { deployment: id.clone() }]).await?;
+    async fn end_deployment(&self, caller: &Caller, id: &DeploymentId) -> Result<(), ServiceError> {
+        let applied =
+            self.propose(caller, vec![Command::CancelDeployment { deployment: id.clone() }]).await?;
         match applied.refusals.into_iter().next() {
             Some((_, refusal)) => Err(refusal.into()),
             None => Ok(()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError};
 use crate::domain::{AgentId, AgentInfo, AppId, Goal, Strategy, TaskState, TaskStatus, Timestamp, Violation};
 use crate::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
 use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow};
@@ -60,7 +60,12 @@ impl ClusterService {
     /// # Errors
     /// `NotFound` for an unknown agent, `Violations` for an ambiguous host name, and any error from proposing
     /// the command.
-    pub async fn drain_agent(&self, name: &str, deadline: DrainDeadline) -> Result<AgentId, ServiceError> {
+    pub async fn drain_agent(
+        &self,
+        caller: &Caller,
+        name: &str,
+        deadline: DrainDeadline,
+    ) -> Result<AgentId, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let agent = find_agent(&view, name)?;
         let now = Timestamp::from_millis(self.clock.now_millis()).max(view.now);
@@ -69,7 +74,7 @@ impl ClusterService {
             DrainDeadline::Never => None,
             DrainDeadline::After(wait) => Some(now.plus(wait)),
         };
-        self.propose(vec![Command::DrainAgent { agent: agent.clone(), deadline }]).await?;
+        self.propose(caller, vec![Command::DrainAgent { agent: agent.clone(), deadline }]).await?;
         Ok(agent)
     }
 
@@ -77,10 +82,10 @@ impl ClusterService {
     ///
     /// # Errors
     /// As [`ClusterService::drain_agent`].
-    pub async fn activate_agent(&self, name: &str) -> Result<AgentId, ServiceError> {
+    pub async fn activate_agent(&self, caller: &Caller, name: &str) -> Result<AgentId, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let agent = find_agent(&view, name)?;
-        self.propose(vec![Command::ActivateAgent { agent: agent.clone() }]).await?;
+        self.propose(caller, vec![Command::ActivateAgent { agent: agent.clone() }]).await?;
         Ok(agent)
     }
 
@@ -91,6 +96,7 @@ impl ClusterService {
     /// As [`ClusterService::drain_agent`], and `Conflict` if the agent is connected, or has tasks or volumes without `force`.
     pub async fn remove_agent(
         &self,
+        caller: &Caller,
         name: &str,
         force: bool,
         ineligible_agents: &IneligibleAgents,
@@ -131,7 +137,7 @@ impl ClusterService {
             Command::RecordStatuses { agent: agent.clone(), statuses },
             Command::RemoveAgent { agent },
         ];
-        let applied = self.propose(lost.into_iter().chain(removal).collect()).await?;
+        let applied = self.propose(caller, lost.into_iter().chain(removal).collect()).await?;
         match applied
             .refusals
             .iter()

@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ClusterService, ServiceError, current_user};
+use super::{Caller, ClusterService, ServiceError};
 use crate::domain::{Timestamp, Violation};
 use crate::state::{ClusterState, KvOperation, KvWrite};
 
@@ -112,15 +112,15 @@ impl ClusterService {
     /// [`ClusterService::change_keys`].
     pub async fn set_flag(
         &self,
+        caller: &Caller,
         name: &str,
         update: Option<FlagUpdate>,
-        client_ip: String,
     ) -> Result<Flag, ServiceError> {
         check(name, update.as_ref())?;
         let at = Timestamp::from_millis(self.clock.now_millis()).to_string();
-        let user = current_user().map(|user| user.to_string());
+        let user = caller.user.as_deref().map(str::to_owned);
         let value = update.as_ref().map(|update| update.value.clone()).unwrap_or_default();
-        let change = FlagChange { at, user, client_ip, value };
+        let change = FlagChange { at, user, client_ip: caller.client_ip.clone(), value };
         for _ in 0..ATTEMPTS_MAX {
             let view = self.store.consistent_snapshot().await?;
             let flag = changed(find_flag(&view, name), update.as_ref(), change.clone());
@@ -129,7 +129,7 @@ impl ClusterService {
             let index = view.kv.entries.get(&key).map_or(0, |entry| entry.modified);
             let value = serde_json::to_vec(&flag).unwrap_or_default();
             let write = KvOperation::SetIfUnchanged(KvWrite { key, value, flags: 0 }, index);
-            if self.change_keys(vec![write]).await?.is_ok() {
+            if self.change_keys(caller, vec![write]).await?.is_ok() {
                 return Ok(flag);
             }
         }
@@ -194,7 +194,6 @@ mod tests {
     use super::*;
     use crate::domain::Strategy;
     use crate::env::ManualClock;
-    use crate::service::as_user;
     use crate::store::in_memory::InMemoryStore;
 
     fn update(kind: FlagType, value: Value) -> Option<FlagUpdate> {
@@ -216,12 +215,15 @@ mod tests {
         let clock = Arc::new(ManualClock::at(0));
         let service =
             ClusterService::new(Arc::new(InMemoryStore::new(clock.clone())), clock, Strategy::default());
-        let set = async |update| service.set_flag("beta", update, "10.0.0.1".into()).await;
-        as_user("ann".into(), set(update(FlagType::Bool, json!(true)))).await.unwrap();
-        as_user("bob".into(), set(update(FlagType::Share, json!(10)))).await.unwrap();
+        let set = async |user: &str, update| {
+            let caller = Caller { user: Some(user.into()), client_ip: "10.0.0.1".into() };
+            service.set_flag(&caller, "beta", update).await
+        };
+        set("ann", update(FlagType::Bool, json!(true))).await.unwrap();
+        set("bob", update(FlagType::Share, json!(10))).await.unwrap();
         assert_eq!(flags(&service.store().snapshot()).count(), 1);
-        as_user("eve".into(), set(None)).await.unwrap();
-        assert!(matches!(set(None).await, Err(ServiceError::NotFound(_))));
+        set("eve", None).await.unwrap();
+        assert!(matches!(set("eve", None).await, Err(ServiceError::NotFound(_))));
         let state = service.store().snapshot();
         assert_eq!(flags(&state).count(), 0);
         let history = find_flag(&state, "beta").unwrap().history;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError};
 use crate::domain::{AppId, InstanceId, JobId, RunCause, RunId, Schedule, Timestamp};
 use crate::env::random_uuid;
 use crate::planner::plan_start;
@@ -60,12 +60,17 @@ pub enum NewSchedules {
 impl ClusterService {
     /// # Errors
     /// [`JobError::JobExists`], [`JobError::Dependencies`], and any error from proposing the command.
-    pub async fn create_job(&self, id: &JobId, content: JobContent) -> Result<Arc<JobRow>, JobError> {
+    pub async fn create_job(
+        &self,
+        caller: &Caller,
+        id: &JobId,
+        content: JobContent,
+    ) -> Result<Arc<JobRow>, JobError> {
         let create = |known: Option<&JobRow>| match known {
             Some(_) => Err(JobError::JobExists),
             None => Ok(content.clone()),
         };
-        self.change_job(id, create).await
+        self.change_job(caller, id, create).await
     }
 
     /// Replaces the definition of a job.
@@ -74,6 +79,7 @@ impl ClusterService {
     /// [`JobError::UnknownJob`], [`JobError::Dependencies`], and any error from proposing the command.
     pub async fn update_job(
         &self,
+        caller: &Caller,
         id: &JobId,
         definition: Arc<crate::domain::JobDefinition>,
         schedules: NewSchedules,
@@ -86,7 +92,7 @@ impl ClusterService {
             };
             Ok(JobContent { definition: Arc::clone(&definition), schedules })
         };
-        self.change_job(id, update).await
+        self.change_job(caller, id, update).await
     }
 
     /// Adds a schedule to a job, or replaces or removes it.
@@ -95,6 +101,7 @@ impl ClusterService {
     /// [`JobError`] about the job or the schedule, and any error from proposing the command.
     pub async fn change_schedule(
         &self,
+        caller: &Caller,
         job: &JobId,
         change: ScheduleChange,
     ) -> Result<Arc<JobRow>, JobError> {
@@ -105,14 +112,19 @@ impl ClusterService {
             change.apply(&mut schedules)?;
             Ok(JobContent { definition: Arc::clone(&known.definition), schedules })
         };
-        self.change_job(job, update).await
+        self.change_job(caller, job, update).await
     }
 
     /// Returns the deleted job.
     ///
     /// # Errors
     /// [`JobError::HasRuns`] without `stop_runs`, [`JobError::HasDependents`], and any error from proposing the command.
-    pub async fn delete_job(&self, id: &JobId, stop_runs: bool) -> Result<Arc<JobRow>, JobError> {
+    pub async fn delete_job(
+        &self,
+        caller: &Caller,
+        id: &JobId,
+        stop_runs: bool,
+    ) -> Result<Arc<JobRow>, JobError> {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.store.snapshot();
             let known = state.jobs.get(id).ok_or_else(|| JobError::UnknownJob(id.clone()))?;
@@ -125,7 +137,7 @@ impl ClusterService {
             if !children.is_empty() {
                 return Err(JobError::HasDependents { job: id.clone(), children: children.join(", ") });
             }
-            if self.put(id, Some(known.changed_at), None).await? {
+            if self.put(caller, id, Some(known.changed_at), None).await? {
                 return Ok(Arc::clone(known));
             }
         }
@@ -136,14 +148,19 @@ impl ClusterService {
     ///
     /// # Errors
     /// [`JobError::UnknownJob`], [`JobError::TooManyRuns`], and any error from proposing the command.
-    pub async fn start_run(&self, job: &JobId, request: Option<RequestKey>) -> Result<StartedRun, JobError> {
+    pub async fn start_run(
+        &self,
+        caller: &Caller,
+        job: &JobId,
+        request: Option<RequestKey>,
+    ) -> Result<StartedRun, JobError> {
         let now = Timestamp::from_millis(self.clock.now_millis());
         let mut new_id = |owner: &AppId| InstanceId::new_id(owner, random_uuid());
         let (cause, random) = (RunCause::Request, random_uuid().as_u128());
         let start = plan_start(&self.store.snapshot(), job.clone(), cause, now, random, &mut new_id);
         let (run, owner) = (start.run.clone(), AppId::of_run(job, &start.run));
         let start = StartRun { request, ..start };
-        let applied = self.propose(vec![Command::StartRun(Box::new(start))]).await?;
+        let applied = self.propose(caller, vec![Command::StartRun(Box::new(start))]).await?;
         match applied.refusal() {
             Some(Refusal::TooManyRuns(_)) => {
                 let message = format!("Too many runs of job {job} have not ended. Stop some of them first");
@@ -169,10 +186,10 @@ impl ClusterService {
     ///
     /// # Errors
     /// [`JobError::UnknownRun`] if it has ended, and any error from proposing the command.
-    pub async fn stop_run(&self, job: &JobId, run: &RunId) -> Result<(), JobError> {
+    pub async fn stop_run(&self, caller: &Caller, job: &JobId, run: &RunId) -> Result<(), JobError> {
         let reason = "stopped by request".to_owned();
         let command = Command::StopRun { run: AppId::of_run(job, run), reason, unless_started: false };
-        let applied = self.propose(vec![command]).await?;
+        let applied = self.propose(caller, vec![command]).await?;
         match applied.refusal() {
             Some(_) => Err(JobError::UnknownRun { job: job.clone(), run: run.clone() }),
             None => Ok(()),
@@ -182,6 +199,7 @@ impl ClusterService {
     /// Records what `plan` derives from the current job. Repeats this if another request changes the job in between.
     async fn change_job(
         &self,
+        caller: &Caller,
         id: &JobId,
         plan: impl Fn(Option<&JobRow>) -> Result<JobContent, JobError>,
     ) -> Result<Arc<JobRow>, JobError> {
@@ -191,7 +209,7 @@ impl ClusterService {
             let content = plan(known.map(|row| &**row))?;
             check_dependencies(&state, id, &content)?;
             super::level::check(&state, known.map(|row| &row.definition.spec), &content.definition.spec)?;
-            if self.put(id, known.map(|row| row.changed_at), Some(content)).await? {
+            if self.put(caller, id, known.map(|row| row.changed_at), Some(content)).await? {
                 let state = self.store.snapshot();
                 return state.jobs.get(id).cloned().ok_or_else(|| JobError::UnknownJob(id.clone()));
             }
@@ -202,12 +220,13 @@ impl ClusterService {
     /// Returns `false` if the job's `changed_at` is no longer `expected`.
     async fn put(
         &self,
+        caller: &Caller,
         id: &JobId,
         expected: Option<u64>,
         content: Option<JobContent>,
     ) -> Result<bool, JobError> {
         let put = PutJob { job: id.clone(), expected, content };
-        let applied = self.propose(vec![Command::PutJob(Box::new(put))]).await?;
+        let applied = self.propose(caller, vec![Command::PutJob(Box::new(put))]).await?;
         Ok(applied.refusal().is_none())
     }
 }

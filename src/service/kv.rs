@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError};
 use crate::domain::Timestamp;
 use crate::state::{ClusterState, Command, KvFailures, KvOperation, KvResult, KvStore, Refusal, Session};
 use crate::store::SessionRenewals;
@@ -40,7 +40,11 @@ impl ClusterService {
     ///
     /// # Errors
     /// `Invalid` if the store is full, and any error from proposing the command.
-    pub async fn change_keys(&self, operations: Vec<KvOperation>) -> Result<KvOutcome, ServiceError> {
+    pub async fn change_keys(
+        &self,
+        caller: &Caller,
+        operations: Vec<KvOperation>,
+    ) -> Result<KvOutcome, ServiceError> {
         let now = Timestamp::from_millis(self.clock.now_millis());
         if outcome_if_noop(&self.store.snapshot(), &operations, now).is_some() {
             // The local snapshot may be stale if another master is the leader now.
@@ -50,7 +54,7 @@ impl ClusterService {
             }
         }
         check_store_limits(&self.store.snapshot().kv, &operations)?;
-        let applied = self.propose(vec![Command::ChangeKeys { operations }]).await?;
+        let applied = self.propose(caller, vec![Command::ChangeKeys { operations }]).await?;
         match applied.refusal() {
             Some(Refusal::KvFailed(failures)) => Ok(Err(failures.clone())),
             Some(other) => Err(other.clone().into()),
@@ -60,13 +64,13 @@ impl ClusterService {
 
     /// # Errors
     /// `Invalid` if there are too many sessions, and any error from proposing the command.
-    pub async fn create_session(&self, session: Session) -> Result<(), ServiceError> {
+    pub async fn create_session(&self, caller: &Caller, session: Session) -> Result<(), ServiceError> {
         if self.store.snapshot().kv.sessions.len() >= SESSIONS_MAX {
             let message =
                 format!("There are {SESSIONS_MAX} sessions. Destroy some, or create them with a TTL.");
             return Err(ServiceError::Invalid(message));
         }
-        self.propose(vec![Command::CreateSession(Box::new(session))]).await?;
+        self.propose(caller, vec![Command::CreateSession(Box::new(session))]).await?;
         Ok(())
     }
 
@@ -74,9 +78,9 @@ impl ClusterService {
     ///
     /// # Errors
     /// Any error from proposing the command.
-    pub async fn end_session(&self, id: &str) -> Result<(), ServiceError> {
+    pub async fn end_session(&self, caller: &Caller, id: &str) -> Result<(), ServiceError> {
         if self.store.consistent_snapshot().await?.kv.sessions.contains(id) {
-            self.propose(vec![Command::EndSessions { sessions: vec![id.to_owned()] }]).await?;
+            self.propose(caller, vec![Command::EndSessions { sessions: vec![id.to_owned()] }]).await?;
         }
         Ok(())
     }
@@ -146,20 +150,26 @@ mod tests {
     #[tokio::test]
     async fn changes_without_effect_need_no_log_entry() {
         let service = service();
-        service.create_session(Session::new("s1")).await.unwrap();
-        service.create_session(Session::new("s2")).await.unwrap();
+        service.create_session(&Caller::default(), Session::new("s1")).await.unwrap();
+        service.create_session(&Caller::default(), Session::new("s2")).await.unwrap();
         let lock = |session: &str| {
             KvOperation::Lock(KvWrite { key: "l".into(), ..KvWrite::default() }, session.into())
         };
         for operation in [set("a", "x"), lock("s1")] {
-            service.change_keys(vec![operation]).await.unwrap().unwrap();
+            service.change_keys(&Caller::default(), vec![operation]).await.unwrap().unwrap();
         }
         let index = service.store().snapshot().index;
-        assert!(service.change_keys(vec![set("a", "x")]).await.unwrap().is_ok());
-        assert!(service.change_keys(vec![lock("s1")]).await.unwrap().is_ok());
-        assert!(service.change_keys(vec![lock("s2")]).await.unwrap().is_err());
-        assert!(service.change_keys(vec![KvOperation::Delete("b".into())]).await.unwrap().is_ok());
-        service.end_session("unknown").await.unwrap();
+        assert!(service.change_keys(&Caller::default(), vec![set("a", "x")]).await.unwrap().is_ok());
+        assert!(service.change_keys(&Caller::default(), vec![lock("s1")]).await.unwrap().is_ok());
+        assert!(service.change_keys(&Caller::default(), vec![lock("s2")]).await.unwrap().is_err());
+        assert!(
+            service
+                .change_keys(&Caller::default(), vec![KvOperation::Delete("b".into())])
+                .await
+                .unwrap()
+                .is_ok()
+        );
+        service.end_session(&Caller::default(), "unknown").await.unwrap();
         assert_eq!(service.store().snapshot().index, index);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! [`ClusterService`] plans changes of apps one after another, each based on the result of the previous one.
 
+mod caller;
 mod change_queue;
 mod deployments;
 mod drain;
@@ -17,7 +18,6 @@ mod rebalance;
 mod rollouts;
 mod service_ports;
 mod tasks;
-mod user;
 mod what_if;
 
 use std::collections::BTreeSet;
@@ -25,10 +25,11 @@ use std::sync::{Arc, Mutex};
 
 use crate::domain::{AgentId, AppId, AppVersion, DeploymentId, RunSpec, SpecVersion, Strategy};
 use crate::env::Clock;
-use crate::state::{Applied, Command, InstanceRow, Origin, RequestKey};
+use crate::state::{Applied, Command, InstanceRow, RequestKey};
 use crate::store::{SessionRenewals, StateStore};
 use crate::what_if::ResilienceReport;
 
+pub use caller::Caller;
 use change_queue::ChangeQueue;
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
@@ -40,7 +41,6 @@ pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version};
 pub use tasks::KillMode;
-pub use user::{as_user, current_user};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 
 /// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
@@ -55,8 +55,9 @@ pub struct WriteOptions {
     pub force: bool,
     /// Idempotency key: a repeated request returns the first result.
     pub request: Option<RequestKey>,
-    /// Describes the request in the history.
-    pub origin: Option<Arc<Origin>>,
+    pub caller: Caller,
+    /// The path of the request, if Marathon's events report it.
+    pub app_uri: Option<String>,
 }
 
 /// A deployment that a request started.
@@ -131,16 +132,16 @@ impl ClusterService {
     ///
     /// # Errors
     /// `NotFound` if the app has no pending instance.
-    pub async fn reset_delay(&self, app: &AppId) -> Result<(), ServiceError> {
+    pub async fn reset_delay(&self, caller: &Caller, app: &AppId) -> Result<(), ServiceError> {
         let state = self.store.snapshot();
         if !state.app_instances(app).any(InstanceRow::is_pending) {
             return Err(ServiceError::NotFound(format!("Application {app} not found in tasks queue.")));
         }
-        self.propose(vec![Command::ResetDelay { app: app.clone() }]).await?;
+        self.propose(caller, vec![Command::ResetDelay { app: app.clone() }]).await?;
         Ok(())
     }
 
-    async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ServiceError> {
-        Ok(self.store.propose(user::on_behalf_of_user(commands), None).await?)
+    async fn propose(&self, caller: &Caller, commands: Vec<Command>) -> Result<Applied, ServiceError> {
+        Ok(self.store.propose(caller.attribute(commands), None).await?)
     }
 }

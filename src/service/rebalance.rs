@@ -1,6 +1,6 @@
 //! Plans and records moves of instances to other agents. The leader's planner carries them out.
 
-use super::{ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError};
 use crate::domain::InstanceId;
 use crate::scheduler::IneligibleAgents;
 use crate::state::Command;
@@ -37,6 +37,7 @@ impl ClusterService {
     /// As [`ClusterService::plan_rebalance`], and any error from proposing the command.
     pub async fn rebalance(
         &self,
+        caller: &Caller,
         limits: MoveLimits,
         ineligible_agents: IneligibleAgents,
     ) -> Result<RebalancePlan, ServiceError> {
@@ -45,7 +46,7 @@ impl ClusterService {
         let plan = self.plan_rebalance(view, limits, ineligible_agents).await?;
         if !plan.moves.is_empty() {
             let instances = plan.moves.iter().map(|it| (it.instance.clone(), it.reason.clone())).collect();
-            self.propose(vec![Command::RelocateInstances { instances }]).await?;
+            self.propose(caller, vec![Command::RelocateInstances { instances }]).await?;
         }
         Ok(plan)
     }
@@ -54,13 +55,13 @@ impl ClusterService {
     ///
     /// # Errors
     /// Any error from reading the state or proposing the command.
-    pub async fn cancel_rebalance(&self) -> Result<usize, ServiceError> {
+    pub async fn cancel_rebalance(&self, caller: &Caller) -> Result<usize, ServiceError> {
         let view = self.store.consistent_snapshot().await?;
         let relocating = view.instances.values().filter(|row| row.is_relocating());
         let instances: Vec<InstanceId> = relocating.map(|row| row.id.clone()).collect();
         let count = instances.len();
         if count > 0 {
-            self.propose(vec![Command::CancelRelocation { instances }]).await?;
+            self.propose(caller, vec![Command::CancelRelocation { instances }]).await?;
         }
         Ok(count)
     }

@@ -35,14 +35,17 @@ impl ClusterService {
         match kill {
             KillMode::Relaunch => {
                 let reason = "killed by request".to_owned();
-                self.propose(vec![Command::StopTasks { tasks, reason }]).await?;
+                self.propose(&options.caller, vec![Command::StopTasks { tasks, reason }]).await?;
                 Ok(None)
             }
             KillMode::Wipe => {
                 let instances = instances_by_app(&state, &tasks).into_values().flatten().collect();
                 let reason = "killed and wiped by request".to_owned();
-                self.propose(vec![Command::SetGoal { instances, goal: Goal::Decommissioned, reason }])
-                    .await?;
+                self.propose(
+                    &options.caller,
+                    vec![Command::SetGoal { instances, goal: Goal::Decommissioned, reason }],
+                )
+                .await?;
                 Ok(None)
             }
             KillMode::Scale => {

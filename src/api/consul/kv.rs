@@ -15,7 +15,7 @@ use super::error::{ConsulError, ConsulResult};
 use super::query::{Content, ReadQuery, check_datacenter, json_response};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query, declared_length, read_body};
-use crate::service::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
+use crate::service::{Caller, KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 use crate::state::{ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite};
 
 /// Increases with each new holder of a lock. A resource that the lock protects can reject requests with smaller tokens.
@@ -111,7 +111,7 @@ fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
 }
 
 /// `PUT /v1/kv/KEY`: writes a value; with `cas`, `acquire` or `release` only under a condition.
-pub(super) async fn put(State(context): State<Context>, request: Request) -> ConsulResult {
+pub(super) async fn put(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
     let key = parse_key(request.uri())?;
@@ -138,7 +138,7 @@ pub(super) async fn put(State(context): State<Context>, request: Request) -> Con
         Condition::Acquire(session) => KvOperation::Lock(write, session),
         Condition::Release(session) => KvOperation::Unlock(write, session),
     };
-    let outcome = context.service.change_keys(vec![operation]).await?;
+    let outcome = context.service.change_keys(&caller, vec![operation]).await?;
     let token = outcome.as_ref().ok().and_then(|results| Some(results.first()?.first()?.1.fencing_token));
     // A release by a session that has ended is no error: the client cleans up after a lost lock.
     if let Err(failures) = &outcome
@@ -155,7 +155,7 @@ pub(super) async fn put(State(context): State<Context>, request: Request) -> Con
 }
 
 /// `DELETE /v1/kv/KEY`, with `recurse` for all keys with a prefix.
-pub(super) async fn delete(State(context): State<Context>, uri: Uri) -> ConsulResult {
+pub(super) async fn delete(State(context): State<Context>, caller: Caller, uri: Uri) -> ConsulResult {
     let query = Query::of(&uri);
     check_datacenter(&query)?;
     let key = parse_key(&uri)?;
@@ -168,7 +168,7 @@ pub(super) async fn delete(State(context): State<Context>, uri: Uri) -> ConsulRe
         (false, Some(index)) => KvOperation::DeleteIfUnchanged(key, index),
         (false, None) => KvOperation::Delete(key),
     };
-    Ok(success_response(&context.service.change_keys(vec![operation]).await?))
+    Ok(success_response(&context.service.change_keys(&caller, vec![operation]).await?))
 }
 
 /// Under which condition a value is written.
@@ -212,7 +212,11 @@ fn success_response(outcome: &KvOutcome) -> Response {
 }
 
 /// `PUT /v1/txn`: several operations, all or none.
-pub(super) async fn transaction(State(context): State<Context>, request: Request) -> ConsulResult {
+pub(super) async fn transaction(
+    State(context): State<Context>,
+    caller: Caller,
+    request: Request,
+) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
     let body = read_body(request.into_body()).await?;
@@ -233,7 +237,7 @@ pub(super) async fn transaction(State(context): State<Context>, request: Request
     let reads =
         |operation: &KvOperation| matches!(operation, KvOperation::Get(_) | KvOperation::GetPrefix(_));
     let is_read: Vec<bool> = operations.iter().map(reads).collect();
-    Ok(match context.service.change_keys(operations).await? {
+    Ok(match context.service.change_keys(&caller, operations).await? {
         Ok(results) => json_response(&query, &results_json(&is_read, &results)),
         Err(failures) => {
             (StatusCode::CONFLICT, json_response(&query, &failures_json(&failures))).into_response()

@@ -17,7 +17,7 @@ use crate::api::context::Context;
 use crate::api::extract::{Query, read_body};
 use crate::domain::AgentId;
 use crate::env;
-use crate::service::find_agent;
+use crate::service::{Caller, find_agent};
 use crate::state::kv::LOCK_DELAY_MAX;
 use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
 
@@ -63,7 +63,7 @@ fn session_json(session: &Session) -> SessionJson<'_> {
 }
 
 /// `PUT /v1/session/create`.
-pub(super) async fn create(State(context): State<Context>, request: Request) -> ConsulResult {
+pub(super) async fn create(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
     let body = read_body(request.into_body()).await?;
@@ -78,7 +78,7 @@ pub(super) async fn create(State(context): State<Context>, request: Request) -> 
         catalog.masters().iter().filter_map(|master| node_name(master.node)).collect();
     let session = new_session(&view, &fields, &own_node, &master_nodes)?;
     let id = json!({ "ID": session.id });
-    context.service.create_session(session).await?;
+    context.service.create_session(&caller, session).await?;
     Ok(json_response(&query, &id))
 }
 
@@ -180,11 +180,12 @@ pub(super) async fn renew(
 /// `PUT /v1/session/destroy/ID`.
 pub(super) async fn destroy(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
     check_datacenter(&query)?;
-    context.service.end_session(&id).await?;
+    context.service.end_session(&caller, &id).await?;
     Ok(json_response(&query, &true))
 }
 

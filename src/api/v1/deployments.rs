@@ -14,6 +14,7 @@ use crate::api::wire::failure::failures_json;
 use crate::api::wire::rollout::{ended_json, running_json};
 use crate::domain::{DeploymentId, Timestamp};
 use crate::env::blocking;
+use crate::service::Caller;
 use crate::state::ClusterState;
 
 /// `GET /v1/deployments`: running deployments, or with `ended=true` the latest that have ended.
@@ -46,27 +47,30 @@ pub(in crate::api) async fn show(
 /// `POST /v1/deployments/{id}/promote`: promotes a canary, or stops the old instances that a blue-green upgrade still keeps.
 pub(in crate::api) async fn promote(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
-    context.service.promote(&DeploymentId::new(&*id)).await?;
+    context.service.promote(&caller, &DeploymentId::new(&*id)).await?;
     respond_with_deployment(&context, &id)
 }
 
 /// `POST /v1/deployments/{id}/pause`: stops the upgrade until it is resumed.
 pub(in crate::api) async fn pause(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
-    context.service.set_paused(&DeploymentId::new(&*id), true).await?;
+    context.service.set_paused(&caller, &DeploymentId::new(&*id), true).await?;
     respond_with_deployment(&context, &id)
 }
 
 /// `POST /v1/deployments/{id}/resume`
 pub(in crate::api) async fn resume(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
-    context.service.set_paused(&DeploymentId::new(&*id), false).await?;
+    context.service.set_paused(&caller, &DeploymentId::new(&*id), false).await?;
     respond_with_deployment(&context, &id)
 }
 

@@ -11,12 +11,13 @@ use crate::api::extract::{JsonBytes, Query};
 use crate::api::wire::decode::parse_body;
 use crate::api::wire::drain::DrainRequest;
 use crate::domain::AgentId;
-use crate::service::find_agent;
+use crate::service::{Caller, find_agent};
 use crate::store::View;
 
 /// `POST`: drains an agent, or changes the deadline of an agent that is already draining.
 pub(in crate::api) async fn start(
     State(context): State<Context>,
+    caller: Caller,
     Path(name): Path<String>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
@@ -25,7 +26,7 @@ pub(in crate::api) async fn start(
     } else {
         serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?
     };
-    let agent = context.service.drain_agent(&name, request.deadline_seconds).await?;
+    let agent = context.service.drain_agent(&caller, &name, request.deadline_seconds).await?;
     show_agent(&context, context.store().snapshot(), agent).await
 }
 
@@ -43,15 +44,17 @@ pub(in crate::api) async fn show(
 /// `DELETE`: ends the drain. The agent gets new tasks again, and instances that have not moved yet stay.
 pub(in crate::api) async fn end(
     State(context): State<Context>,
+    caller: Caller,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
-    let agent = context.service.activate_agent(&name).await?;
+    let agent = context.service.activate_agent(&caller, &name).await?;
     show_agent(&context, context.store().snapshot(), agent).await
 }
 
 /// `DELETE /v1/agents/{id}`: removes an agent that is permanently lost. Responds with its last state.
 pub(in crate::api) async fn remove(
     State(context): State<Context>,
+    caller: Caller,
     Path(name): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {
@@ -59,7 +62,7 @@ pub(in crate::api) async fn remove(
     let agent = find_agent(&view, &name)?;
     let ineligible_agents = context.ineligible_agents(&view);
     let response = show_agent(&context, view, agent).await?;
-    context.service.remove_agent(&name, query.flag("force", false), &ineligible_agents).await?;
+    context.service.remove_agent(&caller, &name, query.flag("force", false), &ineligible_agents).await?;
     Ok(response)
 }
 

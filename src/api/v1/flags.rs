@@ -61,7 +61,7 @@ pub(in crate::api) async fn put(
         let message = format!("invalid flag: {error}; expected {{\"type\": \"bool\", \"value\": true}}");
         ApiError::new(StatusCode::BAD_REQUEST, message)
     })?;
-    let flag = context.service.set_flag(&name, Some(update), request.client_ip()).await?;
+    let flag = context.service.set_flag(&request.caller, &name, Some(update)).await?;
     Ok(Json(flag).into_response())
 }
 
@@ -71,6 +71,6 @@ pub(in crate::api) async fn delete(
     Path(name): Path<String>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let flag = context.service.set_flag(&name, None, request.client_ip()).await?;
+    let flag = context.service.set_flag(&request.caller, &name, None).await?;
     Ok(Json(flag).into_response())
 }

@@ -11,7 +11,7 @@ use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::wire::deprecated::{self, MoveLimitsBody};
 use crate::api::wire::what_if::agent_name_json;
-use crate::service::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
+use crate::service::{Caller, MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 use crate::what_if::{MoveLimits, RebalancePlan, Relocation};
 
 /// `GET`: plans moves.
@@ -26,20 +26,22 @@ pub(in crate::api) async fn plan(State(context): State<Context>, query: Query) -
 /// `POST`: plans moves and starts them.
 pub(in crate::api) async fn apply(
     State(context): State<Context>,
+    caller: Caller,
     query: Query,
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
     let limits = limits(&query, &MoveLimitsBody::decode(&body)?)?;
     let ineligible_agents = context.ineligible_agents(&context.store().snapshot());
-    let plan = context.service.rebalance(limits, ineligible_agents).await?;
+    let plan = context.service.rebalance(&caller, limits, ineligible_agents).await?;
     Ok(plan_response(&context, &plan))
 }
 
 /// `DELETE`: cancels moves that are not finished.
 pub(in crate::api) async fn cancel(
     State(context): State<Context>,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
-    let cancelled = context.service.cancel_rebalance().await?;
+    let cancelled = context.service.cancel_rebalance(&caller).await?;
     let mut body = json!({ "cancelled": cancelled });
     deprecated::extend_cancelled(&mut body);
     Ok(Json(body).into_response())

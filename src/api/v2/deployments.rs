@@ -13,6 +13,7 @@ use crate::api::headers::INDEX;
 use crate::api::wire::deployment::{deployment_json, result_json};
 use crate::api::write_request::deployment_response;
 use crate::domain::DeploymentId;
+use crate::service::Caller;
 
 /// `GET /v2/deployments`
 pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
@@ -24,11 +25,12 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
 /// `DELETE /v2/deployments/{id}`: rolls the deployment back, or with `force` only stops it.
 pub(in crate::api) async fn cancel(
     State(context): State<Context>,
+    caller: Caller,
     uri: Uri,
     query: Query,
 ) -> Result<Response, ApiError> {
     let id = DeploymentId::new(path_after(&uri, "/v2/deployments/"));
-    match context.service.cancel_deployment(&id, query.flag("force", false)).await? {
+    match context.service.cancel_deployment(&caller, &id, query.flag("force", false)).await? {
         Some(undo) => {
             let body = result_json(undo.version, &undo.deployment);
             Ok(deployment_response(StatusCode::OK, &body, &undo))

@@ -21,6 +21,7 @@ use crate::api::write_request::{unknown_value, warn};
 use crate::domain::{AppId, Timestamp};
 use crate::env::blocking;
 use crate::scheduler::{self, IneligibleAgents, PendingGroup};
+use crate::service::Caller;
 use crate::state::ClusterState;
 
 /// Maximum number of declined offers in one item: large clusters have one for each agent.
@@ -75,11 +76,12 @@ fn queue_item(
 /// `DELETE /v2/queue/{id}/delay`
 pub(in crate::api) async fn reset_delay(
     State(context): State<Context>,
+    caller: Caller,
     Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
     let AppPath::App(id) = AppPath::parse(&id) else { return Err(ApiError::unknown_uri()) };
     let missing = || ApiError::missing(format!("Application {} not found in tasks queue.", id.as_str()));
-    context.service.reset_delay(&id.app().ok_or_else(missing)?).await?;
+    context.service.reset_delay(&caller, &id.app().ok_or_else(missing)?).await?;
     let index = context.store().snapshot().index;
     Ok((StatusCode::NO_CONTENT, [(INDEX, index.to_string())]).into_response())
 }

@@ -1,6 +1,6 @@
 //! Metronome's API.
 
-use platformd::service::as_user;
+use platformd::api::with_default_user;
 use serde_json::{Value, json};
 
 use super::test_api::{Response, TestApi};
@@ -112,7 +112,8 @@ async fn repeated_request_starts_no_second_run() {
     let stop = format!("/v1/jobs/shop.db.backup/runs/{id}/actions/stop");
     send(&api, "POST", &stop, &json!({})).await.expect_status(200);
     assert_eq!(start("one", "").await.expect_status(201).json(), first, "also when it has ended");
-    let by_user = as_user("ann".into(), start("one", "")).await;
+    let as_ann = TestApi { router: with_default_user(api.router.clone(), Some("ann".into())), ..api.clone() };
+    let by_user = as_ann.ask("POST", "/v1/jobs/shop.db.backup/runs", &[("idempotency-key", "one")]).await;
     assert_eq!(by_user.expect_status(201).json(), first, "also when a user is recorded");
     assert_ne!(start("two", "").await.expect_status(201).json()["id"], first["id"]);
     assert_eq!(api.get("/v1/jobs/shop.db.backup/runs").await.json().as_array().unwrap().len(), 1);

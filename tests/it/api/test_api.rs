@@ -38,6 +38,7 @@ pub const UNREACHABLE: u64 = 404;
 /// Replacing this master panics.
 pub const PANICS: u64 = 666;
 
+#[derive(Clone)]
 pub struct TestApi {
     pub router: Router,
     pub store: Arc<TestStore>,
