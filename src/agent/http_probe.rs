@@ -7,13 +7,11 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::check_target::{CheckTarget, Connection};
 use crate::env::net::TcpStream;
-use crate::transport::connect_unverified;
+use crate::transport::{Io, connect_unverified, send_http};
 
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -64,7 +62,7 @@ pub(super) fn authority(host: &str, port: u16) -> String {
 
 async fn request(
     (authority, path): (String, &str),
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: impl Io + 'static,
     needs_body: impl Fn(StatusCode) -> bool,
     body_max: usize,
 ) -> Result<HttpResponse, String> {
@@ -74,22 +72,9 @@ async fn request(
         .header(USER_AGENT, "platformd-health-check")
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("invalid path {path:?}: {error}"))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    let mut exchange = std::pin::pin!(async {
-        let response = sender.send_request(request).await?;
-        Ok(read(response, needs_body, body_max).await)
-    });
-    let result = tokio::select! {
-        result = &mut exchange => result,
-        closed = connection => match closed {
-            // The server closed the connection, but the response may not have been read yet.
-            Ok(()) => exchange.await,
-            Err(error) => Err(error),
-        },
-    };
-    result.map_err(|error: hyper::Error| describe(&error))
+    // The caller limits the time.
+    let response = send_http(stream, request, std::future::pending()).await;
+    Ok(read(response.map_err(|error| describe(&error))?, needs_body, body_max).await)
 }
 
 /// Keeps what was received if the body is incomplete. The status counts even if the server does not finish the body.

@@ -14,9 +14,7 @@ use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -25,9 +23,10 @@ use super::event_stream;
 use super::extract::{Query, incomplete};
 use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use super::route::{Route, ServedBy};
-use crate::env::{self, injected_bugs, net::TcpStream, open_files};
+use crate::env::{injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
+use crate::transport::send_http;
 
 /// Longest wait for a leader, or for the next one after a leader was lost. Source: Marathon tries 10 times,
 /// 250 ms apart.
@@ -74,11 +73,14 @@ struct Leader {
     term: u64,
 }
 
+/// An open connection, with its share of [`CONNECTIONS`].
+type LeaderConnection = (TcpStream, SemaphorePermit<'static>);
+
 enum Responder {
     /// This master is the leader.
     Local(Leader),
     /// Another master, with an open connection to it.
-    Remote(Leader, SendRequest<Body>),
+    Remote(Leader, LeaderConnection),
 }
 
 enum ForwardError {
@@ -140,9 +142,9 @@ pub(super) async fn latest_view(
 
 /// Asks the leader for the index of a state that includes every acknowledged write, with the client's credentials.
 async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> Result<u64, ApiError> {
-    let (leader, sender) = match find_responder(context, Instant::now() + LEADER_WAIT).await? {
+    let (leader, connection) = match find_responder(context, Instant::now() + LEADER_WAIT).await? {
         Responder::Local(_) => return Ok(context.store().consistent_snapshot().await?.index),
-        Responder::Remote(leader, sender) => (leader, sender),
+        Responder::Remote(leader, connection) => (leader, connection),
     };
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = Uri::from_static("/v1/index");
@@ -150,7 +152,7 @@ async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> R
         request.headers_mut().insert(header::AUTHORIZATION, credentials.clone());
     }
     request.headers_mut().insert(header::HOST, HeaderValue::from_static("leader"));
-    let response = match forward(context, &leader, sender, request, /* is_read */ true).await {
+    let response = match forward(context, &leader, connection, request, /* is_read */ true).await {
         Ok(response) => response,
         Err(ForwardError::Final(error)) => return Err(error),
         Err(ForwardError::Lost) => {
@@ -169,8 +171,8 @@ async fn try_forward_read(context: &Context, request: Request) -> Option<Respons
     let master = leader.filter(|leader| !is_forwarded && leader.node != context.local_master.node)?;
     let leader = Leader { master, term };
     let forwarding = async {
-        let sender = connect(&leader.master).await.ok()?;
-        forward(context, &leader, sender, request, /* is_read */ true).await.ok()
+        let connection = connect(&leader.master).await.ok()?;
+        forward(context, &leader, connection, request, /* is_read */ true).await.ok()
     };
     tokio::time::timeout(LEADER_WAIT, forwarding).await.ok().flatten()
 }
@@ -191,8 +193,8 @@ async fn respond<Responding: Future<Output = Response>>(
         let repeat = copy_if_repeatable(&request).filter(|_| !is_forwarded);
         let (leader, response) = match find_responder(context, until).await? {
             Responder::Local(leader) => (leader, Ok(locally(request).await)),
-            Responder::Remote(leader, sender) => {
-                let response = forward(context, &leader, sender, request, is_read).await;
+            Responder::Remote(leader, connection) => {
+                let response = forward(context, &leader, connection, request, is_read).await;
                 (leader, response)
             }
         };
@@ -279,7 +281,7 @@ async fn find_responder(context: &Context, until: Instant) -> Result<Responder, 
             let error = tokio::select! {
                 biased;
                 connected = connect(&leader.master) => match connected {
-                    Ok(sender) => return Ok(Responder::Remote(leader, sender)),
+                    Ok(connection) => return Ok(Responder::Remote(leader, connection)),
                     Err(error) => error,
                 },
                 () = wait_until_replaced(context, &leader.master) => continue,
@@ -360,20 +362,24 @@ async fn wait_until_leaderless(context: &Context) {
 async fn forward(
     context: &Context,
     leader: &Leader,
-    mut sender: SendRequest<Body>,
+    (stream, permit): LeaderConnection,
     request: Request,
     is_read: bool,
 ) -> Result<Response, ForwardError> {
     let body_failed = Arc::new(AtomicBool::new(false));
     let request = request.map(|body| watch_body(body, Arc::clone(&body_failed)));
     let outgoing = leader_request(request, &context.local_master).map_err(ForwardError::Final)?;
+    let limit = async move {
+        tokio::time::sleep(EXCHANGE_TIMEOUT).await;
+        drop(permit);
+    };
     let was_replaced = async {
         wait_until_replaced(context, &leader.master).await;
         tokio::time::sleep(FORMER_LEADER_GRACE).await;
     };
     let response = tokio::select! {
         biased;
-        response = sender.send_request(outgoing) => response.map_err(|_| {
+        response = send_http(stream, outgoing, limit) => response.map_err(|_| {
             if body_failed.load(Ordering::Acquire) { ForwardError::Final(incomplete()) } else { ForwardError::Lost }
         })?,
         () = was_replaced => return Err(ForwardError::Lost),
@@ -400,8 +406,8 @@ fn watch_body(body: Body, has_failed: Arc<AtomicBool>) -> Body {
     }))
 }
 
-async fn connect(leader: &Master) -> Result<SendRequest<Body>, ApiError> {
-    let Ok(permit) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
+async fn connect(leader: &Master) -> Result<LeaderConnection, ApiError> {
+    let Ok(Ok(permit)) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
         return Err(bad_gateway("This master forwards too many requests. Nothing was changed; try again."));
     };
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(leader.http.as_str())).await {
@@ -414,15 +420,7 @@ async fn connect(leader: &Master) -> Result<SendRequest<Body>, ApiError> {
         }
         Err(_) => return Err(bad_gateway(format!("Connection to leader {} timed out.", leader.http))),
     };
-    let (sender, connection) = handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| bad_gateway(format!("Connection to leader {} failed: {error}.", leader.http)))?;
-    // The task ends with the exchange. Errors also end the response body, where they are handled.
-    env::spawn(async move {
-        let _ = tokio::time::timeout(EXCHANGE_TIMEOUT, connection).await;
-        drop(permit);
-    });
-    Ok(sender)
+    Ok((stream, permit))
 }
 
 /// Builds the request to the leader, with the same method, path, host and body as the client's request.

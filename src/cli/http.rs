@@ -10,16 +10,14 @@ use hyper::body::Incoming;
 use hyper::http::request;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ExitError, exit_code};
 use crate::env::net::TcpStream;
 use crate::env::random_uuid;
 use crate::settings::Address;
-use crate::transport::{HttpsConnector, Io};
+use crate::transport::{HttpsConnector, Io, send_http};
 
 /// Longest wait for the response to a GET.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -261,13 +259,6 @@ pub(super) struct ResponseStream {
     body: Incoming,
     /// Yields the connection after a protocol upgrade.
     upgrade: OnUpgrade,
-    connection: JoinHandle<hyper::Result<()>>,
-}
-
-impl Drop for ResponseStream {
-    fn drop(&mut self) {
-        self.connection.abort();
-    }
 }
 
 impl ResponseStream {
@@ -325,7 +316,6 @@ async fn open(
     body: Bytes,
 ) -> anyhow::Result<ResponseStream> {
     let stream = connect(master, address).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     if let Some(authorization) = &master.authorization {
         request = request.header(header::AUTHORIZATION, authorization);
     }
@@ -335,11 +325,10 @@ async fn open(
         .header(header::HOST, address.as_str())
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(body))?;
-    let connection = crate::env::spawn(connection.with_upgrades());
-    let mut response = sender.send_request(request).await?;
+    let mut response = send_http(stream, request, std::future::pending()).await?;
     let upgrade = hyper::upgrade::on(&mut response);
     let (parts, body) = response.into_parts();
-    Ok(ResponseStream { status: parts.status, headers: parts.headers, body, upgrade, connection })
+    Ok(ResponseStream { status: parts.status, headers: parts.headers, body, upgrade })
 }
 
 /// Connects to a master, with TLS if its URL starts with `https://`.

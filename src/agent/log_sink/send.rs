@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
@@ -15,7 +14,8 @@ use tokio_util::either::Either;
 use super::buffer::{Buffer, LogLine};
 use super::encode;
 use super::target::{Kind, LogTarget};
-use crate::env::{self, net::TcpStream};
+use crate::env::net::TcpStream;
+use crate::transport::send_http;
 
 /// Pause between batches, unless lines for a full batch are waiting.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
@@ -130,8 +130,6 @@ async fn connect(target: &LogTarget) -> io::Result<impl AsyncRead + AsyncWrite +
 async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Result<Bytes, SendError> {
     let exchange = async {
         let stream = connect(target).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let connection = env::spawn(connection);
         let mut request = Request::post(path).header(header::HOST, &target.address);
         if let Some(authorization) = &target.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
@@ -140,10 +138,9 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
             request = request.header(TENANT, tenant);
         }
         let request = request.header(header::CONTENT_TYPE, kind).body(Full::new(Bytes::from(body)))?;
-        let response = sender.send_request(request).await?;
+        let response = send_http(stream, request, sleep(SEND_TIMEOUT)).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-        connection.abort();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body))
     };
     let (status, body) = exchange.await.map_err(|error| SendError::Unavailable(error.to_string()))?;
