@@ -104,8 +104,13 @@ pub(super) async fn restart(
 /// Kills a task, so that it is replaced. There is no deployment to wait for.
 async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Result<(), ExitError> {
     let body = Some(json!({ "ids": [task] }));
-    let killed = send_change(master, Method::POST, "/v2/tasks/delete", body).await?.into_result(master)?;
+    // A retry cannot kill the replacement, which has another task id.
+    let response = send_change(master, Method::POST, "/v2/tasks/delete", body).await?;
+    let (is_retry, killed) = (response.is_retry, response.into_result(master)?);
     let Some(app) = rows(&killed, "tasks").next().map(|task| str_at(task, "appId")) else {
+        if is_retry {
+            return print(&format!("instance {name} is no longer running\n"));
+        }
         return Err(ExitError::new(exit_code::FAILED, format!("instance {name} is not running")));
     };
     print(&format!("{app}: stopping instance {name}; 'platformd ps {app}' shows its replacement\n"))

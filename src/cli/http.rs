@@ -67,6 +67,8 @@ pub(super) struct Response {
     pub(super) body: Value,
     /// Warnings about input that the master ignored, such as unknown fields.
     pub(super) warnings: Vec<String>,
+    /// Whether an earlier attempt may have made the change. Only deployments and runs store idempotency keys.
+    pub(super) is_retry: bool,
 }
 
 impl Response {
@@ -123,14 +125,16 @@ pub(super) async fn send_change(
 ) -> Result<Response, ExitError> {
     let key = random_uuid().hyphenated().to_string();
     let until = Instant::now() + CHANGE_RETRY_TIMEOUT;
+    let mut is_retry = false;
     loop {
         let result = send_with_key(master, method.clone(), path, body.clone(), Some(&key)).await;
         let is_temporary =
             |status| [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
         let may_retry = result.as_ref().is_ok_and(|response| is_temporary(response.status));
         if !may_retry || Instant::now() >= until {
-            return result;
+            return result.map(|response| Response { is_retry, ..response });
         }
+        is_retry = true;
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -264,7 +268,7 @@ pub(super) struct ResponseStream {
 impl ResponseStream {
     async fn into_response(self) -> anyhow::Result<Response> {
         let (status, warnings) = (self.status, self.warnings());
-        Ok(Response { status, body: self.read_json().await?, warnings })
+        Ok(Response { status, body: self.read_json().await?, warnings, is_retry: false })
     }
 
     /// The JSON of a successful response.

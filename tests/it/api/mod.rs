@@ -26,6 +26,7 @@ mod marathon_schemas;
 mod openapi;
 mod pods;
 mod proxy;
+mod retries;
 mod routes;
 mod serving;
 mod status;
