@@ -35,6 +35,7 @@ pub struct ApiState {
     pub strategy: Strategy,
     pub metrics: Arc<Registry>,
     pub members: Arc<dyn Members>,
+    pub backups: Arc<dyn Backups>,
     pub step_down: Arc<dyn StepDown>,
     pub availability: Arc<dyn AvailabilitySource>,
     /// The service catalog.
@@ -125,6 +126,12 @@ pub trait Members: Send + Sync + 'static {
     /// Replaces the master `old` with `new`. Returns when `new` is a voter.
     fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>>;
 
+    /// Returns when all of `new` are voters.
+    fn add(&self, new: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>>;
+
+    /// Refuses if the masters that stay have no majority.
+    fn remove(&self, old: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>>;
+
     /// Why this master has no usable copy of the state: it is not a member, or has not received the state
     /// yet. A complete sentence.
     fn non_member_reason(&self) -> Option<String>;
@@ -170,6 +177,14 @@ pub enum ReplaceError {
     /// A retry may succeed. A complete sentence.
     #[error("{0}")]
     Unavailable(String),
+}
+
+pub trait Backups: Send + Sync + 'static {
+    /// The content of a backup file.
+    fn encode(&self, view: View) -> BoxFuture<'_, std::io::Result<Vec<u8>>>;
+
+    /// Why the scheduled backups of this master need attention.
+    fn problem(&self) -> Option<String>;
 }
 
 pub trait StepDown: Send + Sync + 'static {

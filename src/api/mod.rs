@@ -40,7 +40,8 @@ mod write_request;
 pub use allowed_hosts::AllowedHosts;
 pub use consul::BlockingQueries;
 pub use context::{
-    ApiState, AvailabilitySource, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown,
+    ApiState, AvailabilitySource, Backups, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome,
+    StepDown,
 };
 pub use credentials::{Credentials, CredentialsError, require_credentials, with_default_user};
 pub use error::ApiError;

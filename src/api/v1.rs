@@ -2,6 +2,7 @@
 
 mod agent_client;
 pub(super) mod app_logs;
+pub(super) mod backup;
 pub(super) mod deployments;
 pub(super) mod drain;
 pub(super) mod endpoints;
@@ -12,6 +13,7 @@ pub(super) mod flags;
 pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod logs;
+pub(super) mod member_changes;
 mod notices;
 pub(super) mod rebalance;
 pub(super) mod resilience;

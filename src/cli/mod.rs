@@ -1,5 +1,7 @@
 //! Command line: [`parse`] turns arguments, environment and settings file into a [`Command`], which
 //! `daemon` runs. Commands that only send requests to a master are in [`commands`] and [`client`].
+pub mod backup;
+
 mod apps;
 mod changes;
 pub mod client;
@@ -23,6 +25,7 @@ mod kv;
 mod lists;
 mod lock;
 mod logs;
+pub mod members;
 mod other_tools;
 mod ps;
 mod rebalance_output;
@@ -79,10 +82,8 @@ pub enum Command {
         agents: Vec<String>,
         force: bool,
     },
-    MembersList {
-        master: MasterAddress,
-        output: OutputFormat,
-    },
+    Members(members::MembersCommand),
+    Recovery(backup::RecoveryCommand),
     Explain {
         master: MasterAddress,
         app: String,
@@ -101,13 +102,6 @@ pub enum Command {
     SecretCreate,
     SecretAgent {
         cluster_secret_file: PathBuf,
-    },
-    MembersReplace {
-        master: MasterAddress,
-        /// Node id or cluster address of the lost master.
-        old: String,
-        /// Node id or cluster address of the new master.
-        new: String,
     },
     /// Run as the parent of one process task; started by agents.
     Shim {
@@ -172,7 +166,9 @@ enum CliCommand {
     Agents(Agents),
     /// Manage masters
     #[command(subcommand)]
-    Members(Members),
+    Members(members::MembersCommand),
+    #[command(flatten)]
+    Recovery(backup::RecoveryCommand),
     /// Run a master: serve the API, replicate the state, schedule apps
     Master(MasterFlags),
     /// Run an agent: start tasks on this machine
@@ -249,28 +245,6 @@ enum Secret {
         /// File with the cluster secret
         #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
         cluster_secret_file: PathBuf,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum Members {
-    /// List masters with role and addresses
-    #[command(alias = "ls")]
-    List {
-        #[command(flatten)]
-        master: MasterAddress,
-        /// Output format; 'wide' does not shorten columns
-        #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
-        output: OutputFormat,
-    },
-    /// Replace a lost master by a new one
-    Replace {
-        #[command(flatten)]
-        master: MasterAddress,
-        /// Id or cluster address of the lost master
-        old: String,
-        /// Id or cluster address of the new master, which must be running
-        new: String,
     },
 }
 
@@ -395,10 +369,8 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
             Command::AgentsRemove { master, agents, force }
         }
         CliCommand::Agents(Agents::List { master, output }) => Command::AgentsList { master, output },
-        CliCommand::Members(Members::List { master, output }) => Command::MembersList { master, output },
-        CliCommand::Members(Members::Replace { master, old, new }) => {
-            Command::MembersReplace { master, old, new }
-        }
+        CliCommand::Members(command) => Command::Members(command),
+        CliCommand::Recovery(command) => Command::Recovery(command),
         CliCommand::Explain { master, app } => Command::Explain { master, app },
         CliCommand::WhatIf { master, scenario } => Command::WhatIf { master, scenario },
         CliCommand::Rebalance { master, flags } => Command::Rebalance { master, flags },
@@ -514,18 +486,21 @@ mod tests {
         assert_eq!(flags, DrainFlags { agents: vec!["h1".into(), "h2".into()], deadline, wait: true });
         assert_eq!(
             parse_line("members replace 7 127.0.0.1:5052 --url http://m:1").unwrap(),
-            Command::MembersReplace {
+            Command::Members(members::MembersCommand::Replace {
                 master: MasterAddress { url: "http://m:1".into(), http_credentials: None, ca_file: None },
                 old: "7".into(),
                 new: "127.0.0.1:5052".into()
-            }
+            })
         );
     }
 
     #[test]
     fn parses_output_format_of_lists() {
         let output = |line: &str| match parse_line(line) {
-            Ok(Command::AgentsList { output, .. } | Command::MembersList { output, .. }) => output,
+            Ok(
+                Command::AgentsList { output, .. }
+                | Command::Members(members::MembersCommand::List { output, .. }),
+            ) => output,
             other => panic!("{other:?}"),
         };
         assert_eq!(output("agents list"), OutputFormat::Table);

@@ -49,27 +49,23 @@ impl api::Members for Members {
 
     fn replace(&self, old: u64, new: u64) -> BoxFuture<'_, Result<ReplaceOutcome, ReplaceError>> {
         Box::pin(async move {
-            let replaced = self.0.replace_member(old, new).await.map_err(|error| {
-                let message = format!("Cannot replace the master: {error}.");
-                match error {
-                    MembershipError::NotAMember(_) => ReplaceError::NotAMember(message),
-                    MembershipError::NotLeader | MembershipError::TimedOut(_) => {
-                        ReplaceError::Unavailable(message)
-                    }
-                    MembershipError::AlreadyAMember(_)
-                    | MembershipError::UnknownMaster(_)
-                    | MembershipError::Unreachable { .. }
-                    | MembershipError::OtherCluster(_)
-                    | MembershipError::TooOld { .. }
-                    | MembershipError::IsLeader(_)
-                    | MembershipError::LastMember
-                    | MembershipError::Refused(_) => ReplaceError::Conflict(message),
-                }
-            })?;
-            Ok(match replaced {
+            let replaced = self.0.replace_member(old, new).await;
+            Ok(match replaced.map_err(|error| change_error("replace the master", &error))? {
                 raft::ReplaceOutcome::Replaced => ReplaceOutcome::Replaced,
                 raft::ReplaceOutcome::AlreadyReplaced => ReplaceOutcome::AlreadyReplaced,
             })
+        })
+    }
+
+    fn add(&self, new: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>> {
+        Box::pin(async move {
+            self.0.add_members(&new).await.map_err(|error| change_error("add masters", &error))
+        })
+    }
+
+    fn remove(&self, old: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>> {
+        Box::pin(async move {
+            self.0.remove_members(&old).await.map_err(|error| change_error("remove masters", &error))
         })
     }
 
@@ -82,11 +78,11 @@ impl api::Members for Members {
             }
             MembershipStatus::NotAMember => {
                 "This master is not a member of a cluster yet. It joins once all masters in --masters are \
-                 running, or with 'platformd members replace'. Use another master."
+                 running, or with 'platformd members add' or 'platformd members replace'. Use another master."
             }
             MembershipStatus::Replaced => {
-                "This master was replaced and its state is outdated. Use another master. Stop this one, or add \
-                 it again with 'platformd members replace'."
+                "This master was replaced or removed, and its state is outdated. Use another master. Stop this \
+                 one, or add it again with 'platformd members add'."
             }
         };
         Some(reason.to_owned())
@@ -102,6 +98,24 @@ impl api::Members for Members {
              reach it; stale=true reads the state on this master's disk."
                 .to_owned()
         })
+    }
+}
+
+fn change_error(action: &str, error: &MembershipError) -> ReplaceError {
+    let message = format!("Cannot {action}: {error}.");
+    match error {
+        MembershipError::NotAMember(_) => ReplaceError::NotAMember(message),
+        MembershipError::NotLeader | MembershipError::TimedOut(_) => ReplaceError::Unavailable(message),
+        MembershipError::AlreadyAMember(_)
+        | MembershipError::UnknownMaster(_)
+        | MembershipError::Unreachable { .. }
+        | MembershipError::OtherCluster(_)
+        | MembershipError::TooOld { .. }
+        | MembershipError::IsLeader(_)
+        | MembershipError::LastMember
+        | MembershipError::TooMany
+        | MembershipError::NoMajority { .. }
+        | MembershipError::Refused(_) => ReplaceError::Conflict(message),
     }
 }
 

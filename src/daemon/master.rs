@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::app_metrics::AppMetrics;
+use super::backups::Backups;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::{adapters, sources};
 use crate::api;
@@ -54,6 +55,7 @@ pub struct RunningMaster {
     pub store: Arc<dyn StateStore>,
     pub service: Arc<ClusterService>,
     pub catalog: Arc<SharedCatalog>,
+    pub backups: Arc<Backups>,
     raft: RaftHandle,
     raft_runtime: Option<Handle>,
     shutdown: CancellationToken,
@@ -104,6 +106,9 @@ pub async fn start_for_hosts(
         renewals: service.session_renewals(),
         dns_ttl: config.dns_ttl,
     };
+    let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
+    let sampled = Arc::clone(&backups);
+    registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let api_state = api::ApiState {
         service: Arc::clone(&service),
         clock,
@@ -112,6 +117,7 @@ pub async fn start_for_hosts(
         ready: config.ready,
         metrics: registry,
         members: Arc::new(adapters::Members(raft.membership())),
+        backups: Arc::clone(&backups) as Arc<dyn api::Backups>,
         step_down: Arc::new(adapters::StepDown { raft: raft.clone(), runtime: config.raft_runtime.clone() }),
         availability: Arc::new(adapters::AvailabilitySource {
             eligibility,
@@ -154,6 +160,7 @@ pub async fn start_for_hosts(
         store,
         service,
         catalog,
+        backups,
         raft,
         raft_runtime,
         shutdown,
@@ -199,9 +206,12 @@ impl RunningMaster {
         self.raft.failed()
     }
 
-    /// Set if Raft has failed because it met data of a newer release.
-    pub fn too_new(&self) -> Option<raft::TooNew> {
-        self.raft.too_new()
+    /// Set if Raft has failed for a reason that also prevents the next start.
+    pub fn permanent_failure(&self) -> Option<StartError> {
+        self.raft
+            .too_new()
+            .map(StartError::TooNew)
+            .or_else(|| self.raft.superseded().map(StartError::Superseded))
     }
 
     /// Transfers leadership, then stops.

@@ -5,6 +5,7 @@
 mod adapters;
 pub mod agent;
 mod app_metrics;
+pub mod backups;
 mod cluster_server;
 #[cfg(not(feature = "sim"))]
 mod dev;

@@ -60,12 +60,8 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::AgentsList { master, output } => {
             main_runtime()?.block_on(cli::client::agents_list(&master_client(master)?, output))
         }
-        Command::MembersList { master, output } => {
-            main_runtime()?.block_on(cli::client::members_list(&master_client(master)?, output))
-        }
-        Command::MembersReplace { master, old, new } => {
-            main_runtime()?.block_on(cli::client::members_replace(&master_client(master)?, &old, &new))
-        }
+        Command::Members(command) => main_runtime()?.block_on(cli::members::run(command, master_client)),
+        Command::Recovery(command) => main_runtime()?.block_on(cli::backup::run(command, master_client)),
         Command::Explain { master, app } => {
             main_runtime()?.block_on(cli::client::explain(&master_client(master)?, &app))
         }
@@ -142,8 +138,8 @@ pub(super) async fn failed(master: &RunningMaster) -> ExitError {
         Ok(reason) => reason.clone().unwrap_or_default(),
         Err(_) => "Raft stopped".to_owned(),
     };
-    match master.too_new() {
-        Some(too_new) => StartError::TooNew(too_new).into(),
+    match master.permanent_failure() {
+        Some(error) => error.into(),
         None => fatal_error(&master.data_dir, &reason),
     }
 }
@@ -162,6 +158,7 @@ impl From<StartError> for ExitError {
             | StartError::Identity { .. }
             | StartError::Log(_)
             | StartError::TooNew(_)
+            | StartError::Superseded(_)
             | StartError::Snapshot { .. } => exit_code::DATA,
             StartError::Timing(_) => exit_code::USAGE,
             StartError::Raft(_) => exit_code::FAILED,
@@ -259,6 +256,9 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         "master listening"
     );
     let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
+    if let Some(schedule) = settings.backups {
+        env::spawn(Arc::clone(&running.backups).run_schedule(schedule));
+    }
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
         reason = failed(&running) => Err(reason),

@@ -1,10 +1,12 @@
 //! File access for data that must survive a crash. The simulated disk loses data that was not synced.
 
 #[cfg(not(feature = "sim"))]
-pub use std::fs::{File, OpenOptions, create_dir_all, read, read_dir, remove_dir_all, remove_file, rename};
+pub use std::fs::{
+    File, OpenOptions, create_dir_all, metadata, read, read_dir, remove_dir_all, remove_file, rename,
+};
 #[cfg(feature = "sim")]
 pub use turmoil::fs::shim::std::fs::{
-    File, OpenOptions, create_dir_all, read, read_dir, remove_dir_all, remove_file, rename,
+    File, OpenOptions, create_dir_all, metadata, read, read_dir, remove_dir_all, remove_file, rename,
 };
 
 use std::io::{self, Write};
@@ -56,6 +58,13 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = create_private(path)?;
     file.write_all(bytes)?;
     file.sync_all()
+}
+
+/// Like [`write_private`], with the content of another file.
+pub fn copy_private(from: &Path, to: &Path) -> io::Result<()> {
+    let mut copy = create_private(to)?;
+    io::copy(&mut File::open(from)?, &mut copy)?;
+    copy.sync_all()
 }
 
 /// Overwrites an existing file in place and syncs it. Works on a full disk. A crash may leave a mixture of old and

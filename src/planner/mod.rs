@@ -21,6 +21,7 @@ mod reconcile;
 mod relocate;
 mod rollback;
 mod rollout;
+pub mod scheduled_backups;
 mod spread_victims;
 mod unhealthy;
 mod unreachable;

@@ -1,14 +1,22 @@
 //! The data directory of a master: its lock, its node id and its subdirectories.
 
+mod replace;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::StartError;
+use super::{StartError, Superseded};
 use crate::env::{self, fs};
 
 const IDENTITY: &str = "identity.json";
+const LOCK: &str = "lock";
+const LOG: &str = "log";
+const SNAPSHOTS: &str = "snapshots";
+
+/// This file exists once the master has met a cluster that was restored without it.
+const SUPERSEDED: &str = "superseded";
 
 pub(super) struct DataDir {
     pub(super) node: u64,
@@ -59,18 +67,82 @@ impl Identity {
 /// [`StartError::Identity`] if a file cannot be used.
 pub(super) fn open(dir: &Path) -> Result<DataDir, StartError> {
     let io_error = |source| StartError::DataDir { dir: dir.to_owned(), source };
-    let log = dir.join("log");
-    let snapshots = dir.join("snapshots");
-    // Both contain the environments of apps, which may hold secrets.
-    fs::create_private_dir(&log).map_err(io_error)?;
-    fs::create_private_dir(&snapshots).map_err(io_error)?;
-    let lock = lock(dir)?;
-    let identity = read_or_create_identity(dir)?;
-    fs::sync_dir(dir).map_err(io_error)?;
-    if let Some(parent) = dir.parent().filter(|parent| fs::exists(parent)) {
-        fs::sync_dir(parent).map_err(io_error)?;
+    let locked = LockedDir::open(dir)?;
+    if is_superseded(dir) {
+        let by = fs::read(&dir.join(SUPERSEDED)).map_err(io_error)?;
+        let by = String::from_utf8_lossy(&by).trim().to_owned();
+        return Err(StartError::Superseded(Superseded { dir: dir.to_owned(), by }));
     }
-    Ok(DataDir { node: identity.content.node, identity, lock, log, snapshots })
+    let identity = read_or_create_identity(dir)?;
+    let (log, snapshots) = (locked.log(), locked.snapshots());
+    Ok(DataDir { node: identity.content.node, identity, lock: locked.lock, log, snapshots })
+}
+
+/// A data directory that no other process uses.
+pub(super) struct LockedDir {
+    pub(super) path: PathBuf,
+    lock: Option<fs::File>,
+}
+
+impl LockedDir {
+    /// Creates the directory if necessary, and completes a restore that was interrupted.
+    pub(super) fn open(dir: &Path) -> Result<Self, StartError> {
+        let io_error = |source| StartError::DataDir { dir: dir.to_owned(), source };
+        // Both contain the environments of apps, which may hold secrets.
+        fs::create_private_dir(&dir.join(LOG)).map_err(io_error)?;
+        fs::create_private_dir(&dir.join(SNAPSHOTS)).map_err(io_error)?;
+        let locked = Self { path: dir.to_owned(), lock: lock(dir)? };
+        fs::sync_dir(dir).map_err(io_error)?;
+        if let Some(parent) = dir.parent().filter(|parent| fs::exists(parent)) {
+            fs::sync_dir(parent).map_err(io_error)?;
+        }
+        locked.complete_replacement()?;
+        Ok(locked)
+    }
+
+    pub(super) fn log(&self) -> PathBuf {
+        self.path.join(LOG)
+    }
+
+    pub(super) fn snapshots(&self) -> PathBuf {
+        self.path.join(SNAPSHOTS)
+    }
+
+    /// `None` if the identity file is missing or unreadable.
+    pub(super) fn node(&self) -> Option<u64> {
+        let bytes = fs::read(&self.path.join(IDENTITY)).ok()?;
+        serde_json::from_slice::<IdentityFile>(&bytes).ok().map(|content| content.node)
+    }
+}
+
+/// Whether a master has used `dir`. Other directories have a `log`, too.
+pub(super) fn has_data(dir: &Path) -> bool {
+    let has = |name: &str| fs::exists(&dir.join(name));
+    has(IDENTITY) || (has(LOG) && has(SNAPSHOTS))
+}
+
+/// The name of a file that shows that `dir` is neither empty nor the data directory of a master.
+pub(super) fn foreign_file(dir: &Path) -> Option<String> {
+    if has_data(dir) {
+        return None;
+    }
+    let names =
+        fs::read_dir(dir).ok()?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    names.filter(|name| ![LOCK, "lost+found"].contains(&name.as_str())).min()
+}
+
+pub(super) fn is_superseded(dir: &Path) -> bool {
+    fs::exists(&dir.join(SUPERSEDED))
+}
+
+/// Prevents further starts with this directory.
+pub(super) fn mark_superseded(superseded: &Superseded) -> io::Result<()> {
+    fs::write_atomic(&superseded.dir.join(SUPERSEDED), format!("{}\n", superseded.by).as_bytes())
+}
+
+/// At most 53 bits, which every JSON reader represents exactly. Never 0.
+pub(super) fn new_node_id() -> u64 {
+    (env::random_u64() >> 11).max(1)
 }
 
 fn read_or_create_identity(dir: &Path) -> Result<Identity, StartError> {
@@ -83,9 +155,7 @@ fn read_or_create_identity(dir: &Path) -> Result<Identity, StartError> {
             Err(error) => Err(StartError::Identity { path, reason: error.to_string() }),
         };
     }
-    // At most 53 bits, which every JSON reader represents exactly. Never 0.
-    let node = (env::random_u64() >> 11).max(1);
-    let identity = Identity { path, content: IdentityFile { node, has_log: false } };
+    let identity = Identity { path, content: IdentityFile { node: new_node_id(), has_log: false } };
     identity.write().map_err(io_error)?;
     Ok(identity)
 }
@@ -94,7 +164,7 @@ fn read_or_create_identity(dir: &Path) -> Result<Identity, StartError> {
 fn lock(dir: &Path) -> Result<Option<fs::File>, StartError> {
     use rustix::fs::{FlockOperation, flock};
     let io_error = |source| StartError::DataDir { dir: dir.to_owned(), source };
-    let path = dir.join("lock");
+    let path = dir.join(LOCK);
     let file =
         fs::OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(io_error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {

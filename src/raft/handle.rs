@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::address_book::AddressBook;
-use super::data_dir;
 use super::leader_contact::LeaderContact;
 use super::leadership::LeadershipWatcher;
 use super::level::TooNew;
@@ -22,15 +21,15 @@ use super::log_store::LogStore;
 use super::membership::Membership;
 use super::membership_status::{MembershipStatus, PeerReports};
 use super::network::ClientFactory;
-use super::peer_discovery::{self, PeerDiscovery};
+use super::peer_discovery::{self, PeerDiscovery, Superseded};
 use super::server::Server;
-use super::settings::{RaftSettings, StartError};
+use super::settings::{RaftSettings, RaftTiming, StartError};
 use super::snapshots::Snapshots;
 use super::state_machine::{PublishedState, StateMachine};
 use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
-use super::way_back;
+use super::{data_dir, heartbeats, way_back};
 use crate::domain::Level;
 use crate::env::{self, Clock};
 use crate::store::{Leadership, StateStore};
@@ -56,6 +55,7 @@ struct Running {
     /// Held during a membership change.
     membership_lock: Arc<tokio::sync::Mutex<()>>,
     failed: watch::Receiver<Option<String>>,
+    superseded: Arc<OnceLock<Superseded>>,
     leadership_watcher: Mutex<Option<JoinHandle<()>>>,
     peer_discovery: JoinHandle<()>,
     log_closed: Mutex<Option<oneshot::Receiver<()>>>,
@@ -105,17 +105,24 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
             http: settings.advertise_http.clone(),
         },
         raft: raft.clone(),
+        published: Arc::clone(&published),
         membership_status,
         leadership: leadership.clone(),
     };
     address_book.record(&local_node.peer_info().await);
     elect_if_single(&local_node, settings.is_single_master()).await;
 
+    let mut timing = settings.timing;
+    if timing == RaftTiming::SINGLE_MASTER {
+        // The lease matters only with other members, which have the usual timers.
+        timing = RaftTiming::default();
+        env::spawn(heartbeats::send_while_needed(raft.clone()));
+    }
     let leadership_watcher = LeadershipWatcher {
         node: dir.node,
         raft: raft.clone(),
         address_book: Arc::clone(&address_book),
-        lease: Duration::from_millis(settings.timing.election_max_ms),
+        lease: Duration::from_millis(timing.election_max_ms),
         counters: Arc::clone(&counters),
         log: log_reader,
         leadership: set_leadership,
@@ -124,12 +131,15 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         leader_contact: Arc::clone(&leader_contact),
         failed: set_failed,
     };
+    let superseded = Arc::default();
     let peer_discovery = PeerDiscovery {
         local_node: local_node.clone(),
         masters: settings.masters,
         security: settings.security.clone(),
         address_book: Arc::clone(&address_book),
         peer_reports: set_peer_reports,
+        data_dir: settings.data_dir.clone(),
+        superseded: Arc::clone(&superseded),
     };
     info!(node = dir.node, cluster = %local_node.addresses.cluster_address, "master started");
     let running = Running {
@@ -140,6 +150,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         counters,
         membership_lock: Arc::default(),
         failed,
+        superseded,
         leadership_watcher: Mutex::new(Some(env::spawn(leadership_watcher.run()))),
         peer_discovery: env::spawn(peer_discovery.run()),
         log_closed: Mutex::new(Some(log_closed)),
@@ -187,7 +198,6 @@ impl RaftHandle {
             local_node: server.local_node.clone(),
             address_book: Arc::clone(&server.address_book),
             security: server.security.clone(),
-            published: Arc::clone(&self.running.published),
             lock: Arc::clone(&self.running.membership_lock),
         }
     }
@@ -201,6 +211,11 @@ impl RaftHandle {
     /// Set if Raft has stopped because it met data of a newer release.
     pub fn too_new(&self) -> Option<TooNew> {
         self.running.published.too_new()
+    }
+
+    /// Set if Raft has stopped because the cluster was restored or recovered without this master.
+    pub fn superseded(&self) -> Option<Superseded> {
+        self.running.superseded.get().cloned()
     }
 
     /// Keeps the current state as the way back from `level`. Returns the directory of the copy.

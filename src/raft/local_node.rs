@@ -1,11 +1,14 @@
 //! Information that this master reports about itself to other masters.
 
+use std::sync::Arc;
+
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
 use super::level::Release;
 use super::membership_status::MembershipStatus;
 use super::messages::{LeaderRecord, PeerInfo};
+use super::state_machine::PublishedState;
 use super::types::{LogId, MasterNode, Raft};
 use crate::env::Clock;
 use crate::store::Leadership;
@@ -21,6 +24,7 @@ pub(crate) struct LocalNode {
     pub(crate) node: u64,
     pub(crate) addresses: MasterNode,
     pub(crate) raft: Raft,
+    pub(crate) published: Arc<PublishedState>,
     pub(crate) membership_status: watch::Receiver<MembershipStatus>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
@@ -30,6 +34,7 @@ impl LocalNode {
         // After an error the log counts as not empty. Otherwise another master might bootstrap a second cluster.
         let empty = self.raft.is_initialized().await.is_ok_and(|initialized| !initialized);
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let view = self.published.view();
         PeerInfo {
             node: self.node,
             clock: Some(self.clock.now_millis()),
@@ -39,6 +44,7 @@ impl LocalNode {
             membership_version: entries_up_to(membership.log_id().as_ref()),
             leader: self.leader(),
             release: Release::own(),
+            epoch: view.cluster.clone().map(|cluster| (cluster, view.epoch)),
             is_ready: *self.membership_status.borrow() == MembershipStatus::Member,
         }
     }

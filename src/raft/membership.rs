@@ -3,7 +3,7 @@
 //! A new master first joins as a learner, which receives the log without a vote. Once it has caught
 //! up, it becomes a voter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,6 @@ use super::address_book::AddressBook;
 use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
-use super::state_machine::PublishedState;
 use super::types::{MasterNode, TypeConfig};
 use crate::transport::Security;
 
@@ -35,6 +34,12 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time for a new voter to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum time for another voter to take over from a leader that is to be removed.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest list that `--masters` accepts.
+const VOTERS_MAX: usize = 5;
 
 const READY_POLL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -69,8 +74,17 @@ pub enum MembershipError {
     TooOld { node: u64, version: String },
     #[error("master {0} is the leader; transfer leadership with DELETE /v2/leader, then retry")]
     IsLeader(u64),
-    #[error("cannot remove the last master")]
+    #[error("at least one master must stay")]
     LastMember,
+    #[error(
+        "a cluster has at most {VOTERS_MAX} masters; remove one first, or use 'platformd members replace'"
+    )]
+    TooMany,
+    #[error(
+        "only {reachable} of the {voters} masters that would be left are reachable, which is no majority; start or \
+         remove the unreachable ones first"
+    )]
+    NoMajority { reachable: usize, voters: usize },
     #[error("timed out waiting for {0}; retry to continue, the change may still complete")]
     TimedOut(&'static str),
     #[error("membership change failed: {0}")]
@@ -82,7 +96,6 @@ pub struct Membership {
     pub(super) local_node: LocalNode,
     pub(super) address_book: Arc<AddressBook>,
     pub(super) security: Security,
-    pub(super) published: Arc<PublishedState>,
     /// Held during a membership change.
     pub(super) lock: Arc<Mutex<()>>,
 }
@@ -169,31 +182,76 @@ impl Membership {
         Ok(ReplaceOutcome::Replaced)
     }
 
-    /// Adds `new` as a voter.
+    /// Makes all of `new` voters in one step, once they have the state. Skips those that are voters already.
     ///
     /// # Errors
     /// As [`Membership::replace_member`].
-    pub async fn add_member(&self, new: u64) -> Result<(), MembershipError> {
+    pub async fn add_members(&self, new: &[u64]) -> Result<(), MembershipError> {
         let _lock = self.lock_changes().await?;
         self.check_is_leader()?;
-        self.add_learner(new).await?;
-        let mut voters = self.voters();
-        voters.insert(new);
+        let before = self.voters();
+        let voters: BTreeSet<u64> = before.iter().chain(new).copied().collect();
+        if voters.len() > VOTERS_MAX {
+            return Err(MembershipError::TooMany);
+        }
+        let new = &voters - &before;
+        for node in &new {
+            self.check_joinable(*node).await?;
+        }
+        for node in &new {
+            self.add_learner(*node).await?;
+        }
+        // Writes would wait for a voter that is still catching up.
+        join_all(new.iter().map(|node| self.wait_until_ready(*node))).await;
+        self.check_majority(&voters).await?;
         self.set_voters(voters).await
     }
 
+    /// Removes voters and learners.
+    ///
     /// # Errors
-    /// As [`Membership::replace_member`].
-    pub async fn remove_member(&self, old: u64) -> Result<(), MembershipError> {
+    /// As [`Membership::replace_member`]. If this master is one of `old`, it transfers leadership to one that stays and
+    /// returns [`MembershipError::NotLeader`].
+    pub async fn remove_members(&self, old: &[u64]) -> Result<(), MembershipError> {
         let _lock = self.lock_changes().await?;
         self.check_is_leader()?;
-        self.check_removable(old)?;
-        let mut voters = self.voters();
-        voters.remove(&old);
+        let members: BTreeSet<u64> = self.members().iter().map(|member| member.node).collect();
+        let old: BTreeSet<u64> = old.iter().copied().collect();
+        if let Some(unknown) = old.difference(&members).next() {
+            return Err(MembershipError::NotAMember(*unknown));
+        }
+        let (voters, learners) = (&self.voters() - &old, &old - &self.voters());
         if voters.is_empty() {
             return Err(MembershipError::LastMember);
         }
-        self.set_voters(voters).await
+        let reachable = self.check_majority(&voters).await?;
+        if old.contains(&self.local_node.node) {
+            self.transfer_leadership(&reachable).await;
+            return Err(MembershipError::NotLeader);
+        }
+        self.set_voters(voters).await?;
+        if learners.is_empty() { Ok(()) } else { self.change(ChangeMembers::RemoveNodes(learners)).await }
+    }
+
+    /// Returns those of `voters` that are reachable, if they are a majority.
+    async fn check_majority(&self, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>, MembershipError> {
+        let members = self.members().into_iter().filter(|member| voters.contains(&member.node));
+        let addresses: Vec<_> = members.map(|member| (member.node, member.at.cluster_address)).collect();
+        let reachable = self.reachable(&addresses).await;
+        if 2 * reachable.len() <= voters.len() {
+            return Err(MembershipError::NoMajority { reachable: reachable.len(), voters: voters.len() });
+        }
+        Ok(reachable)
+    }
+
+    /// Waits until the most up-to-date of `candidates` has taken over, or for [`TRANSFER_TIMEOUT`].
+    async fn transfer_leadership(&self, candidates: &BTreeSet<u64>) {
+        let members = self.members().into_iter().filter(|member| candidates.contains(&member.node));
+        let Some(target) = members.min_by_key(|member| member.entries_behind) else { return };
+        if self.local_node.raft.trigger().transfer_leader(target.node).await.is_ok() {
+            let mut leadership = self.local_node.leadership.clone();
+            let _ = timeout(TRANSFER_TIMEOUT, leadership.wait_for(|now| !now.is_leader)).await;
+        }
     }
 
     /// Serializes membership changes, so that each is based on the result of the previous one.
@@ -222,13 +280,23 @@ impl Membership {
         if self.voters().contains(&new) {
             return Err(MembershipError::AlreadyAMember(new));
         }
-        let addresses = self.address_book.get(new).ok_or(MembershipError::UnknownMaster(new))?;
-        self.check_joinable(new, &addresses).await?;
+        let addresses = self.check_joinable(new).await?;
+        self.record_own_addresses().await?;
         let adding = timeout(CATCH_UP_TIMEOUT, self.local_node.raft.add_learner(new, addresses, true)).await;
         adding
             .map_err(|_| MembershipError::TimedOut("the new master to receive the log"))?
             .map_err(|error| membership_error(&error))?;
         Ok(())
+    }
+
+    /// A restored master has no addresses in the membership, and a single one may have moved.
+    async fn record_own_addresses(&self) -> Result<(), MembershipError> {
+        let LocalNode { node, addresses, raft, .. } = &self.local_node;
+        let config = Arc::clone(&raft.metrics().borrow_watched().membership_config);
+        if config.get_node(node) == Some(addresses) {
+            return Ok(());
+        }
+        self.change(ChangeMembers::SetNodes(BTreeMap::from([(*node, addresses.clone())]))).await
     }
 
     /// Waits until `new` reports that it serves the cluster's state. A timeout is not an error, because `new`
@@ -249,8 +317,9 @@ impl Membership {
         let _ = timeout(READY_TIMEOUT, polling).await;
     }
 
-    /// Checks that `new` is running and has no log of another cluster.
-    async fn check_joinable(&self, new: u64, addresses: &MasterNode) -> Result<(), MembershipError> {
+    /// Checks that `new` is running and has no log of another cluster. Returns its addresses.
+    async fn check_joinable(&self, new: u64) -> Result<MasterNode, MembershipError> {
+        let addresses = self.address_book.get(new).ok_or(MembershipError::UnknownMaster(new))?;
         let unreachable = |why: String| MembershipError::Unreachable {
             node: new,
             address: addresses.cluster_address.clone(),
@@ -264,19 +333,24 @@ impl Membership {
             return Err(unreachable(format!("master {} runs there now", peer.node)));
         }
         // The level of the cluster may be about to rise to that of its members.
-        if peer.release.level < self.published.view().level().max(self.common_level().unwrap_or_default()) {
+        if peer.release.level
+            < self.local_node.published.view().level().max(self.common_level().unwrap_or_default())
+        {
             return Err(MembershipError::TooOld { node: new, version: peer.release.version });
         }
         // An earlier attempt may have copied a part of this cluster's log.
         if peer.empty || peer.members.contains_key(&self.local_node.node) {
-            Ok(())
+            Ok(addresses)
         } else {
             Err(MembershipError::OtherCluster(new))
         }
     }
 
     async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), MembershipError> {
-        let change = ChangeMembers::ReplaceAllVoters(voters);
+        self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    async fn change(&self, change: ChangeMembers<u64, MasterNode>) -> Result<(), MembershipError> {
         let changing = timeout(CHANGE_TIMEOUT, self.local_node.raft.change_membership(change, false)).await;
         changing
             .map_err(|_| MembershipError::TimedOut("a majority to commit the change"))?

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::level::Release;
 use super::records::{Blob, EntryRecord, LogIdRecord, SnapshotMetaRecord, VoteRecord};
 use super::types::{MasterNode, TypeConfig};
+use crate::domain::ClusterId;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RequestEnvelope {
@@ -92,6 +93,9 @@ pub(crate) struct PeerInfo {
     pub(crate) leader: Option<LeaderRecord>,
     #[serde(default)]
     pub(crate) release: Release,
+    /// Cluster id and epoch of its state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) epoch: Option<(ClusterId, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

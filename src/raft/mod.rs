@@ -5,15 +5,18 @@
 //!
 //! * Bootstrap: `peer_discovery`, `address_book`, `data_dir`
 //! * Membership changes: `membership`, `membership_status`
+//! * Backups, restore and recovery: `backup`
 //! * Upgrades of masters: `level`, `way_back`
-//! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `handle`
+//! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `heartbeats`, `handle`
 //! * Write-ahead log, snapshots, state machine: `log_store`, `wal`, `snapshots`, `state_machine`
 //! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
 
 mod address_book;
+pub mod backup;
 mod clocks;
 mod data_dir;
 mod handle;
+mod heartbeats;
 mod leader_contact;
 mod leadership;
 mod level;
@@ -46,6 +49,7 @@ pub use handle::{RaftHandle, start};
 pub use level::{Release, TooNew};
 pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};
 pub use membership_status::MembershipStatus;
+pub use peer_discovery::Superseded;
 pub use settings::{RaftSettings, RaftTiming, StartError};
 pub use stats::{FSYNC_BUCKETS_US, RaftStats};
 pub use types::MasterNode;

@@ -3,11 +3,12 @@
 //! This also bootstraps a new cluster: once the masters at all addresses in `--masters` report an empty log,
 //! the one with the smallest address initializes the cluster. A master that has lost its disk restarts with a
 //! new id, which is not a member. It neither votes nor initializes a cluster until an operator runs `platformd
-//! members replace`.
+//! members replace`. A master that finds its cluster with a higher epoch at one of these addresses stops for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,10 +18,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::address_book::AddressBook;
+use super::data_dir;
 use super::local_node::LocalNode;
 use super::membership_status::{MembershipStatus, PeerReports};
 use super::messages::{PeerInfo, Reply, ReplyEnvelope, Request, RequestEnvelope};
 use super::types::{MasterNode, Raft};
+use crate::env;
 use crate::transport::{Purpose, Security};
 
 const PEER_INFO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,6 +37,19 @@ const PAUSE_WHILE_SEARCHING: Duration = Duration::from_secs(2);
 /// Longest pause when all listed masters answer and this master is ready.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The cluster was restored or recovered without this master.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the state in '{}' is outdated: master {by} has restored or recovered the cluster since; move the directory away, \
+     start this master with an empty one, then run 'platformd members add'",
+    dir.display()
+)]
+pub struct Superseded {
+    pub(super) dir: PathBuf,
+    /// Cluster address of a master with the higher epoch.
+    pub(super) by: String,
+}
+
 pub(crate) struct PeerDiscovery {
     pub(crate) local_node: LocalNode,
     /// Addresses from `--masters`.
@@ -41,6 +57,8 @@ pub(crate) struct PeerDiscovery {
     pub(crate) security: Security,
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) peer_reports: watch::Sender<PeerReports>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) superseded: Arc<OnceLock<Superseded>>,
 }
 
 /// Answers of one round by address, including the info of this master.
@@ -54,6 +72,9 @@ impl PeerDiscovery {
         loop {
             let own = self.local_node.peer_info().await;
             let peers = self.query_peers(&own).await;
+            if let Some(address) = higher_epoch_at(&own, &peers) {
+                return self.stop_for_good(address).await;
+            }
             self.update_peer_reports(&own, &peers);
             if own.empty {
                 self.initialize_if_complete(&peers).await;
@@ -67,6 +88,16 @@ impl PeerDiscovery {
                 () = self.address_book.changed() => pause = PAUSE_MIN,
             }
         }
+    }
+
+    /// Otherwise, masters that return could form a second majority.
+    async fn stop_for_good(&self, by: &str) {
+        let superseded = Superseded { dir: self.data_dir.clone(), by: by.to_owned() };
+        let superseded = self.superseded.get_or_init(|| superseded).clone();
+        if let Err(error) = env::blocking(move || data_dir::mark_superseded(&superseded)).await {
+            warn!(%error, "failed to mark the data directory as outdated");
+        }
+        let _ = self.local_node.raft.shutdown().await;
     }
 
     /// Exchanges info with all listed masters and all members.
@@ -164,11 +195,19 @@ impl PeerDiscovery {
                 node,
                 cluster = address,
                 members = ?peer.members.keys(),
-                "this master is not a member of the cluster; run 'platformd members replace' to add it"
+                "this master is not a member of the cluster; run 'platformd members add' or 'platformd members replace'"
             );
         }
         cluster.is_some()
     }
+}
+
+/// Only masters that this one has queried count. A copy of the cluster that somebody restores elsewhere, to rehearse, must
+/// not stop it.
+fn higher_epoch_at<'a>(own: &PeerInfo, peers: &'a PeerInfos) -> Option<&'a str> {
+    let (cluster, epoch) = own.epoch.as_ref()?;
+    let is_higher = |peer: &PeerInfo| peer.epoch.as_ref().is_some_and(|it| it.0 == *cluster && it.1 > *epoch);
+    peers.iter().find(|(_, peer)| is_higher(peer)).map(|(address, _)| address.as_str())
 }
 
 /// Initializes a cluster of `nodes`, which include this master. Does nothing if it is already initialized.

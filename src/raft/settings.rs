@@ -27,7 +27,8 @@ pub struct RaftTiming {
 impl RaftTiming {
     /// For a single master. openraft needs a heartbeat timer even without followers; long intervals save
     /// CPU time.
-    const SINGLE_MASTER: Self = Self { heartbeat_ms: 400, election_min_ms: 1_200, election_max_ms: 2_400 };
+    pub(super) const SINGLE_MASTER: Self =
+        Self { heartbeat_ms: 400, election_min_ms: 1_200, election_max_ms: 2_400 };
 }
 
 impl Default for RaftTiming {
@@ -130,6 +131,8 @@ pub enum StartError {
     Snapshot { dir: PathBuf, source: io::Error },
     #[error(transparent)]
     TooNew(super::TooNew),
+    #[error(transparent)]
+    Superseded(super::Superseded),
     #[error("invalid election timing: {0}")]
     Timing(String),
     #[error("cannot start raft: {0}")]

@@ -76,21 +76,8 @@ impl Snapshots {
         Ok(Self { dir: dir.to_owned(), counters })
     }
 
-    /// Complete snapshots, oldest first.
-    fn list(&self) -> io::Result<Vec<PathBuf>> {
-        let mut paths = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
-            let path = entry?.path();
-            if is_complete(&path) {
-                paths.push(path);
-            }
-        }
-        paths.sort();
-        Ok(paths)
-    }
-
     pub(crate) fn latest(&self) -> io::Result<Option<PathBuf>> {
-        Ok(self.list()?.pop())
+        latest_in(&self.dir)
     }
 
     /// Writes a snapshot and returns its path.
@@ -115,11 +102,28 @@ impl Snapshots {
             fs::rename(file, &path)?;
         }
         fs::sync_dir(&self.dir)?;
-        for old in self.list()?.iter().rev().skip(SNAPSHOTS_KEPT) {
+        for old in list(&self.dir)?.iter().rev().skip(SNAPSHOTS_KEPT) {
             fs::remove_file(old)?;
         }
         Ok(path)
     }
+}
+
+/// Complete snapshots, oldest first.
+fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if is_complete(&path) {
+            paths.push(path);
+        }
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+pub(super) fn latest_in(dir: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(list(dir)?.pop())
 }
 
 fn is_complete(path: &Path) -> bool {
@@ -127,7 +131,7 @@ fn is_complete(path: &Path) -> bool {
 }
 
 /// Names sort by log index.
-fn file_name(meta: &SnapshotMetaRecord) -> String {
+pub(super) fn file_name(meta: &SnapshotMetaRecord) -> String {
     let (index, term) = meta.last.map_or((0, 0), |last| (last.index, last.term));
     format!("{index:016x}-{term:016x}{SUFFIX}")
 }
@@ -158,9 +162,20 @@ impl<W: Write> Write for Checksummed<W> {
     }
 }
 
-fn write_file(path: &Path, meta: &SnapshotMetaRecord, state: &ClusterState) -> io::Result<u64> {
-    let meta = codec::encode(meta);
+pub(super) fn write_file(path: &Path, meta: &SnapshotMetaRecord, state: &ClusterState) -> io::Result<u64> {
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
+    let bytes = write_to(&mut file, meta, state)?;
+    file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
+    Ok(bytes)
+}
+
+/// Returns the number of bytes.
+pub(super) fn write_to(
+    mut file: impl Write,
+    meta: &SnapshotMetaRecord,
+    state: &ClusterState,
+) -> io::Result<u64> {
+    let meta = codec::encode(meta);
     write!(file, "{MAGIC}{:03}", FIRST_VERSION + state.level().0)?;
     file.write_all(&u32::try_from(meta.len()).unwrap_or(u32::MAX).to_le_bytes())?;
     file.write_all(&crc32fast::hash(&meta).to_le_bytes())?;
@@ -175,8 +190,6 @@ fn write_file(path: &Path, meta: &SnapshotMetaRecord, state: &ClusterState) -> i
     let (bytes, checksum) = (body.bytes, body.checksum.finalize());
     file.write_all(&bytes.to_le_bytes())?;
     file.write_all(&checksum.to_le_bytes())?;
-    let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()?;
     Ok(HEADER_BYTES + meta.len() as u64 + bytes + TRAILER_BYTES)
 }
 
@@ -204,6 +217,12 @@ fn open_file(path: &Path) -> io::Result<(BufReader<File>, SnapshotMetaRecord, u6
     let file = File::open(path)?;
     let len = file.metadata()?.len();
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
+    let (meta, body) = read_header(&mut file, len, path)?;
+    Ok((file, meta, body))
+}
+
+/// Reads up to the first part of a snapshot of `len` bytes. `path` names it in errors.
+fn read_header(mut file: impl Read, len: u64, path: &Path) -> io::Result<(SnapshotMetaRecord, u64)> {
     let level = level_of_format(read_array(&mut file)?).ok_or_else(|| corrupt(path, "unknown format"))?;
     TooNew::check(|| format!("snapshot '{}'", path.display()), level)
         .map_err(|too_new| io::Error::new(io::ErrorKind::InvalidData, too_new))?;
@@ -220,7 +239,7 @@ fn open_file(path: &Path) -> io::Result<(BufReader<File>, SnapshotMetaRecord, u6
     let meta = codec::decode("snapshot metadata", &meta).map_err(|error| corrupt(path, error.source))?;
     let body = len.checked_sub(HEADER_BYTES + size as u64 + TRAILER_BYTES);
     let body = body.ok_or_else(|| corrupt(path, "file is truncated"))?;
-    Ok((file, meta, body))
+    Ok((meta, body))
 }
 
 pub(crate) fn read_meta(path: &Path) -> io::Result<SnapshotMetaRecord> {
@@ -233,6 +252,13 @@ pub(crate) fn read(path: &Path) -> io::Result<(SnapshotMetaRecord, ClusterState)
     let is_unpacked = read_array(&mut File::open(path)?)? == UNPACKED_FORMAT;
     let state = if is_unpacked { read_unpacked_state(&mut file, body) } else { read_state(&mut file, body) };
     Ok((meta, state.map_err(|error| corrupt(path, error))?))
+}
+
+/// Reads and verifies the snapshot in a backup.
+pub(super) fn decode(mut bytes: &[u8]) -> io::Result<ClusterState> {
+    let len = bytes.len() as u64;
+    let (_, body) = read_header(&mut bytes, len, Path::new("backup"))?;
+    read_state(&mut bytes, body)
 }
 
 fn read_unpacked_state(file: &mut impl Read, body: u64) -> io::Result<ClusterState> {

@@ -9,10 +9,9 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::timeout;
 
-use super::records::VoteRecord;
 use super::snapshots::{self, Snapshots};
 use super::types::Raft;
-use super::wal::{Header, Record, frame, segment};
+use super::wal;
 use crate::domain::Level;
 use crate::env::{self, fs};
 
@@ -54,19 +53,13 @@ fn write_copy(snapshot: &Path, dir: &Path) -> io::Result<()> {
     }
     let (log, snapshots) = (dir.join("log"), dir.join("snapshots"));
     fs::create_private_dir(&snapshots)?;
-    let mut copy = fs::create_private(&snapshots.join(snapshot.file_name().unwrap_or_default()))?;
-    io::copy(&mut fs::File::open(snapshot)?, &mut copy)?;
-    copy.sync_all()?;
+    fs::copy_private(snapshot, &snapshots.join(snapshot.file_name().unwrap_or_default()))?;
     fs::sync_dir(&snapshots)?;
 
     // The log comes last, so that a copy with a log is complete.
     let last = snapshots::read_meta(snapshot)?.last;
     let term = last.map_or(0, |last| last.term) + TERMS_SKIPPED;
-    // No master has the id 0.
-    let vote = Some(VoteRecord { term, node: 0, committed: false });
-    let mut bytes = segment::MAGIC.to_vec();
-    frame::push(&mut bytes, &Record::Header(Header { vote, committed: last, purged: last }));
     fs::create_private_dir(&log)?;
-    fs::write_atomic(&segment::path(&log, 0), &bytes)?;
+    wal::create_after_snapshot(&log, last, term)?;
     fs::sync_dir(dir)
 }

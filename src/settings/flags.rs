@@ -48,6 +48,15 @@ pub struct MasterFlags {
     #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
+    /// Directory for scheduled backups, which the leader writes [default: none are written]
+    #[arg(long, env = "PLATFORMD_BACKUP_DIR", value_name = "DIR")]
+    pub backup_dir: Option<PathBuf>,
+    /// Time between two scheduled backups [default: 1h]
+    #[arg(long, env = "PLATFORMD_BACKUP_EVERY", value_name = "DURATION")]
+    pub backup_every: Option<String>,
+    /// Number of scheduled backups to keep [default: 48]
+    #[arg(long, env = "PLATFORMD_BACKUP_KEEP", value_name = "NUMBER")]
+    pub backup_keep: Option<usize>,
     /// Maximum number of connections to the API [default: 16384, at most a third of 'ulimit -Hn']
     #[arg(long, env = "PLATFORMD_MAX_CONNECTIONS", value_name = "NUMBER")]
     pub max_connections: Option<usize>,
@@ -78,6 +87,7 @@ impl MasterFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
+        fill!(self from file: backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
               dns, dns_ttl, placement_strategy, log, log_format);

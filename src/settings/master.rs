@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
-use super::{Address, BadSetting, DnsSettings, LogSettings, MasterFlags, dns};
+use super::{Address, BackupSettings, BadSetting, DnsSettings, LogSettings, MasterFlags, backup, dns};
 use crate::domain::Strategy;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct MasterSettings {
     pub http_credentials: Option<PathBuf>,
     /// The names in `--http-hosts`, the advertised names, and those of the other masters.
     pub http_hosts: Vec<String>,
+    /// `None` if this master writes no scheduled backups.
+    pub backups: Option<BackupSettings>,
     /// Unchecked, since the limit of open files is raised later; see [`Self::checked_max_connections`].
     max_connections: Option<usize>,
     /// Time without a message after which an agent is unreachable.
@@ -85,6 +87,7 @@ impl MasterSettings {
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
             http_hosts,
+            backups: backup::backups(flags.backup_dir, flags.backup_every, flags.backup_keep)?,
             max_connections: flags.max_connections,
             agent_timeout: values::duration(
                 "--agent-timeout",

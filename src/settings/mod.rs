@@ -5,6 +5,7 @@
 
 mod address;
 mod agent;
+mod backup;
 mod dev;
 mod dns;
 mod file;
@@ -16,6 +17,7 @@ mod values;
 
 pub use address::Address;
 pub use agent::{AgentSettings, Allow, Runtime};
+pub use backup::BackupSettings;
 pub use dev::{AGENTS_MAX, DevSettings};
 pub use dns::DnsSettings;
 pub use file::SettingsFile;

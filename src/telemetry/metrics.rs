@@ -118,6 +118,9 @@ metrics! {
     SNAPSHOTS = "platformd_snapshots_total" Counter Count Master [] "Snapshots written, without those received from a leader";
     SNAPSHOT_WRITE = "platformd_snapshot_last_write_seconds" Gauge Seconds Master []
         "Time to write the latest snapshot";
+    BACKUP_AGE = "platformd_backup_age_seconds" Gauge Seconds Master []
+        "Age of the last good scheduled backup; only on the leader, and only if there is one";
+    BACKUP_FAILURES = "platformd_backup_failures_total" Counter Count Master [] "Scheduled backups that failed";
     TERMS_LED = "platformd_terms_led_total" Counter Count Master [] "Number of times that this master became leader";
     STALLS = "platformd_leader_stalls_total" Counter Count Master []
         "Number of times that the leader process was paused; agents then get extra time to report";

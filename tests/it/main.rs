@@ -14,6 +14,8 @@
 #[cfg(not(feature = "sim"))]
 mod api;
 #[cfg(not(feature = "sim"))]
+mod backups;
+#[cfg(not(feature = "sim"))]
 mod binary;
 #[cfg(not(feature = "sim"))]
 mod cluster;

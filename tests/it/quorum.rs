@@ -451,11 +451,11 @@ async fn adds_and_removes_voters() {
         members.non_members().iter().any(|(node, _)| *node == new)
     })
     .await;
-    members.add_member(new).await.unwrap();
+    members.add_members(&[new]).await.unwrap();
     masters.push(fourth);
     let leaving = (at + 1) % 3;
     let old = masters[leaving].raft.node();
-    members.remove_member(old).await.unwrap();
+    members.remove_members(&[old]).await.unwrap();
     masters.remove(leaving).stop().await;
     assert_eq!(members.members().len(), 3);
     write(&masters, "after").await;

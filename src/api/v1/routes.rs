@@ -1,8 +1,8 @@
 //! The routes of platformd's own API.
 
 use super::{
-    app_logs, deployments, drain, endpoints, events, exec, files, flags, images, instances, logs, rebalance,
-    resilience, status, usage, what_if,
+    app_logs, backup, deployments, drain, endpoints, events, exec, files, flags, images, instances, logs,
+    member_changes, rebalance, resilience, status, usage, what_if,
 };
 use crate::api::route::Permission::{Admin, Deploy, View};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
@@ -31,6 +31,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query(LOG_QUERY)
             .ok(TEXT)
             .served_by(AnyMaster),
+        route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
             .query("ended stale")
             .ok("DeploymentList"),
@@ -80,6 +81,12 @@ pub(in crate::api) fn all() -> Vec<Route> {
         route("GET /v1/members", View, super::members, "List masters")
             .ok("MemberList")
             .served_by(LeaderIfReachable),
+        route("POST /v1/members/add", Admin, member_changes::add, "Add masters")
+            .body("MemberIds")
+            .ok("Message"),
+        route("POST /v1/members/remove", Admin, member_changes::remove, "Remove masters")
+            .body("MemberIds")
+            .ok("Message"),
         route("POST /v1/members/replace", Admin, super::replace_member, "Replace a lost master")
             .body("ReplaceRequest")
             .ok("Message"),

@@ -35,7 +35,13 @@ pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -
     let closed_ports = context.closed_ports().unwrap_or_default();
     let clocks = context.members.clocks();
     let work = move || status(&view, &ineligible_agents, closed_ports, clocks, now, strategy);
-    Ok(Json(blocking(work).await).into_response())
+    let mut body = blocking(work).await;
+    if let (Some(message), Some(Value::Array(problems))) =
+        (context.backups.problem(), body.get_mut("problems"))
+    {
+        problems.push(json!({ "master": context.local_master.http, "message": message }));
+    }
+    Ok(Json(body).into_response())
 }
 
 fn status(

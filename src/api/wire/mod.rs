@@ -14,6 +14,7 @@ pub mod failure;
 pub mod group;
 pub mod job;
 pub mod marathon_event;
+pub mod members;
 pub mod number;
 pub mod offer;
 pub mod pod;

@@ -10,9 +10,13 @@ pub(super) mod recover;
 pub(super) mod segment;
 pub(super) mod writer;
 
+use std::io;
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use super::records::{EntryRecord, LogIdRecord, VoteRecord};
+use crate::env::fs;
 
 /// A variant may gain fields. If its meaning changes, add a new variant instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +42,15 @@ pub(crate) struct Header {
     pub(crate) vote: Option<VoteRecord>,
     pub(crate) committed: Option<LogIdRecord>,
     pub(crate) purged: Option<LogIdRecord>,
+}
+
+/// Writes a log without entries to `dir`, which must be empty. It continues a snapshot that ends with `last`.
+pub(super) fn create_after_snapshot(dir: &Path, last: Option<LogIdRecord>, term: u64) -> io::Result<()> {
+    // No master has the id 0.
+    let vote = Some(VoteRecord { term, node: 0, committed: false });
+    let mut bytes = segment::MAGIC.to_vec();
+    frame::push(&mut bytes, &Record::Header(Header { vote, committed: last, purged: last }));
+    fs::write_atomic(&segment::path(dir, 0), &bytes)
 }
 
 impl Header {

@@ -26,7 +26,7 @@ pub enum LogError {
     /// The log is missing or empty, although it had content earlier.
     #[error(
         "log in '{}' is missing or empty, but this master was a member of a cluster; {advice}; if it was the \
-         only master, restore the directory from a backup",
+         only master, run 'platformd backup restore'",
         path.display(),
         advice = REPLACE_MEMBER
     )]

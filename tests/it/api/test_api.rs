@@ -110,7 +110,25 @@ impl Readiness for Fakes {
     }
 }
 
+impl platformd::api::Backups for Fakes {
+    fn encode(&self, view: View) -> BoxFuture<'_, std::io::Result<Vec<u8>>> {
+        std::future::ready(platformd::raft::backup::encode(&view, view.now)).boxed()
+    }
+
+    fn problem(&self) -> Option<String> {
+        None
+    }
+}
+
 impl Members for Fakes {
+    fn add(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>> {
+        std::future::ready(Ok(())).boxed()
+    }
+
+    fn remove(&self, _: Vec<u64>) -> BoxFuture<'_, Result<(), ReplaceError>> {
+        std::future::ready(Ok(())).boxed()
+    }
+
     fn list(&self) -> BoxFuture<'_, Vec<Member>> {
         let member = Member {
             master: master(1, "127.0.0.1:8080"),
@@ -238,6 +256,7 @@ impl TestApi {
             ready: fakes.clone(),
             metrics: Arc::new(Registry::master()),
             members: fakes.clone(),
+            backups: fakes.clone(),
             step_down: fakes.clone(),
             availability: fakes.clone(),
             catalog: Arc::default(),

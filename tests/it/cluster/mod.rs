@@ -22,6 +22,7 @@ mod logs;
 mod masters;
 mod members;
 mod placement;
+mod recovery;
 mod secured;
 mod service_ports;
 mod signals;

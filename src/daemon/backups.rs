@@ -1,0 +1,195 @@
+//! Encodes backups for the API, and writes scheduled ones while this master is the leader.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use crate::api;
+use crate::domain::{ClusterId, Timestamp};
+use crate::env::{self, Clock, fs};
+use crate::planner::scheduled_backups::{file_name, newest_first, time_until_due};
+use crate::raft::backup;
+use crate::settings::BackupSettings;
+use crate::store::{StateStore, View};
+use crate::telemetry::{Samples, metrics};
+
+/// Longest pause between two looks at the clock, which may jump, and after a failure.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Pause while the state is not ready for a backup.
+const PAUSE_WHILE_NOT_READY: Duration = Duration::from_secs(1);
+
+/// A directory that takes longer needs attention. A network file system can block forever.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(300);
+
+pub struct Backups {
+    store: Arc<dyn StateStore>,
+    clock: Arc<dyn Clock>,
+    /// One backup is encoded at a time, which limits memory and CPU time.
+    encoding: Arc<tokio::sync::Mutex<()>>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// When the latest backup that was read back intact was taken.
+    latest: Option<Timestamp>,
+    /// Why the latest attempt failed.
+    failure: Option<String>,
+    /// Since when this master waits for the directory.
+    busy_since: Option<Instant>,
+    failures: u64,
+}
+
+impl Backups {
+    pub(super) fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Self {
+        Self { store, clock, encoding: Arc::default(), progress: Mutex::default() }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::from_millis(self.clock.now_millis())
+    }
+
+    pub(super) fn sample(&self, samples: &mut Samples) {
+        let progress = self.progress();
+        samples.set_count(&metrics::BACKUP_FAILURES, &[], progress.failures);
+        if let Some(latest) = progress.latest {
+            samples.set(&metrics::BACKUP_AGE, &[], self.now().since(latest).as_secs_f64());
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run_schedule(self: Arc<Self>, settings: BackupSettings) {
+        let mut leadership = self.store.leadership();
+        while leadership.wait_for(|now| now.is_leader).await.is_ok() {
+            tokio::select! {
+                () = self.write_when_due(&settings) => {}
+                _ = leadership.wait_for(|now| !now.is_leader) => {}
+            }
+            let mut progress = self.progress();
+            *progress = Progress { failures: progress.failures, ..Progress::default() };
+        }
+    }
+
+    async fn write_when_due(&self, settings: &BackupSettings) {
+        let cluster = loop {
+            match self.store.snapshot().cluster.clone() {
+                Some(cluster) => break cluster,
+                None => sleep(PAUSE_WHILE_NOT_READY).await,
+            }
+        };
+        let (dir, id, now) = (settings.dir.clone(), cluster.clone(), self.now());
+        let latest = self.in_directory(move || latest_intact(&dir, &id, now)).await;
+        self.progress().latest = latest;
+        loop {
+            let latest = self.progress().latest;
+            let pause = match time_until_due(latest, settings.every, self.now()) {
+                // The user may yet choose another backup, so none is displaced.
+                _ if self.store.snapshot().is_braked_after_restore() => PAUSE_WHILE_NOT_READY,
+                Duration::ZERO => match self.write(settings, &cluster).await {
+                    Ok(()) => {
+                        self.progress().failure = None;
+                        continue;
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "scheduled backup failed");
+                        let mut progress = self.progress();
+                        progress.failure = Some(error.to_string());
+                        progress.failures += 1;
+                        settings.every
+                    }
+                },
+                remaining => remaining,
+            };
+            sleep(pause.min(PAUSE_MAX)).await;
+        }
+    }
+
+    async fn write(&self, settings: &BackupSettings, cluster: &ClusterId) -> io::Result<()> {
+        let now = self.now();
+        let bytes = self.encode_at(self.store.snapshot(), now).await?;
+        let (dir, path) = (settings.dir.clone(), settings.dir.join(file_name(cluster, now)));
+        self.in_directory(move || write_and_check(&dir, &path, &bytes)).await?;
+        self.progress().latest = Some(now);
+        let (settings, cluster) = (settings.clone(), cluster.clone());
+        self.in_directory(move || delete_oldest(&settings, &cluster, now)).await
+    }
+
+    async fn in_directory<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        self.progress().busy_since = Some(Instant::now());
+        let result = env::blocking(work).await;
+        self.progress().busy_since = None;
+        result
+    }
+
+    async fn encode_at(&self, view: View, now: Timestamp) -> io::Result<Vec<u8>> {
+        let turn = Arc::clone(&self.encoding).lock_owned().await;
+        env::blocking(move || {
+            // The work continues if the client leaves.
+            let _turn = turn;
+            backup::encode(&view, now)
+        })
+        .await
+    }
+}
+
+impl api::Backups for Backups {
+    fn encode(&self, view: View) -> BoxFuture<'_, io::Result<Vec<u8>>> {
+        Box::pin(self.encode_at(view, self.now()))
+    }
+
+    fn problem(&self) -> Option<String> {
+        let progress = self.progress();
+        let is_stuck = progress.busy_since.is_some_and(|since| since.elapsed() > WRITE_TIME_MAX);
+        let why = if is_stuck { "the directory does not respond" } else { progress.failure.as_deref()? };
+        let latest = progress
+            .latest
+            .map_or("there is no good one".to_owned(), |at| format!("the last good one is of {at}"));
+        Some(format!("scheduled backups fail: {why}; {latest}; check --backup-dir"))
+    }
+}
+
+fn list(dir: &Path, cluster: &ClusterId, now: Timestamp) -> io::Result<Vec<(Timestamp, String)>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    Ok(newest_first(cluster, names.collect::<io::Result<_>>()?, now))
+}
+
+/// When the newest backup was taken, if it is intact.
+fn latest_intact(dir: &Path, cluster: &ClusterId, now: Timestamp) -> Option<Timestamp> {
+    let (at, name) = list(dir, cluster, now).ok()?.into_iter().next()?;
+    backup::check(&backup::read(&dir.join(name)).ok()?).ok().map(|()| at)
+}
+
+fn write_and_check(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let named = |what: &str, error: &dyn std::fmt::Display| {
+        io::Error::other(format!("{what} '{}': {error}", dir.display()))
+    };
+    if !fs::exists(dir) {
+        fs::create_private_dir(dir).map_err(|error| named("cannot create", &error))?;
+    }
+    backup::write(path, bytes).map_err(io::Error::other)?;
+    if backup::read(path).map_err(io::Error::other)? != bytes {
+        let _ = fs::remove_file(path);
+        return Err(named("cannot rely on", &"a file read back differs from what was written"));
+    }
+    tracing::info!(file = %path.display(), bytes = bytes.len(), "backup written");
+    Ok(())
+}
+
+fn delete_oldest(settings: &BackupSettings, cluster: &ClusterId, now: Timestamp) -> io::Result<()> {
+    let delete = || {
+        let mut expired = list(&settings.dir, cluster, now)?.into_iter().skip(settings.keep);
+        expired.try_for_each(|(_, name)| fs::remove_file(&settings.dir.join(name)))
+    };
+    delete().map_err(|error| {
+        io::Error::other(format!("cannot delete old backups in '{}': {error}", settings.dir.display()))
+    })
+}
