@@ -147,7 +147,7 @@ async fn follows_corrected_clock_and_runs_no_time_twice() {
     write(&leader).await;
     run_jobs(&leader, 2).await;
     assert_eq!(scheduled_times(&leader, "runs").await[4..], ["14T12:26", "14T12:28"]);
-    assert_eq!(scheduled_times(&leader, "skipped").await, ["13T12:28", "13T12:30"]);
+    assert_eq!(scheduled_times(&leader, "skipped").await, ["13T12:30"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,9 +173,13 @@ async fn repeats_no_time_that_has_left_the_history() {
 #[tokio::test(start_paused = true)]
 async fn runs_time_that_was_skipped_while_clock_was_ahead() {
     let leader = with_schedule("0 3 * * *").await;
-    be_a_day_ahead_for_3_seconds(&leader).await;
-    leader.pass(2).await;
+    leader.jump(DAY);
+    write(&leader).await;
+    leader.pass(3).await;
     assert_eq!(scheduled_times(&leader, "skipped").await, ["14T03:00"]);
+    leader.jump(-DAY);
+    leader.pass(2).await;
+    assert_eq!(scheduled_times(&leader, "skipped").await, [""; 0]);
     leader.api.clock.set(Timestamp::parse("2020-09-14T02:59:30Z").unwrap().as_millis());
     write(&leader).await;
     run_jobs(&leader, 1).await;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{ConcurrencyPolicy, JobId};
+use crate::domain::{ConcurrencyPolicy, JobId, Timestamp};
 use crate::state::event::JobChange;
 use crate::state::jobs::RUN_LOST_AFTER;
 use crate::state::{ClusterState, Event, EventId, RunRow};
@@ -19,8 +19,12 @@ pub struct SkippedTime {
 
 /// The skipped times that the event history still has, the latest first.
 pub(super) fn skipped_times(state: &ClusterState, job: &JobId) -> Vec<SkippedTime> {
-    let mut skipped = Vec::new();
+    let mut skipped: Vec<(&Timestamp, &String)> = Vec::new();
     for past in state.history.notable_after(EventId::default()) {
+        if let Event::TimeCorrected { to, .. } = past.event {
+            // Later times are due again.
+            skipped.retain(|(due, _)| *due <= to);
+        }
         let Event::Job(event) = past.event else { continue };
         match &event.change {
             _ if event.job != *job => {}
