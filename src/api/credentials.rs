@@ -18,6 +18,7 @@ use ring::digest::{Digest, SHA256, digest};
 use super::event_stream::client_ip;
 use super::{ApiError, consul};
 use crate::env::private_file::{PrivateFileError, read_private};
+use crate::env::text;
 use crate::service::Caller;
 
 /// Maximum number of users per file. Larger organizations need a proxy with a user directory.
@@ -41,10 +42,11 @@ pub enum CredentialsError {
 
 /// Users of the API. Only digests are compared, so that timing reveals nothing about a password.
 pub struct Credentials {
-    /// Each user's name, and the digest of `NAME:PASSWORD`.
-    users: RwLock<Vec<(Arc<str>, Digest)>>,
+    /// Each user's name, and the digest of `NAME:PASSWORD` without and with the blanks around its line.
+    users: RwLock<Vec<(Arc<str>, [Digest; 2])>>,
     /// `Authorization` header of the first user, for clients that read the same file.
     first: String,
+    warnings: Vec<String>,
 }
 
 impl Credentials {
@@ -61,27 +63,38 @@ impl Credentials {
     /// # Errors
     /// [`CredentialsError`].
     pub fn parse(text: &str) -> Result<Self, CredentialsError> {
-        let mut pairs = Vec::new();
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim_end_matches('\r');
-            if line.trim().is_empty() || line.starts_with('#') {
-                continue;
+        let (mut pairs, mut warnings) = (Vec::new(), Vec::new());
+        let as_written: Vec<&str> = text.lines().collect();
+        for (number, line) in text::lines(text) {
+            let pair =
+                line.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty());
+            let (name, password) = pair.ok_or(CredentialsError::Line(number))?;
+            if name.ends_with([' ', '\t']) || password.starts_with([' ', '\t']) {
+                warnings
+                    .push(format!("line {number}: the blank next to ':' is part of the name or password"));
             }
-            match line.split_once(':') {
-                Some((name, password)) if !name.is_empty() && !password.is_empty() => pairs.push(line),
-                _ => return Err(CredentialsError::Line(number + 1)),
+            if password.contains(" #") || password.contains("\t#") {
+                warnings.push(format!(
+                    "line {number}: '#' and what follows are part of the password; give a comment its own line"
+                ));
             }
+            pairs.push((line, as_written.get(number - 1).copied().unwrap_or(line)));
         }
-        let first = pairs.first().map(|first| BASE64.encode(first)).ok_or(CredentialsError::Empty)?;
+        let first = pairs.first().map(|(first, _)| BASE64.encode(first)).ok_or(CredentialsError::Empty)?;
         if pairs.len() > USERS_MAX {
             return Err(CredentialsError::TooMany);
         }
-        let user = |pair: &str| {
+        let user = |(pair, written): (&str, &str)| {
             let name = pair.split(':').next().unwrap_or_default();
-            (name.into(), digest(&SHA256, pair.as_bytes()))
+            (name.into(), [pair, written].map(|it| digest(&SHA256, it.as_bytes())))
         };
         let users = RwLock::new(pairs.into_iter().map(user).collect());
-        Ok(Self { users, first: format!("Basic {first}") })
+        Ok(Self { users, first: format!("Basic {first}"), warnings })
+    }
+
+    /// Describes lines that probably do not mean what they say.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Accepts the users of `other` from now on, and no others. Returns their number.
@@ -104,7 +117,7 @@ impl Credentials {
         let encoded = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
         let given = digest(&SHA256, &encoded.and_then(|(_, encoded)| BASE64.decode(encoded.trim()).ok())?);
         let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        let found = users.iter().find(|(_, valid)| valid.as_ref() == given.as_ref());
+        let found = users.iter().find(|(_, valid)| valid.iter().any(|it| it.as_ref() == given.as_ref()));
         found.map(|(name, _)| Arc::clone(name))
     }
 }

@@ -41,6 +41,7 @@ const QUERY: &[Parameter] = &[
     ("host", STRING, "Only tasks on this host"),
     ("id", STRING, "Only apps whose path contains this"),
     ("index", NUMBER, "Wait until the result is newer than this X-Consul-Index"),
+    ("keepInstances", FLAG, "With a complete definition: keep the current number of instances"),
     ("keys", FLAG, "Only the names of all keys with this prefix"),
     ("kind", STRING, "Only events of these kinds, separated by commas"),
     ("label", STRING, "Only apps with these labels, such as tier==web,team in (a,b)"),

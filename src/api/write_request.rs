@@ -83,11 +83,20 @@ impl WriteRequest {
         }
     }
 
-    /// With the parameter `imagesOf`, a complete definition runs the images of that earlier version.
+    /// With the parameter `imagesOf`, a complete definition runs the images of that earlier version. With `keepInstances`,
+    /// it leaves the number of instances as it is.
     ///
     /// # Errors
     /// 400 if the parameter is not a version, or the edit is not a complete definition.
-    pub fn with_images_of(&self, edit: Edit) -> Result<Edit, ApiError> {
+    pub fn with_parameters(&self, edit: Edit) -> Result<Edit, ApiError> {
+        Ok(match (self.with_images_of(edit)?, self.query.flag("keepInstances", false)) {
+            (Edit::Put(spec), true) => Edit::Redefine { spec, images_of: None },
+            (Edit::PutBack { spec, images_of }, true) => Edit::Redefine { spec, images_of: Some(images_of) },
+            (edit, _) => edit,
+        })
+    }
+
+    fn with_images_of(&self, edit: Edit) -> Result<Edit, ApiError> {
         let Some(text) = self.query.get("imagesOf") else { return Ok(edit) };
         let problem = match (Timestamp::parse(text), edit) {
             (Some(at), Edit::Put(spec)) => return Ok(Edit::PutBack { spec, images_of: SpecVersion(at) }),

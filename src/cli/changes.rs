@@ -12,12 +12,13 @@ use super::apps::{self, DERIVED_FIELDS, api_path, not_found, parse_name};
 use super::client::print;
 use super::deploy::put_pod;
 use super::follow::{Change, ChangeKind, describe_pause, follow};
-use super::http::{MasterClient, Response, send_change, send_request};
+use super::http::{MasterClient, Response, send, send_change, send_request};
 use super::images::Images;
 use super::logs::{self, Source};
 use super::screen::confirm;
 use super::table::{count_of, number_at, rows, str_at};
 use super::{ExitError, FollowFlags, exit_code};
+use crate::api::wire::definitions::VersionList;
 use crate::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
@@ -188,15 +189,7 @@ pub(super) async fn accepted(
     }
     let locks: Vec<&str> = rows(&response.body, "deployments").map(|it| str_at(it, "id")).collect();
     if response.status == StatusCode::CONFLICT && !locks.is_empty() {
-        let next = match paused_app(master, &locks).await {
-            Some(paused) => format!("it is paused; continue it with 'platformd resume {paused}'"),
-            None => format!("wait for it with 'platformd wait {app}'"),
-        };
-        let text = format!(
-            "{app} is being changed by deployment {}; {next}, or pass --force to replace it",
-            locks.join(", ")
-        );
-        return Err(ExitError::new(exit_code::FAILED, text));
+        return Err(locked(master, &locks, &[app]).await);
     }
     let body = response.into_result(master)?;
     let deployment = match str_at(&body, "deploymentId") {
@@ -207,17 +200,27 @@ pub(super) async fn accepted(
     Ok(Change { app, deployment, version, kind })
 }
 
-/// Finds an app with a paused upgrade in one of `deployments`.
-async fn paused_app(master: &MasterClient, deployments: &[&str]) -> Option<String> {
+/// The error for a change of `apps` that running `deployments` prevent.
+pub(super) async fn locked(master: &MasterClient, deployments: &[&str], apps: &[AppId]) -> ExitError {
+    let (mut paused, mut changed) = (None, None);
     for id in deployments {
         let path = format!("/v1/deployments/{id}");
         let deployment = send_request(master, Method::GET, &path, None).await.unwrap_or_default();
-        let paused = rows(&deployment, "apps").find(|upgrade| describe_pause(upgrade).is_some());
-        if let Some(upgrade) = paused {
-            return Some(str_at(upgrade, "app").to_owned());
-        }
+        let upgrade = rows(&deployment, "apps").find(|upgrade| describe_pause(upgrade).is_some());
+        paused = paused.or(upgrade.map(|upgrade| str_at(upgrade, "app").to_owned()));
+        let names: BTreeSet<&str> = rows(&deployment, "changes").map(|it| str_at(it, "app")).collect();
+        // With `--prune`, the change also concerns apps that are not named.
+        let named = apps.iter().map(AppId::as_str).find(|app| apps.len() == 1 || names.contains(app));
+        changed = changed.or(named.or(names.first().copied()).map(str::to_owned));
     }
-    None
+    let app = changed.or(apps.first().map(AppId::to_string)).unwrap_or_default();
+    let next = match paused {
+        Some(paused) => format!("it is paused; continue it with 'platformd resume {paused}'"),
+        None => format!("wait for it with 'platformd wait {app}'"),
+    };
+    let ids = deployments.join(", ");
+    let text = format!("{app} is being changed by deployment {ids}; {next}, or pass --force to replace it");
+    ExitError::new(exit_code::FAILED, text)
 }
 
 /// Ends the canary or baking phase of the app's upgrade.
@@ -317,13 +320,21 @@ async fn follow_deployment(
     follow(master, &[change], follow_flags).await
 }
 
-/// Versions whose deployment failed or was cancelled.
+/// Versions whose deployment failed or was cancelled. For deployments under older masters, only the history has them.
 async fn unsuccessful_versions(master: &MasterClient, id: &AppId) -> Result<BTreeSet<String>, ExitError> {
     let path = format!("/v1/events?app={id}&kind=deployment&limit={DEPLOYMENT_EVENTS_MAX}");
     let events = send_request(master, Method::GET, &path, None).await?;
     let is_end =
         |event: &&Value| ["deployment_failed", "deployment_cancelled"].contains(&str_at(event, "eventType"));
-    Ok(rows(&events, "events").filter(is_end).map(|event| str_at(event, "version").to_owned()).collect())
+    let from_history =
+        rows(&events, "events").filter(is_end).map(|event| str_at(event, "version").to_owned());
+    let response = send(master, Method::GET, &format!("/v1/versions?app={id}"), None).await?;
+    let recorded = match response.status {
+        StatusCode::NOT_FOUND => VersionList::default(),
+        _ => serde_json::from_value(response.into_result(master)?).unwrap_or_default(),
+    };
+    let recorded = recorded.versions.into_iter().filter(|it| it.is_unsuccessful).map(|it| it.version);
+    Ok(from_history.chain(recorded).collect())
 }
 
 /// Restores the latest definition that worked and differs from the current one, or restores `version`. Keeps the number
@@ -388,11 +399,12 @@ pub(super) async fn replace(
         let text = format!("{id} is a pod; change its file, and then use 'platformd deploy FILE'");
         return Err(ExitError::new(exit_code::USAGE, text));
     }
+    // For older masters, which ignore `keepInstances`.
     if let Some(fields) = definition.as_object_mut() {
         fields.insert("instances".to_owned(), json!(number_at(app, "instances")));
     }
     let images_of = images_of.map(|version| format!("&imagesOf={version}")).unwrap_or_default();
-    let path = format!("{}?partialUpdate=false&force={force}{images_of}", api_path(id));
+    let path = format!("{}?partialUpdate=false&keepInstances=true&force={force}{images_of}", api_path(id));
     let response = send_change(master, Method::PUT, &path, Some(definition)).await?;
     accepted(master, id.clone(), response, ChangeKind::Definition).await
 }

@@ -1,13 +1,15 @@
 //! Commands that send a request to a master and print the response.
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::Value;
 
+use super::documents::{Documents, Scope, print_warnings, warnings_in};
 use super::explain_output::{format_explanation, format_job_explanation};
-use super::http::{MasterClient, send_request};
+use super::http::{MasterClient, send, send_request};
 use super::lists::{OutputFormat, format_agents};
 use super::rebalance_output::format_rebalance;
 use super::screen::Screen;
+use super::terminal::escape_line;
 use super::what_if_output::{format_what_if, placement_problem, request_body};
 use super::{ExitError, RebalanceFlags, WhatIfFlags, apps, exit_code, jobs};
 use crate::domain::Timestamp;
@@ -48,8 +50,15 @@ async fn explain_app(master: &MasterClient, name: &str) -> Result<String, ExitEr
 /// drained agent than now.
 pub async fn what_if(master: &MasterClient, scenario: &WhatIfFlags) -> Result<(), ExitError> {
     let path = if scenario.force { "/v1/what-if?force=true" } else { "/v1/what-if" };
-    let response = send_request(master, Method::POST, path, Some(request_body(scenario)?)).await;
-    let response = response.map_err(|error| ExitError {
+    let (documents, scope) = (Documents::of_apps(&scenario.app)?, Scope::List("/put"));
+    let response = send(master, Method::POST, path, Some(request_body(scenario, &documents.values)?)).await?;
+    print_warnings(&documents.warnings)?;
+    print_warnings(&documents.describe_warnings(&warnings_in(&response.body), scope))?;
+    let is_about_files = !scenario.app.is_empty() && scenario.scale.is_empty() && scenario.add.is_empty();
+    if response.status == StatusCode::UNPROCESSABLE_ENTITY && is_about_files {
+        return Err(documents.refusal(exit_code::FAILED, &response.body, scope));
+    }
+    let response = response.into_result(master).map_err(|error| ExitError {
         message: error.message.replace("Override with the option '?force=true'", "Repeat with --force"),
         ..error
     })?;
@@ -74,10 +83,18 @@ pub async fn rebalance(master: &MasterClient, flags: &RebalanceFlags) -> Result<
     print(&format_rebalance(&send_request(master, method, &path, None).await?, flags.apply))
 }
 
+/// Prints to the standard error, so that the note does not mix with the output. Ignores errors.
+pub fn print_note(text: &str) {
+    use std::io::Write as _;
+    let _ = writeln!(std::io::stderr(), "note: {}", escape_line(text));
+}
+
+/// Prints text with its control characters escaped.
+///
 /// # Errors
 /// If the output cannot be written. If the reader, such as `head`, closed the pipe, the error has exit code 0.
 pub fn print(text: &str) -> Result<(), ExitError> {
-    print_bytes(text.as_bytes())
+    print_bytes(Screen::stdout().escape(text).as_bytes())
 }
 
 pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), ExitError> {

@@ -11,22 +11,21 @@ use super::{
 };
 use crate::settings::parse_duration;
 
-const DEPLOY_EXAMPLE: &str = r#"Example of a file:
-  {
-    "id": "/web",
-    "instances": 2,
-    "container": {
-      "type": "DOCKER",
-      "docker": { "image": "nginx:1.27" },
-      "portMappings": [{ "containerPort": 80 }],
-      "volumes": [{ "hostPath": "/srv/www", "containerPath": "/www", "mode": "RO" }]
-    },
-    "networks": [{ "mode": "container/bridge" }],
-    "healthChecks": [{ "protocol": "MESOS_HTTP", "path": "/" }],
-    "env": { "COLOR": "green", "GREETING": { "kv": "greeting" } }
-  }
+const DEPLOY_EXAMPLE: &str = r"Example of a file, in YAML:
+  id: /web
+  instances: 2
+  container:
+    type: DOCKER
+    docker: { image: nginx:1.27 }
+    portMappings: [{ containerPort: 80 }]
+    volumes: [{ hostPath: /srv/www, containerPath: /www, mode: RO }]
+  networks: [{ mode: container/bridge }]
+  healthChecks: [{ protocol: MESOS_HTTP, path: / }]
+  env:
+    COLOR: green
+    GREETING: { kv: greeting }
 
-GREETING has the value of the key 'greeting' (platformd kv put greeting hello). The volume needs agents with --allow host-volumes=/srv. To start from the definition of an app: platformd status web -o json > web.json"#;
+JSON has the same fields. GREETING has the value of the key 'greeting' (platformd kv put greeting hello). The volume needs agents with --allow host-volumes=/srv. To start from the definition of an app: platformd status web -o yaml > web.yaml";
 
 const KV_EXAMPLE: &str = r#"To give an app the value of a key, write into its definition:
   "env": { "GREETING": { "kv": "greeting" } }
@@ -51,9 +50,9 @@ pub enum AppCommand {
         master: MasterAddress,
         /// App, agent (host name or id) or deployment (id)
         name: Option<String>,
-        /// Print the master's response as JSON
+        /// 'json' prints the master's response, 'yaml' the definition of an app without its defaults
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
-        output: OutputFormat,
+        output: status::StatusFormat,
     },
     /// Show the CPUs and memory that apps and agents use, and the requests that apps get
     ///
@@ -69,17 +68,16 @@ pub enum AppCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
     },
-    /// Create or update apps from JSON files, and wait until they run
+    /// Create or update apps from JSON or YAML files, and wait until they run
     ///
-    /// A file contains an app, a list of apps, or a group. It replaces the whole definition of an app, except that
+    /// A file contains apps, pods or groups. It replaces the whole definition of an app, except that
     /// the number of instances stays if the file does not set it. Exits with 6 if the new version does not run.
     #[command(after_long_help = DEPLOY_EXAMPLE)]
     Deploy {
         #[command(flatten)]
         master: MasterAddress,
-        /// Files to read; '-' is the standard input
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        #[command(flatten)]
+        flags: deploy::DeployFlags,
         #[command(flatten)]
         force: Force,
         #[command(flatten)]
@@ -469,15 +467,17 @@ pub async fn run(
             status::status(&connect(master)?, name.as_deref(), output).await
         }
         AppCommand::Top { master, app, output } => top::top(&connect(master)?, app.as_deref(), output).await,
-        AppCommand::Deploy { master, files, force, follow } => {
-            deploy::deploy(&connect(master)?, &files, force.force, &follow).await
+        AppCommand::Deploy { master, flags, force, follow } => {
+            deploy::deploy(&connect(master)?, &flags, force.force, &follow).await
         }
         AppCommand::Import { master, flags, follow } => {
             let (url, http_credentials) = (flags.from.clone(), flags.from_credentials.clone());
             let marathon = MasterAddress { url, http_credentials, ..master.clone() };
             import::import(&connect(master)?, &connect(marathon)?, &flags, &follow).await
         }
-        AppCommand::Run { master, flags, follow } => deploy::run(&connect(master)?, &flags, &follow).await,
+        AppCommand::Run { master, flags, follow } => {
+            super::run::run(&connect(master)?, &flags, &follow).await
+        }
         AppCommand::Update { master, app, flags, force, follow } => {
             update::update(&connect(master)?, &app, &flags, force.force, &follow).await
         }

@@ -112,7 +112,7 @@ fn format(event: &Value, output: OutputFormat) -> String {
         let ids = ["taskId", "deploymentId", "runId", "agentId"].map(|key| str_at(event, key));
         line.extend(ids.into_iter().find(|id| !id.is_empty()).map(|id| format!("  ({id})")));
     }
-    line + "\n"
+    super::terminal::escape_line(&line) + "\n"
 }
 
 #[cfg(test)]

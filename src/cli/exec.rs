@@ -75,7 +75,7 @@ pub(super) async fn find_task(master: &MasterClient, name: &str) -> Result<Strin
         return Err(ExitError::new(exit_code::FAILED, text));
     };
     if tasks.len() > 1 {
-        logs::print_note(&format!("{app} has {} instances; using {}", tasks.len(), short_id(first)));
+        super::client::print_note(&format!("{app} has {} instances; using {}", tasks.len(), short_id(first)));
     }
     Ok(first.clone())
 }

@@ -1,5 +1,8 @@
 //! Waits for deployments and shows their progress.
 
+mod many;
+mod ports;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -7,10 +10,11 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::many::DETAILED_MAX;
 use super::apps::{self, api_path};
 use super::client::{now, print};
 use super::failure_output::failure_details;
-use super::http::{MasterClient, send, send_request};
+use super::http::{MasterClient, send};
 use super::images::Images;
 use super::ps::describe_failure;
 use super::screen::{Progress, Screen};
@@ -28,9 +32,6 @@ const FAILURES_MAX: u32 = 3;
 
 /// Delay before printing why no agent fits. A shorter wait is normal while instances are replaced.
 const PENDING_NOTICE: Duration = Duration::from_secs(2);
-
-/// Longest wait until the service port of a running app answers. Without health checks, instances are ready after 5 s.
-const PORT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long all instances must run after a failure.
 const STABLE_TIME: Duration = Duration::from_secs(5);
@@ -152,8 +153,11 @@ pub(super) async fn follow(
 ) -> Result<(), ExitError> {
     let mut progress = Progress::new(Screen::stdout());
     let mut current = Vec::new();
+    let are_many = changes.len() > DETAILED_MAX;
+    let mut listed = if are_many { many::list(master).await.unwrap_or_default() } else { BTreeMap::new() };
     for change in changes {
         let app = match change.kind {
+            ChangeKind::Definition if are_many => listed.remove(change.app.as_str()).unwrap_or_default(),
             ChangeKind::Definition => apps::find(master, &change.app).await.unwrap_or_default(),
             ChangeKind::Scale | ChangeKind::Deletion => Value::Null,
         };
@@ -182,31 +186,28 @@ async fn follow_all(
     let started = Instant::now();
     let mut last_response = started;
     let mut problems: BTreeMap<&AppId, Problems> = BTreeMap::new();
+    let mut overview = (changes.len() > DETAILED_MAX).then(many::Overview::default);
     loop {
-        let mut lines = Vec::new();
-        let mut are_done = true;
-        for change in changes {
-            let step = step(master, change, problems.entry(&change.app).or_default(), progress).await;
-            match step {
-                Ok((line, is_done)) => {
-                    last_response = Instant::now();
-                    are_done &= is_done;
-                    lines.push(format!("{}: {line}", change.app));
+        let polled = match &mut overview {
+            Some(overview) => overview.poll(master, changes, &mut problems, progress).await,
+            None => poll_each(master, changes, &mut problems, progress).await,
+        };
+        let are_done = match polled {
+            Ok((mut lines, are_done)) => {
+                last_response = Instant::now();
+                if progress.is_live() {
+                    let seconds = started.elapsed().as_secs();
+                    lines.iter_mut().for_each(|line| line.push_str(&format!(" ({seconds} s)")));
                 }
-                Err(error) if error.code != exit_code::FAILED => return Err(error),
-                Err(error) if last_response.elapsed() >= RETRY_TIMEOUT => return Err(error),
-                Err(_) => are_done = false,
+                progress.update(lines)?;
+                are_done
             }
-        }
-        if lines.len() == changes.len() {
-            if progress.is_live() {
-                let seconds = started.elapsed().as_secs();
-                lines.iter_mut().for_each(|line| line.push_str(&format!(" ({seconds} s)")));
-            }
-            progress.update(lines)?;
-        }
+            Err(error) if error.code != exit_code::FAILED => return Err(error),
+            Err(error) if last_response.elapsed() >= RETRY_TIMEOUT => return Err(error),
+            Err(_) => false,
+        };
         if are_done {
-            let ports = service_ports(master, changes).await;
+            let ports = ports::service_ports(master, if overview.is_some() { &[] } else { changes }).await;
             print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;
             return ports.iter().try_for_each(|line| print(&format!("{line}\n")));
         }
@@ -217,51 +218,38 @@ async fn follow_all(
             let text = format!("not done after {} s{why}; the deployment continues", timeout.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(if overview.is_some() { 2 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
-/// Waits until the apps answer at their service ports, and returns a line about each port.
-async fn service_ports(master: &MasterClient, changes: &[Change]) -> Vec<String> {
-    let deadline = Instant::now() + PORT_TIMEOUT;
-    loop {
-        let (mut lines, mut are_open) = (Vec::new(), true);
-        for change in changes.iter().filter(|change| change.kind != ChangeKind::Deletion) {
-            let id = &change.app;
-            let is_running = apps::find(master, id).await.is_ok_and(|app| number_at(&app, "instances") > 0);
-            let endpoints = send_request(master, Method::GET, &format!("/v1/endpoints?app={id}"), None).await;
-            let Some(endpoints) =
-                endpoints.ok().filter(|it| is_running && it.get("hasProxies") == Some(&Value::Bool(true)))
-            else {
-                continue;
-            };
-            for conflict in rows(&endpoints, "conflicts") {
-                let (port, owner) = (number_at(conflict, "servicePort"), str_at(conflict, "usedBy"));
-                lines.push(format!(
-                    "{id}: service port {port} leads to {owner}, which had it first; choose another one"
-                ));
-            }
-            for service in rows(&endpoints, "services") {
-                let port = number_at(service, "servicePort");
-                let closed = rows(service, "notListening").next();
-                if rows(service, "endpoints").next().is_none() {
-                    are_open = false;
-                    lines.push(format!(
-                        "{id}: service port {port} does not answer; to get requests, the app must listen on $PORT0 \
-                         (containers: on containerPort)"
-                    ));
-                } else if let Some(closed) = closed {
-                    let (host, reason) = (str_at(closed, "hostname"), str_at(closed, "reason"));
-                    lines.push(format!("{id}: service port {port} is closed on {host}: {reason}"));
-                } else {
-                    lines.push(format!("{id} answers at localhost:{port} on every machine with an agent"));
-                }
-            }
+/// Returns a line about each change, and whether all have taken effect.
+async fn poll_each<'a>(
+    master: &MasterClient,
+    changes: &'a [Change],
+    problems: &mut BTreeMap<&'a AppId, Problems>,
+    progress: &mut Progress,
+) -> Result<(Vec<String>, bool), ExitError> {
+    let (mut lines, mut are_done, mut deployments) = (Vec::new(), true, Deployments::default());
+    for change in changes {
+        let deployment = deployments.get(master, &change.deployment).await?;
+        let problems = problems.entry(&change.app).or_default();
+        let (line, is_done) = step(master, change, deployment, problems, progress).await?;
+        are_done &= is_done;
+        lines.push(format!("{}: {line}", change.app));
+    }
+    Ok((lines, are_done))
+}
+
+/// The deployments that one poll has read.
+#[derive(Default)]
+struct Deployments(BTreeMap<String, Value>);
+
+impl Deployments {
+    async fn get(&mut self, master: &MasterClient, id: &str) -> Result<&Value, ExitError> {
+        if !self.0.contains_key(id) {
+            self.0.insert(id.to_owned(), deployment(master, id).await?);
         }
-        if are_open || Instant::now() >= deadline {
-            return lines;
-        }
-        sleep(POLL_INTERVAL).await;
+        Ok(self.0.get(id).unwrap_or(&Value::Null))
     }
 }
 
@@ -269,18 +257,16 @@ async fn service_ports(master: &MasterClient, changes: &[Change]) -> Vec<String>
 async fn step(
     master: &MasterClient,
     change: &Change,
+    deployment: &Value,
     problems: &mut Problems,
     progress: &mut Progress,
 ) -> Result<(String, bool), ExitError> {
     if change.kind == ChangeKind::Deletion {
-        let deployments = send_request(master, Method::GET, "/v2/deployments", None).await?;
-        let running = deployments.as_array().into_iter().flatten();
-        let is_running = running.into_iter().any(|it| str_at(it, "id") == change.deployment);
+        let is_running = str_at(deployment, "status") == "running";
         return Ok((if is_running { "stopping" } else { "deleted" }.to_owned(), !is_running));
     }
     let (id, path) = (&change.app, api_path(&change.app));
-    let deployment = deployment(master, &change.deployment).await?;
-    check_not_rolled_back(id, &deployment, problems, progress)?;
+    check_not_rolled_back(id, deployment, problems, progress)?;
     let response = send(master, Method::GET, &format!("{path}/explain"), None).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Err(ExitError::new(exit_code::NOT_RUNNING, format!("{id} was deleted")));
@@ -328,7 +314,7 @@ async fn step(
         }
         return Err(ExitError::new(exit_code::NOT_RUNNING, text));
     }
-    let upgrade = rows(&deployment, "apps").find(|it| str_at(it, "app") == id.as_str());
+    let upgrade = rows(deployment, "apps").find(|it| str_at(it, "app") == id.as_str());
     if let Some(note) = upgrade.and_then(|upgrade| upgrade.get("note")?.as_str())
         && !std::mem::replace(&mut problems.is_note_reported, true)
     {
@@ -337,7 +323,7 @@ async fn step(
     report_unready(&explanation, upgrade, problems, progress)?;
     report_unplaceable(&explanation, problems, progress)?;
     // The deployment may have ended after the explanation was read.
-    let had_ended = str_at(&deployment, "status") != "running";
+    let had_ended = str_at(deployment, "status") != "running";
     if had_ended && !is_deploying && rollout.has_only_outdated_left {
         let text = format!(
             "the deployment was cancelled, and instances of {id} still run an earlier definition; 'platformd restart {id}' \

@@ -361,7 +361,7 @@ pub(super) fn error_message(body: &Value) -> String {
 }
 
 /// Appends the expected type of value to an error code of Marathon's JSON library.
-fn explain_code(path: &str, code: &str) -> String {
+pub(super) fn explain_code(path: &str, code: &str) -> String {
     let expected = match (code, path.rsplit('/').next().unwrap_or_default()) {
         ("error.expected.jsnumber", "mem" | "disk") => "a number of MiB, such as 64",
         ("error.expected.jsnumber", "cpus") => "a number, such as 0.5",

@@ -7,9 +7,10 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::client::print_note;
 use super::http::{MasterClient, encode_segment, get_stream};
 use super::jobs::{POLL_INTERVAL, send_job_request};
-use super::logs::{print_note, print_rest, print_stream, query};
+use super::logs::{print_rest, print_stream, query};
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
 

@@ -7,10 +7,10 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::print;
+use super::client::print_note;
 use super::http::{MasterClient, encode_segment, send_change};
 use super::job_logs::follow;
 use super::jobs::{path, result_of, send_job_request};
-use super::logs::print_note;
 use super::table::{rows, str_at};
 use super::{ExitError, LogRange, exit_code};
 use crate::domain::Timestamp;

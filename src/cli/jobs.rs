@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use self::skipped::Skipped;
 use super::client::{now, print};
-use super::deploy::read_input;
+use super::documents::{Documents, Scope, print_warnings};
 use super::http::{MasterClient, Response, encode_segment, send, send_request};
 use super::job_logs::logs;
 use super::job_run::start;
@@ -115,7 +115,7 @@ pub enum JobCommand {
         #[command(flatten)]
         flags: TaskFlags,
     },
-    /// Create or update jobs from JSON files in the format of Metronome
+    /// Create or update jobs from JSON or YAML files in the format of Metronome
     Deploy {
         #[command(flatten)]
         master: MasterAddress,
@@ -483,15 +483,10 @@ async fn remove_schedule(master: &MasterClient, name: &str) -> Result<(), ExitEr
 }
 
 async fn deploy(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
-    let invalid =
-        |error: String| ExitError::new(exit_code::USAGE, format!("cannot read {}: {error}", file.display()));
-    let content = read_input(file).map_err(|error| invalid(error.to_string()))?;
-    let content: Value = serde_json::from_str(&content).map_err(|error| invalid(error.to_string()))?;
-    let jobs = match content {
-        Value::Array(jobs) => jobs,
-        job => vec![job],
-    };
-    for job in jobs {
+    let documents = Documents::of_definitions(&[file])?;
+    print_warnings(&documents.warnings)?;
+    documents.refuse(|job| str_at(job, "id").is_empty().then_some("the job has no \"id\""))?;
+    for (index, job) in documents.values.iter().cloned().enumerate() {
         let name = str_at(&job, "id").to_owned();
         let path = format!("/v0/scheduled-jobs/{}", encode_segment(&name));
         let updated = send(master, Method::PUT, &path, Some(job.clone())).await?;
@@ -499,7 +494,10 @@ async fn deploy(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
             StatusCode::NOT_FOUND => ("created", send(master, Method::POST, "/v1/jobs", Some(job)).await?),
             _ => ("updated", updated),
         };
-        response.warnings.iter().try_for_each(|warning| print(&format!("Warning: {warning}\n")))?;
+        print_warnings(&response.warnings)?;
+        if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+            return Err(documents.refusal(exit_code::FAILED, &response.body, Scope::Value(index)));
+        }
         response.into_result(master)?;
         print(&format!("{name}: {what}\n"))?;
     }

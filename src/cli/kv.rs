@@ -1,7 +1,9 @@
 //! `platformd kv`: reads and writes the key/value store.
 
+mod import;
+
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,12 +14,14 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::{print, print_bytes};
+use self::import::ImportedEntry;
+use super::client::{print, print_bytes, print_note};
+use super::documents::{Documents, invalid, print_warnings, read_bytes};
 use super::http::{
     MasterClient, RawResponse, credentials_required, encode_segment, send_bytes, send_request,
 };
-use super::logs::print_note;
 use super::table::{number_at, rows, str_at};
+use super::terminal::escape_line;
 use super::{ExitError, MasterAddress, exit_code};
 use crate::service::FLAGS_PREFIX;
 
@@ -279,14 +283,14 @@ async fn list(master: &MasterClient, prefix: &str, recursive: bool) -> Result<()
     let path = format!("{}?keys{separator}", key_path(prefix));
     let response = request(master, Method::GET, &path, Bytes::new(), TIMEOUT).await?;
     let keys: Vec<String> = serde_json::from_slice(&response.body).unwrap_or_default();
-    print(&keys.iter().map(|key| format!("{key}\n")).collect::<String>())
+    print(&keys.iter().map(|key| escape_line(key) + "\n").collect::<String>())
 }
 
 async fn list_long(master: &MasterClient, prefix: &str) -> Result<(), ExitError> {
     let line = |entry: &Entry| {
         let holder = entry.session.as_ref().map(|session| format!("  locked by session {session}"));
         let (index, bytes) = (entry.modify_index, entry.bytes().len());
-        format!("{index:>8} {bytes:>8}  {}{}\n", entry.key, holder.unwrap_or_default())
+        format!("{index:>8} {bytes:>8}  {}{}\n", escape_line(&entry.key), holder.unwrap_or_default())
     };
     let lines: String = read_entries(master, prefix).await?.iter().map(line).collect();
     print(&format!("{:>8} {:>8}  KEY\n{lines}", "INDEX", "BYTES"))
@@ -357,21 +361,11 @@ async fn export(master: &MasterClient, prefix: &str) -> Result<(), ExitError> {
     print(&format!("{:#}\n", Value::Array(entries)))
 }
 
-#[derive(Deserialize)]
-struct ImportedEntry {
-    key: String,
-    #[serde(default)]
-    flags: u64,
-    /// Base64.
-    #[serde(default)]
-    value: String,
-}
-
 async fn import(master: &MasterClient, file: &Path) -> Result<(), ExitError> {
-    let entries: Vec<ImportedEntry> = serde_json::from_slice(&read(file)?).map_err(|error| {
-        let text = format!("{}: {error}; expected the output of 'platformd kv export'", file.display());
-        ExitError::new(exit_code::USAGE, text)
-    })?;
+    let mut documents = Documents::default();
+    documents.read(file, FILE_BYTES_MAX)?;
+    let (entries, warnings) = import::entries(&documents)?;
+    print_warnings(&warnings)?;
     let mut done = 0;
     for batch in batches(&entries) {
         let operations: Vec<Value> = batch
@@ -403,20 +397,9 @@ fn batches(entries: &[ImportedEntry]) -> Vec<&[ImportedEntry]> {
     batches
 }
 
-/// Reads a file; `-` is the standard input.
+/// Reads a value as it is; `-` is the standard input.
 fn read(file: &Path) -> Result<Vec<u8>, ExitError> {
-    let mut bytes = Vec::new();
-    let result = if file == Path::new("-") {
-        std::io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes)
-    } else {
-        std::fs::File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-    };
-    match result {
-        Ok(_) => Ok(bytes),
-        Err(error) => {
-            Err(ExitError::new(exit_code::USAGE, format!("cannot read {}: {error}", file.display())))
-        }
-    }
+    read_bytes(file, FILE_BYTES_MAX).map_err(|error| invalid(&file.display().to_string(), &error.to_string()))
 }
 
 #[cfg(test)]

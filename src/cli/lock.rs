@@ -13,8 +13,8 @@ use rustix::process::WaitStatus;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::client::print_note;
 use super::kv::{consul_index, entries, failed, key_path, parse_key, request};
-use super::logs::print_note;
 use super::{ExitError, MasterClient, exit_code};
 use crate::settings::parse_duration;
 

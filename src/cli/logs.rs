@@ -4,7 +4,7 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::apps::{api_path, not_found, parse_name};
-use super::client::{now, print_bytes};
+use super::client::{now, print_bytes, print_note};
 use super::http::{MasterClient, ResponseStream, encode_segment, get_stream, send, send_request};
 use super::ps::{short_id, state};
 use super::table::{rows, str_at};
@@ -67,11 +67,6 @@ pub(super) fn query(range: &LogRange) -> String {
 pub(super) fn started_tasks(app: &Value, is_wanted: fn(&Value) -> bool) -> Vec<String> {
     let started = rows(app, "tasks").filter(|task| state(task) != "starting" && is_wanted(task));
     started.map(|task| str_at(task, "id").to_owned()).collect()
-}
-
-pub(super) fn print_note(text: &str) {
-    use std::io::Write as _;
-    let _ = writeln!(std::io::stderr(), "note: {text}");
 }
 
 /// Prints a successful response as it arrives.

@@ -7,6 +7,7 @@ mod changes;
 pub mod client;
 pub mod commands;
 mod deploy;
+pub mod documents;
 pub mod drain;
 mod events;
 mod exec;
@@ -29,10 +30,12 @@ pub mod members;
 mod other_tools;
 mod ps;
 mod rebalance_output;
+mod run;
 mod screen;
 mod status;
 mod table;
 mod task_flags;
+pub mod terminal;
 mod top;
 mod update;
 mod versions;
@@ -290,7 +293,7 @@ pub struct WhatIfFlags {
     /// Scale an app
     #[arg(long, num_args = 2, value_names = ["APP", "INSTANCES"])]
     pub scale: Vec<String>,
-    /// Create or update an app from a JSON file
+    /// Create or update the apps, pods and groups of a JSON or YAML file
     #[arg(long, value_name = "FILE")]
     pub app: Vec<PathBuf>,
     /// Delete an app

@@ -108,7 +108,7 @@ pub(super) fn describe_failure(failure: &Value, now: Timestamp) -> String {
         "" => state(failure),
         message => message,
     };
-    format!("{ago} ago on {}: {message}", str_at(failure, "host"))
+    super::terminal::escape_line(&format!("{ago} ago on {}: {message}", str_at(failure, "host")))
 }
 
 fn healthy(app: &Value, _: Timestamp) -> String {

@@ -2,7 +2,8 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use super::client::print;
+use super::client::{print, print_bytes};
+use super::terminal::{escape, escape_line};
 use super::{ExitError, exit_code};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,6 +55,20 @@ impl Screen {
             None => text.to_owned(),
         }
     }
+
+    /// Escapes control characters, apart from the colors of [`Self::color_status`].
+    pub(super) fn escape(&self, text: &str) -> String {
+        let mut escaped = String::with_capacity(text.len());
+        for part in text.split_inclusive("\x1b[0m") {
+            let start = part.strip_suffix("\x1b[0m").and_then(|rest| rest.rfind('\x1b'));
+            let (before, colored) = part.split_at(start.unwrap_or(part.len()));
+            let status = colored.split_once('m').and_then(|(_, rest)| rest.strip_suffix("\x1b[0m"));
+            let is_own =
+                status.is_some_and(|it| !it.contains(char::is_control) && self.color_status(it) == colored);
+            escaped += &if is_own { escape(before) + colored } else { escape(part) };
+        }
+        escaped
+    }
 }
 
 /// Shortens `text` to `width` characters.
@@ -74,7 +89,7 @@ pub(super) fn confirm(question: &str) -> Result<(), ExitError> {
         return Ok(());
     }
     // The question goes to standard error, so that it is visible if the output goes to a file.
-    let _ = write!(std::io::stderr(), "{question} [y/N] ");
+    let _ = write!(std::io::stderr(), "{} [y/N] ", escape_line(question));
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
     if read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
@@ -101,9 +116,10 @@ impl Progress {
 
     /// Shows the current state, one line per object, always in the same order.
     pub(super) fn update(&mut self, lines: Vec<String>) -> Result<(), ExitError> {
+        let lines: Vec<String> = lines.iter().map(|line| escape_line(line)).collect();
         let text = self.text(&lines);
         self.latest = lines;
-        print(&text)
+        print_bytes(text.as_bytes())
     }
 
     fn text(&self, lines: &[String]) -> String {
@@ -128,7 +144,7 @@ impl Progress {
             return print(&format!("{text}\n"));
         }
         let lines = std::mem::take(&mut self.latest);
-        print(&format!("\x1b[{}A\x1b[J{text}\n", lines.len()))?;
+        print_bytes(format!("\x1b[{}A\x1b[J{}\n", lines.len(), escape(text)).as_bytes())?;
         self.update(lines)
     }
 }

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use super::apps::{self, DERIVED_FIELDS, api_path, image_or_command, parse_name};
 use super::client::{now, print};
+use super::deploy::needs_upgrade;
+use super::documents::yaml;
 use super::follow::{describe_pause, is_waiting_for_promotion, unplaceable};
 use super::http::{MasterClient, encode_segment, send, send_request};
 use super::images::Images;
@@ -15,6 +17,7 @@ use super::ps::{format_instances, format_tasks};
 use super::screen::{Screen, truncate};
 use super::table::{age, count_of, number_at, rows, str_at, text};
 use super::{ExitError, OutputFormat, exit_code};
+use crate::api::wire::definitions::DefinitionList;
 use crate::domain::{AppId, Timestamp};
 
 /// Maximum number of versions that `status APP` lists.
@@ -22,11 +25,27 @@ const VERSIONS_MAX: usize = 5;
 /// Maximum width of the image or command that is shown next to a version.
 const COMMAND_WIDTH: usize = 50;
 
+// Without doc comments on the variants clap prints a shorter help.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum StatusFormat {
+    #[default]
+    Table,
+    Wide,
+    Json,
+    Yaml,
+}
+
 pub(super) async fn status(
     master: &MasterClient,
     name: Option<&str>,
-    format: OutputFormat,
+    format: StatusFormat,
 ) -> Result<(), ExitError> {
+    let format = match format {
+        StatusFormat::Table => OutputFormat::Table,
+        StatusFormat::Wide => OutputFormat::Wide,
+        StatusFormat::Json => OutputFormat::Json,
+        StatusFormat::Yaml => return print_definition(master, name).await,
+    };
     let screen = Screen::stdout();
     let Some(name) = name else { return cluster(master, format).await };
     // An app takes precedence over an agent with the same name.
@@ -56,6 +75,20 @@ pub(super) async fn status(
         agent(master, row, format, &screen).await?;
     }
     Ok(())
+}
+
+/// Prints what `platformd deploy` needs to create the app or pod again.
+async fn print_definition(master: &MasterClient, name: Option<&str>) -> Result<(), ExitError> {
+    let missing = || ExitError::new(exit_code::USAGE, "-o yaml prints the definition of an app; name one");
+    let id = parse_name(name.ok_or_else(missing)?)?;
+    let response = send(master, Method::GET, &format!("/v1/definitions?app={id}"), None).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        apps::find(master, &id).await?;
+        return Err(needs_upgrade(master, "-o yaml"));
+    }
+    let list: DefinitionList = serde_json::from_value(response.into_result(master)?)
+        .map_err(|error| ExitError::new(exit_code::FAILED, format!("unexpected response: {error}")))?;
+    list.definitions.iter().try_for_each(|definition| print(&yaml::format(definition)))
 }
 
 /// Agents with this host name or id. The id may be shortened, as in `agents list`. There are several with the same

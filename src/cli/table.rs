@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::OutputFormat;
 use super::screen::{Screen, truncate};
+use super::terminal::escape_line;
 use crate::domain::Timestamp;
 
 /// Enough for an IPv4 address.
@@ -53,7 +54,10 @@ pub(super) fn format_table<'a>(
     let hidden = if is_wide { Width::NarrowOnly } else { Width::WideOnly };
     let shown: Vec<&Column> = columns.iter().filter(|column| column.width != hidden).collect();
     let mut table: Vec<Vec<String>> = vec![shown.iter().map(|column| column.title.to_owned()).collect()];
-    table.extend(rows.into_iter().map(|row| shown.iter().map(|column| (column.cell)(row, now)).collect()));
+    table.extend(
+        rows.into_iter()
+            .map(|row| shown.iter().map(|column| escape_line(&(column.cell)(row, now))).collect()),
+    );
     let mut widths: Vec<usize> = (0..shown.len())
         .map(|at| table.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max())
         .map(Option::unwrap_or_default)

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::ExitError;
 use super::apps::{self, parse_name};
-use super::client::{now, print};
+use super::client::{now, print, print_bytes};
 use super::http::{MasterClient, send_request};
 use super::lists::{OutputFormat, mebibytes, usage};
 use super::ps::short_id;
@@ -102,7 +102,7 @@ pub(super) async fn top(
         let Some(height) = screen.height else { return print(&tables) };
         // Clears the screen, and leaves the last line to the cursor.
         let lines: Vec<&str> = tables.lines().take(height.saturating_sub(1)).collect();
-        print(&format!("\x1b[H\x1b[J{}\n", lines.join("\n")))?;
+        print_bytes(format!("\x1b[H\x1b[J{}\n", screen.escape(&lines.join("\n"))).as_bytes())?;
         sleep(REFRESH_INTERVAL).await;
     }
 }

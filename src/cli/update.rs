@@ -7,7 +7,7 @@ use super::changes::{definition, replace};
 use super::deploy::is_stuck;
 use super::follow::follow;
 use super::http::MasterClient;
-use super::table::str_at;
+use super::table::{rows, str_at};
 use super::task_flags::{command_field, ports, variables};
 use super::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code};
 
@@ -26,7 +26,8 @@ pub(super) async fn update(
     let app = apps::find(master, &id).await?;
     let mut definition = definition(master, &id, str_at(&app, "version")).await?;
     change(&mut definition, flags)?;
-    let force = force || is_stuck(master, std::slice::from_ref(&id)).await;
+    let locks: Vec<&str> = rows(&app, "deployments").map(|it| str_at(it, "id")).collect();
+    let force = force || is_stuck(master, &locks, std::slice::from_ref(&id)).await;
     let change = replace(master, &id, &app, definition, force, None).await?;
     follow(master, &[change], follow_flags).await
 }

@@ -1,11 +1,11 @@
 //! Request and output of `platformd what-if`.
 
-use std::path::Path;
-
 use serde_json::{Map, Value, json};
 
+use super::client::print_note;
 use super::{ExitError, WhatIfFlags, exit_code};
 use crate::domain::PortRanges;
+use crate::settings::separator_warning;
 
 /// Maximum number of printed entries per list. Further entries are only counted.
 const LINES_MAX: usize = 50;
@@ -19,8 +19,8 @@ const RESOURCES: [&str; 4] = ["cpus", "mem", "disk", "gpus"];
 /// The body of `POST /v1/what-if`.
 ///
 /// # Errors
-/// Exit code 2 for invalid flags and unreadable files.
-pub(super) fn request_body(scenario: &WhatIfFlags) -> Result<Value, ExitError> {
+/// Exit code 2 for invalid flags.
+pub(super) fn request_body(scenario: &WhatIfFlags, put: &[Value]) -> Result<Value, ExitError> {
     let (added, _) = scenario.add.as_chunks::<2>();
     let add: Vec<Value> =
         added.iter().map(|[count, text]| added_agents(count, text)).collect::<Result<_, _>>()?;
@@ -28,10 +28,6 @@ pub(super) fn request_body(scenario: &WhatIfFlags) -> Result<Value, ExitError> {
     let mut scale = Map::new();
     for [app, instances] in scaled {
         scale.insert(app.clone(), json!(number::<u32>("--scale", instances)?));
-    }
-    let mut put = Vec::new();
-    for file in &scenario.app {
-        put.extend(definitions(file)?);
     }
     Ok(json!({
         "lose": scenario.lose, "drain": scenario.drain, "add": add, "scale": scale, "put": put, "delete": scenario.delete,
@@ -55,6 +51,9 @@ fn added_agents(count: &str, text: &str) -> Result<Value, ExitError> {
         if RESOURCES.contains(&name) {
             agents.insert(name.to_owned(), json!(number::<f64>("--add", value)?));
         } else {
+            separator_warning(name, value)
+                .iter()
+                .for_each(|warning| print_note(&format!("--add: {warning}")));
             attributes.insert(name.to_owned(), json!(value));
         }
     }
@@ -67,16 +66,6 @@ fn added_agents(count: &str, text: &str) -> Result<Value, ExitError> {
     agents.insert("count".to_owned(), json!(number::<u32>("--add", count)?));
     agents.insert("attributes".to_owned(), Value::Object(attributes));
     Ok(Value::Object(agents))
-}
-
-/// The app definitions in a file: one, or a list.
-fn definitions(file: &Path) -> Result<Vec<Value>, ExitError> {
-    let invalid = |why: String| usage(format!("--app {}: {why}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
-    match serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))? {
-        Value::Array(all) => Ok(all),
-        one => Ok(vec![one]),
-    }
 }
 
 /// Formats the response of `POST /v1/what-if`. `lost` are the ids or host names of agents that are lost.
@@ -214,16 +203,14 @@ mod tests {
             scale: strings(&["/web", "50"]),
             ..WhatIfFlags::default()
         };
-        let body = request_body(&scenario).unwrap();
+        let body = request_body(&scenario, &[]).unwrap();
         let added = json!({"count": 2, "cpus": 8.0, "mem": 16384.0, "attributes": {"rack": "r9"}});
         assert_eq!(body["add"][0], added);
         assert_eq!((&body["scale"], &body["lose"]), (&json!({"/web": 50}), &json!(["a1"])));
         for invalid in [strings(&["x", "cpus:1"]), strings(&["1", "cpus"]), strings(&["1", "cpus:many"])] {
             let scenario = WhatIfFlags { add: invalid, ..WhatIfFlags::default() };
-            assert_eq!(request_body(&scenario).unwrap_err().code, exit_code::USAGE);
+            assert_eq!(request_body(&scenario, &[]).unwrap_err().code, exit_code::USAGE);
         }
-        let scenario = WhatIfFlags { app: vec!["/nonexistent.json".into()], ..WhatIfFlags::default() };
-        assert!(request_body(&scenario).unwrap_err().message.contains("/nonexistent.json"));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::domain::{AppId, DeploymentId, InstanceId, Timestamp};
 use crate::env::random_uuid;
-use crate::planner::{NewIds, advance_deployments};
+use crate::planner::{NewIds, advance_deployments, record_unsuccessful};
 
 /// If the clock advances this much more than the time that has passed, it was set forward.
 const JUMP_MIN: Duration = Duration::from_secs(30);
@@ -41,6 +41,9 @@ impl Deployments {
     }
 
     async fn advance(&mut self) -> Result<Option<Instant>, ControllerError> {
+        if let Some(command) = record_unsuccessful(&self.store.snapshot().0) {
+            self.store.propose(vec![command]).await?;
+        }
         let (view, now) = self.store.snapshot();
         let (last_time, last_instant) = std::mem::replace(&mut self.last_pass, (now, Instant::now()));
         if now < self.leading_since || now.since(last_time) > last_instant.elapsed() + JUMP_MIN {

@@ -4,32 +4,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use super::master::RunningMaster;
-use crate::api::wire::app::{decode_app, warnings_about};
-use crate::api::wire::decode::{AppError, parse_body};
-use crate::api::wire::group::{GroupUpdateKind, decode_group};
-use crate::api::wire::pod::decode_pod;
+use crate::api::wire::decode::AppError;
+use crate::api::wire::definitions::Decoder;
+use crate::cli::client::print_note;
+use crate::cli::documents::{Documents, Scope};
 use crate::cli::{ExitError, exit_code};
-use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Violation};
-use crate::service::{Caller, Edit, GroupEdit, ServiceError, WriteOptions};
+use crate::domain::AppId;
+use crate::service::{Caller, Definitions, ServiceError, WriteOptions};
 use crate::store::StateStore;
 
 /// Content of the given file.
-#[derive(Debug)]
-pub(super) enum Definition {
-    App(AppId, Box<RunSpec>),
-    Group(GroupDefinition),
+pub(super) struct Definition {
+    definitions: Definitions,
+    documents: Documents,
 }
 
 impl Definition {
     pub(super) fn app_ids(&self) -> Vec<AppId> {
-        match self {
-            Self::App(id, _) => vec![id.clone()],
-            Self::Group(group) => group.all_apps().into_iter().map(|(id, _)| id.clone()).collect(),
-        }
+        self.definitions.apps.iter().map(|(id, _)| id.clone()).collect()
     }
 }
 
@@ -41,44 +36,25 @@ const NO_LEADER_NOTICE: Duration = Duration::from_secs(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reads a file with an app or a group. Also returns warnings, for example about unknown fields.
+/// Reads a file as `platformd deploy` does. Also returns warnings, for example about unknown fields.
 pub(super) fn read(path: &Path) -> Result<(Definition, Vec<String>), ExitError> {
-    let bad = |problem: String| ExitError::new(exit_code::USAGE, format!("{}: {problem}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| bad(format!("cannot read the file: {error}")))?;
-    let body = parse_body(&bytes).map_err(|error| bad(error.to_string()))?;
-    let is_group = body.get("apps").is_some() || body.get("groups").is_some();
-    let read = if is_group { read_group(&body) } else { read_app(&body) };
-    let (definition, warnings) = read.map_err(|error| {
-        let warnings = if is_group { Vec::new() } else { warnings_about(&body) };
-        bad([vec![describe(&error)], warnings].concat().join("; "))
+    let documents = Documents::of_apps(&[path])?;
+    let (definitions, warnings) = Decoder::of(&documents.values).finish();
+    let warnings =
+        [documents.warnings.clone(), documents.describe_warnings(&warnings, Scope::DEFINITIONS)].concat();
+    let definitions = definitions.map_err(|error| {
+        warnings.iter().for_each(|warning| print_note(warning));
+        refusal(&documents, &error)
     })?;
-    let definition = definition.filter(|definition| !definition.app_ids().is_empty());
-    let missing = || bad("no app found; expected an object with \"id\" or \"apps\"".to_owned());
-    Ok((definition.ok_or_else(missing)?, warnings))
+    if definitions.apps.is_empty() {
+        let text = format!("{}: no app found; expected an object with \"id\" or \"apps\"", path.display());
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    Ok((Definition { definitions, documents }, warnings))
 }
 
-fn read_app(body: &Value) -> Result<(Option<Definition>, Vec<String>), AppError> {
-    let is_pod = body.get("containers").is_some();
-    let decoded = if is_pod { decode_pod(body)? } else { decode_app(body, ROOT_GROUP)? };
-    Ok((decoded.id.map(|id| Definition::App(id, Box::new(decoded.spec))), decoded.warnings))
-}
-
-fn read_group(body: &Value) -> Result<(Option<Definition>, Vec<String>), AppError> {
-    let update = decode_group(body, ROOT_GROUP)?;
-    let definition = match update.change {
-        GroupUpdateKind::Define(group) => Some(Definition::Group(group)),
-        GroupUpdateKind::Scale(_) | GroupUpdateKind::Rollback(_) => None,
-    };
-    Ok((definition, update.warnings))
-}
-
-fn describe(error: &AppError) -> String {
-    let (AppError::InvalidJson(violations) | AppError::NotValid(violations)) = error;
-    join(violations)
-}
-
-fn join(violations: &[Violation]) -> String {
-    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+fn refusal(documents: &Documents, error: &AppError) -> ExitError {
+    documents.refusal(exit_code::USAGE, &error.body(), Scope::DEFINITIONS)
 }
 
 /// Creates or updates the apps through the leader. Retries while there is none, and while a deployment of
@@ -103,7 +79,7 @@ pub(super) async fn put(
     match timeout(PUT_TIMEOUT, put).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(ServiceError::Violations(violations))) => {
-            Err(ExitError::new(exit_code::USAGE, join(&violations)))
+            Err(refusal(&definition.documents, &AppError::NotValid(violations)))
         }
         Ok(Err(error)) => Err(ExitError::new(exit_code::FAILED, format!("cannot deploy the app: {error}"))),
         Err(_) => {
@@ -122,15 +98,8 @@ async fn put_once(
     caller: &Caller,
     definition: &Definition,
 ) -> Result<(), ServiceError> {
-    let (service, options) =
-        (&master.service, WriteOptions { caller: caller.clone(), ..WriteOptions::default() });
-    let started = match definition {
-        Definition::App(id, spec) => {
-            service.edit_apps(vec![(id.clone(), Edit::Put(spec.clone()))], options).await
-        }
-        Definition::Group(group) => service.edit_group(GroupEdit::Put(group.clone()), options).await,
-    };
-    started.map(drop)
+    let options = WriteOptions { caller: caller.clone(), ..WriteOptions::default() };
+    master.service.define(definition.definitions.clone(), options).await.map(drop)
 }
 
 /// Waits for a leader and returns the apps in its state.

@@ -203,6 +203,7 @@ impl api::Readiness for AlwaysReady {
 
 async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
     let hangups = Hangups::listen()?;
+    secrets::check_for_new_master(settings.cluster_secret_file.as_deref(), &settings.data_dir)?;
     let security = secrets::for_master(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
     hangups.reload(ReloadedFiles {

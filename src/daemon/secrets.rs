@@ -4,14 +4,26 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::api::Credentials;
-use crate::cli::client::print;
+use crate::cli::client::{print, print_note};
 use crate::cli::{ExitError, exit_code};
 use crate::transport::{AgentSecret, ClusterSecret, SecretError, Security};
 
+/// Refuses a secret that consists of comments. A master that has run before keeps its keys, however weak they are.
+pub(super) fn check_for_new_master(file: Option<&Path>, data_dir: &Path) -> Result<(), ExitError> {
+    let Some(path) = file.filter(|_| !crate::raft::has_identity(data_dir)) else { return Ok(()) };
+    if !ClusterSecret::load(path).is_ok_and(|secret| secret.has_only_comments()) {
+        return Ok(());
+    }
+    let problem =
+        "the file has nothing but comments; replace them by the output of 'platformd secret create'";
+    Err(invalid_secret(path, &SecretError::Invalid(problem)))
+}
+
 pub(super) fn for_master(file: Option<&Path>) -> Result<Security, ExitError> {
     let Some(path) = file else { return Ok(Security::off()) };
-    let security = ClusterSecret::load(path).and_then(|secret| Security::for_master(&secret));
-    security.map_err(|error| invalid_secret(path, &error))
+    let secret = ClusterSecret::load(path).map_err(|error| invalid_secret(path, &error))?;
+    warn("--cluster-secret-file", path, &secret.warnings());
+    Security::for_master(&secret).map_err(|error| invalid_secret(path, &error))
 }
 
 pub(super) fn for_agent(file: Option<&Path>) -> Result<Security, ExitError> {
@@ -24,6 +36,7 @@ pub(super) fn credentials(file: Option<&Path>) -> Result<Option<Arc<Credentials>
     let Some(path) = file else { return Ok(None) };
     let credentials =
         Credentials::load(path).map_err(|error| invalid_file("--http-credentials", path, &error))?;
+    warn("--http-credentials", path, credentials.warnings());
     Ok(Some(Arc::new(credentials)))
 }
 
@@ -35,8 +48,20 @@ pub(super) fn create() -> Result<(), ExitError> {
 
 /// Prints the agent secret for the cluster secret in `path`.
 pub(super) fn agent(path: &Path) -> Result<(), ExitError> {
-    let text = ClusterSecret::load(path).and_then(|secret| secret.agent_secret());
-    print(&text.map_err(|error| invalid_secret(path, &error))?)
+    let secret = ClusterSecret::load(path).map_err(|error| invalid_secret(path, &error))?;
+    warn("--cluster-secret-file", path, &secret.warnings());
+    print(&secret.agent_secret().map_err(|error| invalid_secret(path, &error))?)
+}
+
+/// Servers have a log. Other commands write to the standard error.
+fn warn(flag: &str, path: &Path, warnings: &[String]) {
+    for warning in warnings {
+        if tracing::dispatcher::has_been_set() {
+            tracing::warn!(flag, file = %path.display(), "{warning}");
+        } else {
+            print_note(&format!("{flag} {}: {warning}", path.display()));
+        }
+    }
 }
 
 fn invalid_secret(path: &Path, error: &SecretError) -> ExitError {

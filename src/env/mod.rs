@@ -13,6 +13,7 @@ pub mod private_file;
 #[cfg(not(feature = "sim"))]
 pub mod process;
 pub mod tasks;
+pub mod text;
 
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use tasks::{blocking, inherit_rng, ordered_uuid, random_u64, random_uuid, spawn};

@@ -1,8 +1,9 @@
 //! Reads files with secrets and passwords. Rejects files that every user of the machine can read.
 
-use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+
+use super::text::{self, TextError};
 
 /// A larger file is assumed to be the wrong file.
 const FILE_BYTES_MAX: u64 = 65_536;
@@ -10,28 +11,29 @@ const FILE_BYTES_MAX: u64 = 65_536;
 /// Callers add the flag and the path of the file before the message.
 #[derive(Debug, thiserror::Error)]
 pub enum PrivateFileError {
-    #[error("cannot read the file: {0}")]
-    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Text(#[from] TextError),
     #[error("every user can read the file (mode {mode:o}); run 'chmod 600' on it")]
     Exposed { mode: u32 },
-    #[error("the file is larger than 64 KiB; check the path")]
-    TooLarge,
 }
 
 /// Reads a text file that only its owner and group can read.
 pub fn read_private(path: &Path) -> Result<String, PrivateFileError> {
-    let file = std::fs::File::open(path)?;
-    let mode = file.metadata()?.permissions().mode() & 0o777;
+    Ok(text::clean(&read_bytes(path)?)?)
+}
+
+/// As [`read_private`], but keeps every byte.
+pub fn read_private_verbatim(path: &Path) -> Result<String, PrivateFileError> {
+    Ok(text::utf8(&read_bytes(path)?)?.to_owned())
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, PrivateFileError> {
+    let file = std::fs::File::open(path).map_err(TextError::Io)?;
+    let mode = file.metadata().map_err(TextError::Io)?.permissions().mode() & 0o777;
     if mode & 0o007 != 0 {
         return Err(PrivateFileError::Exposed { mode });
     }
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(PrivateFileError::TooLarge);
-    }
-    let text = String::from_utf8(bytes);
-    Ok(text.map_err(|_| std::io::Error::new(std::io::ErrorKind::InvalidData, "not valid UTF-8"))?)
+    Ok(text::read_bytes(file, FILE_BYTES_MAX)?)
 }
 
 #[cfg(test)]
@@ -64,7 +66,7 @@ mod tests {
             write(&path, bytes).unwrap();
             set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         };
-        fill(&[0xff, 0xfe]);
+        fill(&[0xc3, 0x28]);
         check("UTF-8");
         fill(&[b'x'; 70_000]);
         check("64 KiB");

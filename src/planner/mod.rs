@@ -26,6 +26,7 @@ mod spread_victims;
 mod unhealthy;
 mod unreachable;
 mod unready;
+mod unsuccessful;
 
 pub use advance::advance;
 pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
@@ -40,6 +41,7 @@ pub use relocate::starts_replacement_first;
 pub use rollback::{NewIds, advance_deployments, rollback_target, rollout_failure};
 pub use rollout::{RolloutCounts, is_blue_green, promote, rollout_counts};
 pub use unready::unready_reason;
+pub use unsuccessful::{record_unsuccessful, unsuccessful_versions};
 
 /// Maximum instances per [`Intent::Create`], so that log entries stay small.
 pub const INSTANCES_PER_CREATE_MAX: u32 = 1_000;

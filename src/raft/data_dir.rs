@@ -60,6 +60,11 @@ impl Identity {
     }
 }
 
+/// Whether a master has used the directory before.
+pub fn has_identity(dir: &Path) -> bool {
+    fs::exists(&dir.join(IDENTITY))
+}
+
 /// Creates the directory if necessary, locks it, and reads or creates the node id.
 ///
 /// # Errors

@@ -45,6 +45,7 @@ mod sim_tests;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 
+pub use data_dir::has_identity;
 pub use handle::{RaftHandle, start};
 pub use level::{Release, TooNew};
 pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};

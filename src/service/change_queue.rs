@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::edits::{InstancesToKill, idempotent_result, plan};
 use super::groups::{Edits, GroupEdit};
-use super::{DEPLOYMENTS_MAX, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::{AppId, DeploymentId, Timestamp};
 use crate::env::{self, Clock, random_uuid};
 use crate::planner::next_version;
@@ -34,6 +34,7 @@ const PLAN_ATTEMPTS_MAX: u32 = 8;
 pub(super) enum Change {
     Apps(Vec<(AppId, Edit)>),
     Group(GroupEdit),
+    Definitions(Definitions),
     Undo(Edits),
 }
 
@@ -211,6 +212,7 @@ fn plan_request(
     let edits = match change {
         Change::Apps(apps) => Edits::of_apps(state, apps.clone()),
         Change::Group(edit) => Edits::of_group(state, edit)?,
+        Change::Definitions(definitions) => Edits::of_definitions(state, definitions),
         Change::Undo(edits) => edits.clone(),
     };
     let planned = plan(state, &edits, instances_to_kill, version)?;

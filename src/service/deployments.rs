@@ -107,5 +107,5 @@ fn rollback_edits(state: &ClusterState, row: &DeploymentRow) -> Edits {
     let current = |group: &str| state.groups.get(group).map(|settings| &**settings);
     let unchanged_since = changed.filter(|change| current(&change.group) == change.after.as_ref());
     let groups = unchanged_since.map(|change| (change.group.clone(), change.before.clone())).collect();
-    Edits { apps, groups, include_app_in_errors: true }
+    Edits { apps, groups, include_app_in_errors: true, ..Edits::default() }
 }

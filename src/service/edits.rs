@@ -121,7 +121,7 @@ pub(super) fn plan(
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.
         let base = current.filter(|_| source != SpecSource::Restarted);
         if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
-            return Err(invalid(app, violations, edits.include_app_in_errors));
+            return Err(invalid(app, violations, edits));
         }
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
@@ -139,7 +139,7 @@ pub(super) fn plan(
             .extend(validate::docker_parameters(state.app_versions(app).map(|(_, it)| &it.spec), &spec));
         violations.extend(current.and_then(|current| validate::forbidden_change(&current.spec, &spec)));
         if !violations.is_empty() {
-            return Err(invalid(app, violations, edits.include_app_in_errors));
+            return Err(invalid(app, violations, edits));
         }
         super::level::check(state, current.map(|current| &current.spec), &spec)?;
         if let Edit::Create(_) = edit {
@@ -172,22 +172,23 @@ pub(super) fn plan(
     Ok(planned)
 }
 
-/// With `include_app_in_errors`, prefixes the path of each violation with the app's id.
-fn invalid(app: &AppId, violations: Vec<Violation>, include_app_in_errors: bool) -> ServiceError {
-    let below_app = |violation: Violation| violation.below(&format!("/apps/{app}"));
-    ServiceError::Violations(if include_app_in_errors {
-        violations.into_iter().map(below_app).collect()
-    } else {
-        violations
+/// Prefixes the path of each violation with the app's place in the request, or with its id.
+fn invalid(app: &AppId, violations: Vec<Violation>, edits: &Edits) -> ServiceError {
+    let by_id = || edits.include_app_in_errors.then(|| format!("/apps/{app}"));
+    ServiceError::Violations(match edits.paths.get(app).cloned().or_else(by_id) {
+        Some(parent) => violations.into_iter().map(|violation| violation.below(&parent)).collect(),
+        None => violations,
     })
 }
 
 /// Service ports that a new definition names.
 fn requested_ports(edit: &Edit) -> Vec<u16> {
     let mut ports = match edit {
-        Edit::Create(spec) | Edit::Put(spec) | Edit::PutBack { spec, .. } | Edit::Update { spec, .. } => {
-            spec.service_ports()
-        }
+        Edit::Create(spec)
+        | Edit::Put(spec)
+        | Edit::PutBack { spec, .. }
+        | Edit::Redefine { spec, .. }
+        | Edit::Update { spec, .. } => spec.service_ports(),
         Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => Vec::new(),
     };
     ports.retain(|port| *port != 0);
@@ -273,7 +274,11 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
     let is_other_kind =
         |spec: &RunSpec| current.is_some_and(|current| current.pod.is_some() != spec.pod.is_some());
     match edit {
-        Edit::Create(spec) | Edit::Put(spec) | Edit::PutBack { spec, .. } | Edit::Update { spec, .. }
+        Edit::Create(spec)
+        | Edit::Put(spec)
+        | Edit::PutBack { spec, .. }
+        | Edit::Redefine { spec, .. }
+        | Edit::Update { spec, .. }
             if is_other_kind(spec) =>
         {
             let message = "Applications and Pods may not share the same id.";
@@ -292,6 +297,14 @@ fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, S
         Edit::PutBack { spec, images_of } => {
             existing().and(earlier(*images_of))?;
             Ok(Some(((**spec).clone(), SpecSource::PutBack(*images_of))))
+        }
+        Edit::Redefine { spec, images_of } => {
+            let instances = current.map_or(spec.instances, |current| current.instances);
+            let source = match images_of {
+                Some(version) => existing().and(earlier(*version)).map(|_| SpecSource::PutBack(*version))?,
+                None => SpecSource::Edited,
+            };
+            Ok(Some((RunSpec { instances, ..(**spec).clone() }, source)))
         }
         Edit::Scale(instances) => scaled(*instances),
         Edit::ScaleDown(by) => scaled(existing()?.instances.saturating_sub(*by)),

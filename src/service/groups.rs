@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::{InstancesToKill, plan};
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{ClusterService, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::group::{enclosing_groups, parent_group};
 use crate::domain::{
     AppId, GroupDefinition, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecVersion, Timestamp, Violation,
@@ -77,6 +77,8 @@ pub(super) struct Edits {
     pub(super) groups: GroupChanges,
     /// Whether error messages must name the app.
     pub(super) include_app_in_errors: bool,
+    /// See [`Definitions::paths`].
+    pub(super) paths: BTreeMap<AppId, String>,
 }
 
 impl Edits {
@@ -90,7 +92,26 @@ impl Edits {
                 replace_empty_group(state, app, &mut groups);
             }
         }
-        Self { apps, groups, include_app_in_errors: false }
+        Self { apps, groups, ..Self::default() }
+    }
+
+    pub(super) fn of_definitions(state: &ClusterState, definitions: &Definitions) -> Self {
+        let mut editor = Editor { state, apps: BTreeMap::new(), groups: GroupChanges::new() };
+        let groups = || definitions.groups.iter().map(|group| group.id.as_str());
+        if definitions.prune {
+            let apps: BTreeSet<&str> = definitions.apps.iter().map(|(app, _)| app.as_str()).collect();
+            let parents = apps.iter().copied().chain(groups()).flat_map(enclosing_groups);
+            let kept_groups: BTreeSet<&str> = groups().chain(parents).collect();
+            for group in groups() {
+                editor.remove_apps(group, |app| apps.contains(app.as_str()));
+                editor.remove_groups(group, |group| kept_groups.contains(group));
+            }
+        }
+        definitions.groups.iter().for_each(|group| editor.put(group));
+        let mut edits = Self::of_apps(state, definitions.apps.clone());
+        edits.apps.extend(editor.apps);
+        edits.groups.extend(editor.groups);
+        Self { paths: definitions.paths.clone(), ..edits }
     }
 
     pub(super) fn of_group(state: &ClusterState, edit: &GroupEdit) -> Result<Self, ServiceError> {
@@ -145,6 +166,7 @@ impl Edits {
             apps: editor.apps.into_iter().collect(),
             groups: editor.groups,
             include_app_in_errors: true,
+            paths: BTreeMap::new(),
         })
     }
 }

@@ -4,6 +4,7 @@
 
 mod caller;
 mod change_queue;
+mod definitions;
 mod deployments;
 mod drain;
 mod edits;
@@ -29,8 +30,10 @@ use crate::state::{Applied, Command, InstanceRow, RequestKey};
 use crate::store::{SessionRenewals, StateStore};
 use crate::what_if::ResilienceReport;
 
+pub use crate::planner::unsuccessful_versions;
 pub use caller::Caller;
 use change_queue::ChangeQueue;
+pub use definitions::{AppPreview, Definitions, Preview};
 pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
 pub use error::ServiceError;
 pub use flags::{FLAGS_PREFIX, Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
@@ -93,6 +96,11 @@ pub enum Edit {
     PutBack {
         spec: Box<RunSpec>,
         images_of: SpecVersion,
+    },
+    /// Like `Put` or `PutBack`, but an existing app keeps the number of instances that it has when the change is recorded.
+    Redefine {
+        spec: Box<RunSpec>,
+        images_of: Option<SpecVersion>,
     },
     /// Sets the number of instances.
     Scale(u32),

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::edits::{InstancesToKill, plan};
 use super::groups::Edits;
-use super::{ClusterService, Edit, ServiceError, find_agent};
+use super::{ClusterService, Definitions, ServiceError, find_agent};
 use crate::domain::{
-    AgentId, AgentInfo, AppId, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources,
-    SpecVersion, Timestamp, Violation,
+    AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources, SpecVersion,
+    Timestamp, Violation,
 };
 use crate::env;
 use crate::planner::next_version;
@@ -38,7 +38,7 @@ pub struct WhatIf {
     pub drain: Vec<String>,
     pub add: Vec<AddedAgents>,
     /// Changes of apps, as one deployment.
-    pub edits: Vec<(AppId, Edit)>,
+    pub definitions: Definitions,
     /// Cancels conflicting deployments.
     pub force: bool,
 }
@@ -153,10 +153,10 @@ fn apply_scenario(
     commands.extend(registrations(state, &scenario.add));
     simulation.exclude_agents(drained);
     simulation.record(commands);
-    if scenario.edits.is_empty() {
+    if scenario.definitions.apps.is_empty() && scenario.definitions.groups.is_empty() {
         return Ok(());
     }
-    let edits = Edits::of_apps(simulation.state(), scenario.edits.clone());
+    let edits = Edits::of_definitions(simulation.state(), &scenario.definitions);
     let planned = plan(simulation.state(), &edits, &InstancesToKill::new(), version)?;
     let start = StartDeployment {
         id: DeploymentId::new("what-if"),

@@ -5,6 +5,9 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::{AgentFlags, BadSetting, DevFlags, MasterFlags};
+use crate::env::text;
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Unknown tables and keys are errors.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -19,7 +22,8 @@ impl SettingsFile {
     /// Loads `path`; without a path, returns empty settings.
     pub fn load(path: Option<&Path>) -> Result<Self, BadSetting> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let text = std::fs::read_to_string(path).map_err(|error| invalid_file(path, &error.to_string()))?;
+        let text =
+            text::read(path, FILE_BYTES_MAX).map_err(|error| invalid_file(path, &error.to_string()))?;
         Self::parse(&text).map_err(|error| invalid_file(path, &describe(&error, &text)))
     }
 

@@ -180,8 +180,17 @@ pub(super) fn attributes(given: Option<String>) -> Result<Attributes, BadSetting
     }
 }
 
-/// Warnings about attributes that constraints cannot refer to, since the name has another meaning there.
+/// A warning if the value seems to contain further attributes, as in `rack:r1,zone:a`.
+pub fn separator_warning(name: &str, value: &str) -> Option<String> {
+    let has_name = |part: &str| part.find([':', '=']).is_some_and(|at| at > 0);
+    let is_list = !value.starts_with(['[', '{']) && value.split([',', ' ']).skip(1).any(has_name);
+    is_list
+        .then(|| format!("{name:?} is one attribute with the value {value:?}; separate attributes with ';'"))
+}
+
+/// Warnings about attributes that constraints cannot refer to: the name has another meaning there, or is part of a value.
 pub fn shadowed_attributes(attributes: &Attributes) -> Vec<String> {
+    let joined = attributes.iter().filter_map(|(name, value)| separator_warning(name, &value.to_string()));
     let shadowed = attributes.keys().filter_map(|name| Some((name, shadowed_by(name)?)));
     shadowed
         .map(|(name, meaning)| match meaning {
@@ -194,5 +203,6 @@ pub fn shadowed_attributes(attributes: &Attributes) -> Vec<String> {
                  it {other:?}"
             ),
         })
+        .chain(joined.map(|warning| format!("--attributes: {warning}")))
         .collect()
 }

@@ -22,7 +22,7 @@ pub use dev::{AGENTS_MAX, DevSettings};
 pub use dns::DnsSettings;
 pub use file::SettingsFile;
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
-pub use machine::{ResourceSettings, shadowed_attributes};
+pub use machine::{ResourceSettings, separator_warning, shadowed_attributes};
 pub use master::MasterSettings;
 pub use values::{LogSettings, parse_duration};
 

@@ -200,6 +200,8 @@ pub enum Command {
     CancelRelocation { instances: Vec<InstanceId> },
     /// Ends the backoff of an app. Proposed by `service`.
     ResetDelay { app: AppId },
+    /// Notes versions whose deployment failed or was cancelled. Proposed by `controllers::deployments`, from level 2.
+    RecordUnsuccessful { versions: Vec<(AppId, SpecVersion)> },
     /// Deletes old idempotency keys and unused versions of apps. Proposed by
     /// `controllers::garbage_collector`.
     #[serde(alias = "Reap")]
@@ -414,6 +416,7 @@ impl Command {
             Self::RelocateInstances { .. } => "relocate_instances",
             Self::CancelRelocation { .. } => "cancel_relocation",
             Self::ResetDelay { .. } => "reset_delay",
+            Self::RecordUnsuccessful { .. } => "record_unsuccessful",
             Self::CollectGarbage { .. } => "collect_garbage",
             Self::ChangeKeys { .. } => "change_keys",
             Self::CreateSession(_) => "create_session",

@@ -162,6 +162,9 @@ pub struct AppRow {
     /// The latest version whose deployment succeeded (`FinishStep`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_good: Option<SpecVersion>,
+    /// Versions whose deployment failed or was cancelled (`RecordUnsuccessful`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsuccessful: Vec<SpecVersion>,
 }
 
 /// Backoff of one app after failures.

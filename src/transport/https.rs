@@ -11,6 +11,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::env::net::TcpStream;
+use crate::env::text;
+
+/// The certificates of a system have about 200 KiB.
+const CA_FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone)]
 pub struct HttpsConnector(TlsConnector);
@@ -22,9 +26,12 @@ impl HttpsConnector {
     /// If there are none.
     pub fn new(ca_file: Option<&Path>) -> io::Result<Self> {
         let certificates = match ca_file {
-            Some(file) => CertificateDer::pem_file_iter(file)
-                .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-                .map_err(io::Error::other)?,
+            Some(file) => {
+                let text = text::read(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?;
+                let pem = text::lines(&text).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
+                let certificates = CertificateDer::pem_slice_iter(pem.as_bytes());
+                certificates.collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?
+            }
             None => rustls_native_certs::load_native_certs().certs,
         };
         let mut roots = RootCertStore::empty();

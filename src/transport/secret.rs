@@ -13,11 +13,13 @@ use ring::hkdf;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use crate::env::private_file::{PrivateFileError, read_private};
+use crate::env::private_file::{PrivateFileError, read_private, read_private_verbatim};
+use crate::env::text;
 
 const SECRET_BYTES_MIN: usize = 32;
 /// A file contains the secret in use and, during a rotation, one more: the old or the new secret.
 const SECRETS_MAX: usize = 2;
+const BYTE_ORDER_MARK: char = '\u{feff}';
 const AGENT_PREFIX: &str = "platformd-agent-1:";
 const CLUSTER_PREFIX: &str = "platformd-cluster-1:";
 
@@ -28,6 +30,8 @@ pub enum SecretError {
     File(#[from] PrivateFileError),
     #[error("{0}")]
     Invalid(&'static str),
+    #[error("line {0} looks like a comment, but every line of this file is a secret; remove the line")]
+    Comment(usize),
 }
 
 /// Private key of a role.
@@ -38,9 +42,15 @@ pub(super) struct Seed([u8; 32]);
 pub(super) struct PublicKey(pub(super) [u8; 32]);
 
 /// The secret of masters. Contains the secret in use first, then one that is also accepted during a rotation.
+///
+/// Keys are derived from the lines as they are, also from comments and byte order marks: running clusters depend on it.
 pub struct ClusterSecret(Vec<RoleSeeds>);
 
 struct RoleSeeds {
+    /// Number of the line in the file.
+    line: usize,
+    is_comment: bool,
+    has_byte_order_mark: bool,
     masters: Seed,
     agents: Seed,
 }
@@ -61,24 +71,63 @@ impl ClusterSecret {
 
     /// Loads a file with one secret per line.
     pub fn load(path: &Path) -> Result<Self, SecretError> {
-        Self::parse(&read_private(path)?)
+        Self::parse(&read_private_verbatim(path)?)
     }
 
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        let seeds = lines(text)?.into_iter().map(|line| {
+        let lines: Vec<(usize, &str)> =
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty()).collect();
+        let is_unusable = |line: &str| line.len() < SECRET_BYTES_MIN || lines.len() > SECRETS_MAX;
+        if let Some((number, _)) = lines.iter().find(|(_, line)| is_comment(line) && is_unusable(line)) {
+            return Err(SecretError::Comment(*number));
+        }
+        let seeds = check_count(lines)?.into_iter().map(|(number, line)| {
             if line.starts_with(AGENT_PREFIX) {
                 return Err(SecretError::Invalid(
                     "this is an agent secret; masters need the cluster secret from 'platformd secret create'",
                 ));
+            }
+            if line.chars().eq([BYTE_ORDER_MARK]) {
+                return Err(SecretError::Invalid("line 1 has only a byte order mark; remove the line"));
             }
             if line.len() < SECRET_BYTES_MIN {
                 return Err(SecretError::Invalid(
                     "the secret has fewer than 32 characters; create one with 'platformd secret create'",
                 ));
             }
-            Ok(RoleSeeds { masters: derive(line, "masters")?, agents: derive(line, "agents")? })
+            Ok(RoleSeeds {
+                line: number,
+                is_comment: is_comment(line),
+                has_byte_order_mark: line.starts_with(BYTE_ORDER_MARK),
+                masters: derive(line, "masters")?,
+                agents: derive(line, "agents")?,
+            })
         });
         Ok(Self(seeds.collect::<Result<_, _>>()?))
+    }
+
+    /// Describes lines that give other keys than their author probably expects.
+    pub fn warnings(&self) -> Vec<String> {
+        let describe = |seeds: &RoleSeeds| {
+            let problem = match seeds {
+                RoleSeeds { is_comment: true, .. } => {
+                    "looks like a comment, but is used as a secret: whoever guesses it can join the cluster"
+                }
+                RoleSeeds { has_byte_order_mark: true, .. } => {
+                    "starts with a byte order mark, which is part of the secret: a copy without it gives other keys"
+                }
+                _ => return None,
+            };
+            Some(format!(
+                "line {} {problem}; in a running cluster, rotate the secret to remove it",
+                seeds.line
+            ))
+        };
+        self.0.iter().filter_map(describe).collect()
+    }
+
+    pub fn has_only_comments(&self) -> bool {
+        self.0.iter().all(|seeds| seeds.is_comment)
     }
 
     /// Text of the agent secret that belongs to this cluster secret.
@@ -116,7 +165,7 @@ impl AgentSecret {
 
     /// Parses the text of [`ClusterSecret::agent_secret`].
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        let pairs = lines(text)?.into_iter().map(|line| {
+        let pairs = check_count(text::lines(text).collect())?.into_iter().map(|(_, line)| {
             let Some(encoded) = line.strip_prefix(AGENT_PREFIX) else {
                 return Err(SecretError::Invalid(
                     "this is not an agent secret; create one on a master with 'platformd secret agent \
@@ -190,8 +239,13 @@ fn derive(secret: &str, role: &str) -> Result<Seed, SecretError> {
     derived.map(|()| Seed(seed)).map_err(|_| SecretError::Invalid("no key can be derived from the secret"))
 }
 
-fn lines(text: &str) -> Result<Vec<&str>, SecretError> {
-    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+/// Base64 may start with `//`, but has no blank.
+fn is_comment(line: &str) -> bool {
+    let line = line.trim_start_matches(BYTE_ORDER_MARK);
+    ["#", "// ", "; "].iter().any(|start| line.starts_with(start))
+}
+
+fn check_count(lines: Vec<(usize, &str)>) -> Result<Vec<(usize, &str)>, SecretError> {
     match lines.len() {
         0 => Err(SecretError::Invalid("the file is empty; create a secret with 'platformd secret create'")),
         1..=SECRETS_MAX => Ok(lines),

@@ -25,6 +25,8 @@ mod docker_proxy;
 mod drivers;
 mod examples;
 #[cfg(not(feature = "sim"))]
+mod files;
+#[cfg(not(feature = "sim"))]
 mod golden;
 mod image_versions;
 #[cfg(not(feature = "sim"))]

@@ -1,8 +1,8 @@
 //! The routes of platformd's own API.
 
 use super::{
-    app_logs, backup, deployments, drain, endpoints, events, exec, files, flags, images, instances, logs,
-    member_changes, rebalance, resilience, status, usage, what_if,
+    app_logs, backup, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
+    instances, logs, member_changes, rebalance, resilience, status, usage, what_if,
 };
 use crate::api::route::Permission::{Admin, Deploy, View};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
@@ -32,6 +32,13 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .ok(TEXT)
             .served_by(AnyMaster),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
+        route("GET /v1/definitions", View, definitions::show, "Show a definition without its defaults")
+            .query("app stale")
+            .ok("DefinitionList"),
+        route("POST /v1/definitions", Deploy, definitions::deploy, "Deploy apps, pods and groups together")
+            .query("force")
+            .body("DeployRequest")
+            .ok("DeployResponse"),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
             .query("ended stale")
             .ok("DeploymentList"),
@@ -122,6 +129,14 @@ pub(in crate::api) fn all() -> Vec<Route> {
         route("GET /v1/usage", View, usage::show, "Show CPU usage, memory usage and HTTP traffic")
             .query("app stale")
             .ok("Usage"),
+        route(
+            "GET /v1/versions",
+            View,
+            definitions::versions,
+            "List the versions of an app, and which did not work",
+        )
+        .query("app stale")
+        .ok("VersionOutcomes"),
         route("POST /v1/what-if", View, what_if::simulate, "Simulate changes")
             .query("force stale")
             .body("WhatIf")

@@ -6,18 +6,23 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use serde_json::Value;
 
+use super::definitions::{not_valid, refused};
 use super::invalid;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::v2::app_writes::parse_listed_app;
-use crate::api::wire::decode::parse_body;
+use crate::api::wire::app::warnings_about;
+use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::definitions::{Decoder, Warning, is_plain_app, with_warnings};
 use crate::api::wire::deprecated;
 use crate::api::wire::what_if::{WhatIfRequest, outcome_json};
 use crate::domain::AppId;
 use crate::env::blocking;
-use crate::service::{Edit, WhatIf};
+use crate::service::{Definitions, Edit, WhatIf};
+use crate::state::ClusterState;
 
 pub(in crate::api) async fn simulate(
     State(context): State<Context>,
@@ -32,9 +37,10 @@ pub(in crate::api) async fn simulate(
     for (app, instances) in request.scale {
         edits.push((AppId::parse(&app).map_err(invalid)?, Edit::Scale(instances)));
     }
-    for (index, body) in request.put.into_iter().enumerate() {
-        edits.push(parse_listed_app(&view, body).map_err(|error| error.below(&format!("/put({index})")))?);
-    }
+    let (put, state) = (request.put, Arc::clone(&view));
+    let (definitions, warnings) = blocking(move || decode_put(&state, put)).await;
+    let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
+    edits.append(&mut definitions.apps);
     for app in request.delete {
         edits.push((AppId::parse(&app).map_err(invalid)?, Edit::Remove));
     }
@@ -45,14 +51,43 @@ pub(in crate::api) async fn simulate(
     for added in request.add {
         add.push(added.into_agents().map_err(invalid)?);
     }
-    let scenario =
-        WhatIf { lose: request.lose, drain: request.drain, add, edits, force: query.flag("force", false) };
+    definitions.apps = edits;
+    let scenario = WhatIf {
+        lose: request.lose,
+        drain: request.drain,
+        add,
+        definitions,
+        force: query.flag("force", false),
+    };
     let ineligible_agents = context.ineligible_agents(&view);
-    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await?;
+    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await;
+    let outcome = outcome.map_err(|error| refused(error, &warnings))?;
     let respond = move || {
         let mut body = outcome_json(&outcome);
         deprecated::extend_outcome(&mut body, &outcome, &view);
-        Json(body).into_response()
+        Json(with_warnings(body, &warnings)).into_response()
     };
     Ok(blocking(respond).await)
+}
+
+/// An app on its own is a partial update, as in `PUT /v2/apps`. Everything else is read as by `POST /v1/definitions`.
+fn decode_put(state: &ClusterState, put: Vec<Value>) -> (Result<Definitions, AppError>, Vec<Warning>) {
+    let (mut decoder, mut updates) = (Decoder::default(), Vec::new());
+    for (index, body) in put.into_iter().enumerate() {
+        let path = format!("/put({index})");
+        if !is_plain_app(&body) {
+            decoder.add(&body, &path);
+            continue;
+        }
+        decoder.warn(&path, warnings_about(&body));
+        match parse_listed_app(state, body) {
+            Ok(update) => updates.push(update),
+            Err(error) => return (Err(error.below(&path)), decoder.finish().1),
+        }
+    }
+    let (mut definitions, warnings) = decoder.finish();
+    if let Ok(definitions) = &mut definitions {
+        definitions.apps.append(&mut updates);
+    }
+    (definitions, warnings)
 }

@@ -111,7 +111,7 @@ async fn write_changes(
         let (state, changes) = (context.store().snapshot(), Arc::clone(&changes));
         let merge = move || changes.iter().map(|change| merged(&state, change, may_create)).collect();
         let edits: Result<Vec<(AppId, Edit)>, ApiError> = blocking(merge).await;
-        let edits = edits?.into_iter().map(|(app, edit)| Ok((app, request.with_images_of(edit)?)));
+        let edits = edits?.into_iter().map(|(app, edit)| Ok((app, request.with_parameters(edit)?)));
         let edits = edits.collect::<Result<_, ApiError>>()?;
         attempts += 1;
         match context.service.edit_apps(edits, options.clone()).await {

@@ -147,7 +147,7 @@ pub(in crate::api) async fn put(
         let message = format!("'{}' does not match definition's id ('{id}')", path.as_str());
         return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
     }
-    let edits = vec![(id.clone(), request.with_images_of(Edit::Put(Box::new(decoded.spec.clone())))?)];
+    let edits = vec![(id.clone(), request.with_parameters(Edit::Put(Box::new(decoded.spec.clone())))?)];
     let started = context.service.edit_apps(edits, request.options(false)).await?;
     Ok(started_response(StatusCode::OK, id, decoded.spec, &started, &decoded.warnings))
 }

@@ -44,7 +44,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .ok("Started"),
         route("GET /v2/apps/{app}", View, apps::show, "Show an app").query("embed stale").ok("OneApp"),
         route("PUT /v2/apps/{app}", Deploy, app_writes::put, "Create or change an app")
-            .query("force partialUpdate imagesOf")
+            .query("force partialUpdate imagesOf keepInstances")
             .body("App")
             .ok("Started")
             .or(201, "The app is new", "Started")
@@ -133,7 +133,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .reported(),
         route("GET /v2/pods/{pod}", View, pods::show, "Show a pod").query("stale").ok("Pod"),
         route("PUT /v2/pods/{pod}", Deploy, pods::put, "Create or replace a pod")
-            .query("force imagesOf")
+            .query("force imagesOf keepInstances")
             .body("Pod")
             .ok("Pod")
             .reported(),

@@ -5,6 +5,7 @@
 pub mod app;
 pub mod counts;
 pub mod decode;
+pub mod definitions;
 pub mod deployment;
 pub(super) mod deprecated;
 pub mod drain;

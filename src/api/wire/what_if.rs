@@ -25,7 +25,7 @@ pub struct WhatIfRequest {
     pub add: Vec<AddRequest>,
     /// Numbers of instances by app.
     pub scale: BTreeMap<String, u32>,
-    /// App definitions as in `PUT /v2/apps`.
+    /// Apps as in `PUT /v2/apps`, and whatever `POST /v1/definitions` takes.
     pub put: Vec<Value>,
     pub delete: Vec<String>,
 }

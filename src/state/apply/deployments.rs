@@ -193,6 +193,7 @@ fn record_change(
             last_failure: None,
             rollout: None,
             last_good: None,
+            unsuccessful: Vec::new(),
         });
         row.version = version;
         row.deployment = Some(start.id.clone());
@@ -289,6 +290,15 @@ pub(super) fn set_instances(
         let (change, user) = (AppEventKind::Scaled { from, to: instances }, record.user.clone());
         let event = AppEvent { app: app.clone(), change, version, user, origin: None, failure: None };
         record.event(Event::App(Arc::new(event)));
+    }
+}
+
+/// Also forgets versions that are no longer stored, which limits the list.
+pub(super) fn record_unsuccessful(state: &mut ClusterState, versions: &[(AppId, SpecVersion)]) {
+    for (app, version) in versions {
+        let Some(row) = state.apps.get_mut(app) else { continue };
+        row.unsuccessful.retain(|it| it != version && state.versions.contains(&(app.clone(), *it)));
+        row.unsuccessful.push(*version);
     }
 }
 

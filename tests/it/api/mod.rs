@@ -31,5 +31,5 @@ mod routes;
 mod serving;
 mod status;
 mod tasks;
-mod test_api;
+pub mod test_api;
 mod what_if;

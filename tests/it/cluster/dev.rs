@@ -129,7 +129,7 @@ fn dev_reports_unknown_fields_and_crashing_apps() {
     std::fs::write(&file, app.to_string()).unwrap();
     let (process, _) = dev.start(&["--runtime", "process", file.to_str().unwrap()]);
     for line in [
-        "Warning  unknown field '/instnces'; did you mean 'instances'?",
+        "app.json:1: unknown field '/instnces'; did you mean 'instances'?",
         "Failed   /crash: Command exited with status 3: no database",
     ] {
         eventually(line, || process.text().contains(line).then_some(()));

@@ -4,8 +4,7 @@
 //! The files are read for each pull, so that changes take effect immediately.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -17,6 +16,7 @@ use serde::de::DeserializeOwned;
 use super::credential_helper;
 use crate::agent::driver::task_dir::resolve_in_sandbox;
 use crate::domain::image::DEFAULT_REGISTRY;
+use crate::env::text;
 
 /// Names of the default registry in configuration files.
 const DEFAULT_REGISTRY_KEYS: [&str; 3] = ["index.docker.io", "docker.io", "registry-1.docker.io"];
@@ -156,15 +156,14 @@ fn read_fetched(sandbox: &Path) -> Result<Config, String> {
 
 /// The error does not quote the file, which contains passwords.
 fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
-    let (mut text, path) = (Vec::new(), file.display());
-    let size = File::open(file).and_then(|file| file.take(CONFIG_BYTES_MAX + 1).read_to_end(&mut text));
-    if size.map_err(|error| format!("read {path}: {error}"))? as u64 > CONFIG_BYTES_MAX {
-        return Err(format!("read {path} as a Docker configuration: larger than {CONFIG_BYTES_MAX} bytes"));
-    }
-    serde_json::from_slice(&text).map_err(|error| {
-        let what = if error.is_data() { "unexpected value" } else { "invalid JSON" };
-        let (line, column) = (error.line(), error.column());
-        format!("read {path} as a Docker configuration: {what} at line {line} column {column}")
+    let invalid = |why: String| format!("read {} as a Docker configuration: {why}", file.display());
+    let text = text::read(file, CONFIG_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_str(&text).map_err(|error| {
+        invalid(if error.is_data() {
+            format!("unexpected value at line {} column {}", error.line(), error.column())
+        } else {
+            format!("invalid JSON: {}", text::json_error(&text, &error))
+        })
     })
 }
 

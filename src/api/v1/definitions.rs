@@ -1,0 +1,110 @@
+//! `/v1/definitions` and `/v1/versions`: what `platformd deploy`, `status -o yaml` and `rollback` ask for.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use super::{invalid, read_for_optional_app};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::Query;
+use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::definitions::{
+    Decoder, DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome,
+    Warning, changes_of, minimal_json, with_warnings,
+};
+use crate::api::write_request::{WriteRequest, deployment_response};
+use crate::domain::{AppId, DeploymentId};
+use crate::env::blocking;
+use crate::service::{ServiceError, unsuccessful_versions};
+use crate::state::ClusterState;
+use crate::store::View;
+
+/// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment.
+pub(in crate::api) async fn deploy(
+    State(context): State<Context>,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let bytes = request.json_bytes()?.clone();
+    let decode = move || {
+        let body: DeployRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
+        Ok::<_, ApiError>((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune))
+    };
+    let ((definitions, warnings), is_dry_run, prune) = blocking(decode).await?;
+    let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
+    definitions.prune = prune;
+    if prune && definitions.groups.is_empty() {
+        return Err(invalid("only groups can be pruned, and none is defined; give the group its \"id\""));
+    }
+    let apps = definitions.apps.iter().map(|(id, _)| id.clone()).collect();
+    if is_dry_run {
+        let (view, service) = (context.read(/* stale */ false).await?, Arc::clone(&context.service));
+        let work = move || {
+            let preview = service.preview(&view, &definitions).map_err(|error| refused(error, &warnings))?;
+            let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
+            let preview = Some(Preview { changes: changes_of(&view, &preview), locked_by });
+            Ok(Json(DeployResponse { apps, warnings, started: None, preview }).into_response())
+        };
+        return blocking(work).await;
+    }
+    let result = context.service.define(definitions, request.options(false)).await;
+    let deployment = result.map_err(|error| refused(error, &warnings))?;
+    let started = Some(Started {
+        deployment_id: deployment.deployment.to_string(),
+        version: deployment.version.to_string(),
+        deleted: deleted_by(&context.store().snapshot(), &deployment.deployment),
+    });
+    let body = json!(DeployResponse { apps, warnings, started, preview: None });
+    Ok(deployment_response(StatusCode::OK, &body, &deployment))
+}
+
+fn deleted_by(state: &ClusterState, id: &DeploymentId) -> Vec<AppId> {
+    let ended = state.ended_deployments.values().map(|ended| &ended.deployment);
+    let row = state.deployments.values().map(|row| &**row).chain(ended).find(|row| row.id == *id);
+    let changes = row.into_iter().flat_map(|row| &row.changes);
+    changes.filter(|change| change.after.is_none()).map(|change| change.app.clone()).collect()
+}
+
+pub(super) fn not_valid(error: &AppError, warnings: &[Warning]) -> ApiError {
+    ApiError::with_body(StatusCode::UNPROCESSABLE_ENTITY, with_warnings(error.body(), warnings))
+}
+
+pub(super) fn refused(error: ServiceError, warnings: &[Warning]) -> ApiError {
+    match error {
+        ServiceError::Violations(violations) => not_valid(&AppError::NotValid(violations), warnings),
+        other => other.into(),
+    }
+}
+
+async fn read_for_app(context: &Context, query: &Query) -> Result<(View, AppId), ApiError> {
+    let (view, app) = read_for_optional_app(context, query).await?;
+    let missing = || ApiError::new(StatusCode::BAD_REQUEST, "the query parameter 'app' is missing");
+    Ok((view, app.ok_or_else(missing)?))
+}
+
+/// `GET /v1/definitions`: the definition of an app or pod, without defaults.
+pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    let (view, app) = read_for_app(&context, &query).await?;
+    let work = move || view.current(&app).map(|current| minimal_json(&app, &current.spec));
+    Ok(Json(DefinitionList { definitions: Vec::from_iter(blocking(work).await) }).into_response())
+}
+
+/// `GET /v1/versions`: the stored versions of an app or pod, and which of them did not work.
+pub(in crate::api) async fn versions(
+    State(context): State<Context>,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let (view, app) = read_for_app(&context, &query).await?;
+    let unsuccessful = unsuccessful_versions(&view, &app);
+    let outcomes = view.app_versions(&app).map(|(version, _)| VersionOutcome {
+        version: version.to_string(),
+        is_unsuccessful: unsuccessful.contains(&version),
+    });
+    let mut versions: Vec<VersionOutcome> = outcomes.collect();
+    versions.reverse();
+    Ok(Json(VersionList { versions }).into_response())
+}

@@ -1,0 +1,109 @@
+//! Reads the text of files and requests that people write, whatever editor has saved it.
+//!
+//! Errors name the cause and the line. They never quote the text, which may contain passwords.
+
+use std::borrow::Cow;
+use std::io::Read;
+use std::path::Path;
+
+const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Callers add the name of the file before the message.
+#[derive(Debug, thiserror::Error)]
+pub enum TextError {
+    #[error("cannot read the file: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("the file is larger than {}", size(*.0))]
+    TooLarge(u64),
+    #[error("line {line} is not valid {encoding}; save the file as UTF-8")]
+    Encoding { line: usize, encoding: &'static str },
+    #[error("the text is UTF-32; save the file as UTF-8")]
+    Utf32,
+}
+
+fn size(bytes: u64) -> String {
+    if bytes >= 1 << 20 { format!("{} MiB", bytes >> 20) } else { format!("{} KiB", bytes >> 10) }
+}
+
+/// Reads a file as [`clean`] text.
+pub fn read(path: &Path, bytes_max: u64) -> Result<String, TextError> {
+    clean(&read_bytes(std::fs::File::open(path)?, bytes_max)?)
+}
+
+/// Reads values that must stay as they are.
+pub fn read_bytes(source: impl Read, bytes_max: u64) -> Result<Vec<u8>, TextError> {
+    let mut bytes = Vec::new();
+    source.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max { Err(TextError::TooLarge(bytes_max)) } else { Ok(bytes) }
+}
+
+/// As [`decode`], and every line ends with `\n` alone.
+pub fn clean(bytes: &[u8]) -> Result<String, TextError> {
+    Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Decodes UTF-8 or UTF-16, and drops byte order marks at the start.
+pub fn decode(mut bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+    let from_utf16 = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Utf32),
+        // Without a mark, the first character tells: it is ASCII in all our formats.
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
+        _ => {
+            while let Some(rest) = bytes.strip_prefix(UTF8_MARK) {
+                bytes = rest;
+            }
+            return utf8(bytes).map(Cow::Borrowed);
+        }
+    };
+    let (units, rest) = bytes.as_chunks::<2>();
+    let mut text = String::with_capacity(units.len());
+    let invalid = |text: &str| TextError::Encoding { line: last_line(text.as_bytes()), encoding: "UTF-16" };
+    for character in char::decode_utf16(units.iter().copied().map(from_utf16)) {
+        match character {
+            Ok('\u{feff}') if text.is_empty() => {}
+            Ok(character) => text.push(character),
+            Err(_) => return Err(invalid(&text)),
+        }
+    }
+    if rest.is_empty() { Ok(Cow::Owned(text)) } else { Err(invalid(&text)) }
+}
+
+/// The text as it is, with its byte order mark if it has one.
+pub fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
+    std::str::from_utf8(bytes).map_err(|error| {
+        let is_utf16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+        let encoding = if is_utf16 { "UTF-8, but UTF-16" } else { "UTF-8" };
+        TextError::Encoding {
+            line: last_line(bytes.get(..error.valid_up_to()).unwrap_or_default()),
+            encoding,
+        }
+    })
+}
+
+fn last_line(text: &[u8]) -> usize {
+    text.split(|byte| *byte == b'\n').count()
+}
+
+/// Lines with their numbers, without blanks around them. Leaves out empty lines and those that start with `#`.
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    // Files that were joined with `cat` have byte order marks in later lines.
+    let trimmed = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    (1..).zip(trimmed).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Describes a syntax error of `serde_json` in `text`. Adds the cause if it is a usual one.
+pub fn json_error(text: &str, error: &serde_json::Error) -> String {
+    let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
+    let at = (0..error.column()).rev().find(|at| line.is_char_boundary(*at)).unwrap_or_default();
+    let found = line.get(at..).and_then(|rest| rest.chars().next()).filter(|_| error.is_syntax());
+    let cause = match found {
+        Some('/' | '#') => "JSON has no comments",
+        Some('\'' | '‘' | '’' | '“' | '”' | '„') => "JSON needs straight double quotes",
+        Some('\u{a0}' | '\u{202f}' | '\u{200b}' | '\u{feff}') => {
+            "this is an invisible character, not a space"
+        }
+        _ => return error.to_string(),
+    };
+    format!("{error}: {cause}")
+}

@@ -1,0 +1,79 @@
+//! Deploys the apps, pods and groups of users' files in one deployment, or previews that.
+
+use std::collections::BTreeMap;
+
+use super::change_queue::{Change, ChangeRequest};
+use super::edits::{InstancesToKill, plan};
+use super::groups::Edits;
+use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
+use crate::domain::{AppId, DeploymentId, GroupDefinition, RunSpec, Timestamp};
+use crate::planner::{next_version, replaces_instances};
+use crate::state::{AppChange, ClusterState, GroupChanges};
+
+#[derive(Clone, Debug, Default)]
+pub struct Definitions {
+    /// Apps and pods, also those in groups.
+    pub apps: Vec<(AppId, Edit)>,
+    /// The settings of groups and subgroups, without their members.
+    pub groups: Vec<GroupDefinition>,
+    /// Where the request defines each app. Violations are reported below these paths.
+    pub paths: BTreeMap<AppId, String>,
+    /// Removes everything in `groups` that is not defined here.
+    pub prune: bool,
+}
+
+/// What a deployment would change.
+pub struct Preview {
+    pub apps: Vec<AppPreview>,
+    pub groups: GroupChanges,
+    /// Running deployments that it could only replace by force.
+    pub locked_by: Vec<DeploymentId>,
+}
+
+pub struct AppPreview {
+    pub app: AppId,
+    /// `None` if the app would be removed.
+    pub spec: Option<RunSpec>,
+    pub replaces_instances: bool,
+}
+
+impl ClusterService {
+    /// # Errors
+    /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
+    pub async fn define(
+        &self,
+        definitions: Definitions,
+        options: WriteOptions,
+    ) -> Result<StartedDeployment, ServiceError> {
+        let change = Change::Definitions(definitions);
+        self.changes
+            .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
+            .await
+    }
+
+    /// Plans [`Self::define`] on `state`, and records nothing. Call it on a blocking thread.
+    ///
+    /// # Errors
+    /// Those of [`Self::define`], except for locked apps.
+    pub fn preview(&self, state: &ClusterState, definitions: &Definitions) -> Result<Preview, ServiceError> {
+        let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
+        let edits = Edits::of_definitions(state, definitions);
+        let planned = plan(state, &edits, &InstancesToKill::new(), version)?;
+        let affected = planned.plan.affected_apps();
+        let locks = state
+            .deployments
+            .values()
+            .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()));
+        let preview = |change: AppChange| AppPreview {
+            replaces_instances: replaces_instances(state, &change)
+                && state.current(&change.app).is_some_and(|current| current.spec.instances > 0),
+            spec: change.content.map(|version| version.spec),
+            app: change.app,
+        };
+        Ok(Preview {
+            apps: planned.changes.into_iter().map(preview).collect(),
+            groups: edits.groups,
+            locked_by: locks.map(|row| row.id.clone()).collect(),
+        })
+    }
+}

@@ -1,0 +1,270 @@
+//! `deploy`, `job deploy`, `what-if`, `rollback` and `status -o yaml`.
+
+use std::path::Path;
+
+use futures_util::FutureExt as _;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{Files, Master};
+use crate::spawned::{Process, eventually, free_addresses, get, http, platformd};
+
+fn app(id: &str) -> Value {
+    json!({"id": id, "cmd": "sleep 600", "cpus": 0.1, "mem": 32, "instances": 0})
+}
+
+fn pod(id: &str) -> Value {
+    let container = json!({"name": "main", "exec": {"command": {"shell": "sleep 600"}}, "resources": {"cpus": 0.1, "mem": 32}});
+    json!({"id": id, "scaling": {"kind": "fixed", "instances": 0}, "containers": [container]})
+}
+
+fn lab() -> Value {
+    json!({
+        "id": "/lab", "enforceRole": true, "dependencies": ["/store"], "apps": [app("api")], "pods": [pod("twin")],
+        "groups": [{"id": "later"}, {"id": "inner", "apps": [app("db")]}],
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deploys_whole_group_and_deletes_only_with_prune() {
+    for is_old in [true, false] {
+        let master = Master::start().await;
+        master.traffic.lock().unwrap().is_old = is_old;
+        master.deploy(&lab().to_string()).await.expect(0, &[]);
+        assert_eq!(master.ids(), ["/lab/api", "/lab/inner/db", "/lab/twin"]);
+        assert_eq!(master.app("/lab/api").await["role"], "lab");
+        assert_eq!(master.api.get("/v2/groups/lab").await.json()["dependencies"], json!(["/store"]));
+        master.api.get("/v2/groups/lab/later").await.expect_status(200);
+
+        let fewer = "id: /lab\ndependancies: [/db]\napps: [{id: api, cmd: sleep 1}]\n";
+        master.deploy(fewer).await.expect(0, &["<stdin>:2: unknown field", "did you mean 'dependencies'"]);
+        assert_eq!((master.ids().len(), &master.app("/lab/api").await["instances"]), (3, &json!(0)));
+        master
+            .deploy("id: /lab\ndependencies: /store\napps: []")
+            .await
+            .expect(2, &["<stdin>:2: /dependencies"]);
+        master.api.app("/laboratory", 0).await;
+        let pruned = master.run("deploy --prune --detach -", fewer).await;
+        if is_old {
+            pruned.expect(1, &["upgrade the masters"]);
+            continue;
+        }
+        pruned.expect(0, &["Deleting /lab/inner/db", "Deleting /lab/twin"]);
+        master.api.get("/v2/groups/lab/later").await.expect_status(404);
+        for without_id in ["apps: [{id: a, cmd: x}]", "groups: []"] {
+            master.run("deploy --prune -", without_id).await.expect(2, &["only groups can be pruned"]);
+        }
+        assert_eq!(master.ids(), ["/lab/api", "/laboratory"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deploys_and_simulates_saved_responses() {
+    let master = Master::start().await;
+    master.deploy(&json!([lab(), app("/notes")]).to_string()).await.expect(0, &[]);
+    let versions = || master.api.state().versions.len();
+    let before = versions();
+    for path in [
+        "/v2/apps",
+        "/v2/apps/notes",
+        "/v2/groups",
+        "/v2/groups/lab?embed=group.apps&embed=group.pods&embed=group.groups",
+        "/v2/pods",
+        "/v2/pods/lab/twin",
+        "/v2/pods/::status",
+        "/v2/groups/lab/apps",
+    ] {
+        let saved = master.api.get(path).await.expect_status(200).text;
+        let output = master.deploy(&saved).await.expect(0, &[]);
+        assert!(!output.contains("Warning") && versions() == before, "{path}: {output}");
+        master.run("what-if --app -", &saved).await.expect(0, &["All instances would run"]);
+    }
+    master.deploy(&master.api.get("/v2/apps/lab/twin").await.text).await.expect(2, &["status POD -o yaml"]);
+    let mut twin = pod("twin");
+    twin["scaling"]["instances"] = json!(2);
+    let group = json!({"id": "/new", "pods": [twin]}).to_string();
+    master.run("what-if --app -", &group).await.expect(5, &["/new/twin: 2 of 2 instances would be pending"]);
+    master.run("what-if --app -", "id: notes\ninstances: 3").await.expect(5, &["/notes: 3 of 3"]);
+    master.run("what-if --app -", "id: notes\nmem: much").await.expect(1, &["<stdin>:2: /mem"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
+    let master = Master::start().await;
+    master.files.write("good.json", app("/good").to_string());
+    master.files.write(
+        "bad.yaml",
+        "id: /a\ncmd: x\nmem: 1G\n---\nid: /b\ncmd: x\ninstance: 2\nhealthChecks:\n- protocol: HTTP2\n",
+    );
+    let expected = [
+        "Warning: bad.yaml:7: unknown field '/instance'; did you mean 'instances'?",
+        "error: bad.yaml:3: /a: /mem: error.expected.jsnumber (expected a number of MiB",
+        "error: bad.yaml:9: /b: /healthChecks(0)/protocol",
+    ];
+    master.run("deploy good.json bad.yaml", "").await.expect(2, &expected);
+    let broken_rule =
+        "id: /g\napps:\n- id: a\n  cmd: x\n  constraints:\n  - [rack, GROUP_BY, 2]\n  - [rack, LIKE, '(']\n";
+    master.deploy(broken_rule).await.expect(2, &["error: <stdin>:7: /apps(0)/constraints(1)"]);
+    master.run("deploy good.json good.json", "").await.expect(2, &["'/good' is defined more than once"]);
+    for (text, problem) in [
+        ("services:\n  web:\n    image: web\n", "<stdin>:1: this is a Compose file"),
+        ("id: a\ncmd: x\n---\napiVersion: v1\nkind: Service\n", "<stdin>:4: this is a Kubernetes manifest"),
+        ("id: a\nrun: {cmd: x}\n", "'platformd job deploy'"),
+        ("# nothing yet\n", "defines nothing"),
+        ("hello\n", "expected a definition"),
+    ] {
+        master.deploy(text).await.expect(2, &[problem]);
+    }
+    assert!(master.ids().is_empty());
+    let job = "id: tidy\nrun:\n  cmd: true\n  cpus: 0.1\n  disk: 0\n  mem: 32\n";
+    master.run("job deploy -", job).await.expect(0, &["tidy: created"]);
+    master.run("job deploy -", &job.replace("32", "much")).await.expect(1, &["<stdin>:6: /run/mem"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dry_run_prints_changes_and_records_nothing() {
+    let master = Master::start().await;
+    let before = "id: /g\napps: [{id: a, cmd: x}, {id: b, cmd: x}, {id: c, cmd: x}, {id: d, cmd: x}]";
+    master.deploy(before).await.expect(0, &[]);
+    master.run("scale g/a 3 --detach", "").await.expect(0, &[]);
+    let state = master.api.state();
+    let after = "id: /g\ndependencies: [/db]\napps:\n- {id: a, cmd: y, env: {A: b}}\n- {id: b, cmd: x, instances: 2}\n\
+                 - {id: c, cmd: x}\n- {id: e, cmd: x}\n";
+    let expected = format!(
+        r#"group /g: would be changed
+  /dependencies: [] -> ["/db"]
+/g/a: would be changed, and its instances replaced
+  /cmd: "x" -> "y"
+  /env/A: (not set) -> "b"
+/g/b: would be changed
+  /instances: 1 -> 2
+/g/e: would be created
+/g/d: would be deleted
+/g/c: unchanged
+Deployment {} is running; --force would replace it.
+Dry run: nothing was changed.
+"#,
+        state.deployments.values().next().unwrap().id
+    );
+    assert_eq!(master.run("deploy --dry-run --prune -", after).await.expect(0, &[]), expected);
+    master.run("deploy --dry-run -", "id: a\ncpus: -1").await.expect(2, &["<stdin>:2: /cpus"]);
+    assert_eq!(master.api.state().index, state.index);
+    // Also compares the responses with their schemas.
+    for is_dry_run in [true, false] {
+        let body = json!({"definitions": [{"id": "/g/c", "cmd": "z", "odd": 1}], "dryRun": is_dry_run});
+        master.api.post("/v1/definitions", body).await.expect_status(200);
+    }
+    master
+        .api
+        .post("/v1/definitions", json!({"definitions": [{"id": "a", "odd": 1}]}))
+        .await
+        .expect_status(422);
+    master.api.get("/v1/definitions?app=/g/c").await.expect_status(200);
+    master.api.get("/v1/versions?app=/g/c").await.expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn yaml_of_status_has_no_defaults_and_restarts_nothing() {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    let files = std::fs::read_dir(examples).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<_> =
+        files.filter(|it| it.extension().is_some_and(|it| it == "json" || it == "yaml")).collect();
+    assert!(files.len() >= 10, "{files:?}");
+    for file in files {
+        let master = Master::start().await;
+        master.api.agent("h1");
+        master.api.agent("h2");
+        for key in ["db-url", "settings.yml"] {
+            master.api.send_text("PUT", &format!("/v1/kv/shop/{key}"), &[], "x").await.expect_status(200);
+        }
+        let output = master.deploy(&std::fs::read_to_string(&file).unwrap()).await.expect(0, &[]);
+        assert!(!output.contains("Warning"), "{file:?}: {output}");
+        for id in master.ids() {
+            let versions = master.api.state().versions.len();
+            let yaml = master.run(&format!("status {id} -o yaml"), "").await.expect(0, &[]);
+            assert!(yaml.starts_with(&format!("id: {id}\n")) && !yaml.contains("killSelection"), "{yaml}");
+            let output = master.deploy(&yaml).await.expect(0, &[]);
+            assert!(
+                !output.contains("Warning") && master.api.state().versions.len() == versions,
+                "{yaml}{output}"
+            );
+        }
+    }
+    let master = Master::start().await;
+    let written = "id: /a\ncmd: sleep 1\nenv:\n  A: \"1\"\nhealthChecks:\n- path: /up\nmem: 64\n";
+    master.deploy(written).await.expect(0, &[]);
+    assert_eq!(master.run("status a -o yaml", "").await.expect(0, &[]), written);
+    master.run("status b -o yaml", "").await.expect(1, &["app /b not found"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keeps_scale_that_arrives_just_before_the_change() {
+    let master = Master::start().await;
+    let pod = |cmd: &str| {
+        format!(
+            "id: /twin\ncontainers: [{{name: a, exec: {{command: {{shell: {cmd}}}}}, resources: {{cpus: 1, mem: 32}}}}]"
+        )
+    };
+    master.deploy(&format!("id: /web\ncmd: one\n---\n{}", pod("one"))).await.expect(0, &[]);
+    let changes = [
+        ("/web", "deploy -", "id: /web\ncmd: two".to_owned()),
+        ("/web", "update web --mem 64", String::new()),
+        ("/web", "rollback web", String::new()),
+        ("/twin", "deploy -", pod("two")),
+        ("/twin", "rollback twin", String::new()),
+    ];
+    for (instances, (id, line, input)) in (2..).zip(changes) {
+        master.traffic.lock().unwrap().before_write = Some(Box::new(move |api| {
+            async move {
+                api.patch(&format!("/v2/apps{id}"), json!({"instances": instances})).await.expect_status(200);
+                api.settle();
+            }
+            .boxed()
+        }));
+        master.run(&format!("{line} --detach"), &input).await.expect(0, &[]);
+        master.api.settle();
+        assert_eq!(master.app(id).await["instances"], instances, "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follows_many_apps_with_few_requests() {
+    let master = Master::start().await;
+    let mut apps: Vec<Value> = (0..300).map(|number| app(&format!("/app-{number}"))).collect();
+    master.run("deploy -", &json!(apps).to_string()).await.expect(0, &["300 apps: done"]);
+    assert_eq!((master.ids().len(), master.traffic.lock().unwrap().requests), (300, 4));
+    apps[250]["instances"] = json!(1);
+    let waiting = master.run("deploy --timeout 0s -", &json!(apps).to_string()).await;
+    waiting.expect(6, &["300 apps: deploying, 1 not ready"]);
+    assert!(master.traffic.lock().unwrap().requests <= 12);
+}
+
+#[test]
+fn rollback_skips_failed_version_that_the_history_has_dropped() {
+    let (files, addresses) = (Files::new(), free_addresses(2));
+    let (api, data_dir) = (&addresses[0], files.0.path().join("master"));
+    let arguments = ["master", "--http", api, "--cluster", &addresses[1], "--dns", "off", "--data-dir"];
+    let master = Process::start(&[&arguments[..], &[data_dir.to_str().unwrap()]].concat());
+    let put = |apps: Value| {
+        let put = || http(api, "PUT", "/v2/apps?force=true", &[], &apps.to_string());
+        eventually("the change is accepted", || put().filter(|response| response.status == 200));
+    };
+    // Without agents, only deployments without instances succeed.
+    for (cmd, instances) in [("good", 0), ("bad", 1), ("latest", 0)] {
+        put(json!([{"id": "/web", "cmd": cmd, "instances": instances}]));
+        eventually("the deployment ends", || {
+            (instances > 0 || get(api, "/v2/deployments")?.body == "[]").then_some(())
+        });
+    }
+    for round in 0..101 {
+        put((0..100)
+            .map(|it| json!({"id": format!("/a{it}"), "cmd": format!("x{round}"), "instances": 0}))
+            .collect());
+    }
+    let events = get(api, "/v1/events?app=/web&kind=deployment").unwrap().body;
+    assert!(!events.contains("deployment_cancelled"), "{events}");
+    let output = platformd(&["rollback", "web", "--detach", "--url", api]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(get(api, "/v2/apps/web").unwrap().json()["app"]["cmd"], "good");
+    assert_eq!(master.stop(Signal::TERM), Some(0));
+}
