@@ -90,7 +90,7 @@ impl Rollout {
         let count = |key: &str| number_at(explanation, key);
         let (desired, unhealthy) = (count("desired"), count("unhealthy"));
         let outdated = if kind == ChangeKind::Scale { 0 } else { count("outdated") };
-        let running = count("running").saturating_sub(outdated + unhealthy);
+        let running = count("running").saturating_sub(outdated + unhealthy + count("stopping"));
         let ready = running.min(desired);
         let states = [
             (count("starting"), "starting"),
@@ -98,7 +98,7 @@ impl Rollout {
             (pending(explanation), "pending"),
             (count("unreachable"), "unreachable"),
             (outdated, "old"),
-            (running - ready, "stopping"),
+            (running - ready + count("stopping"), "stopping"),
         ];
         let others: Vec<String> = states
             .iter()
@@ -574,6 +574,8 @@ mod tests {
         let fewer = Rollout::of(&json!({"desired": 1, "running": 3}), ChangeKind::Scale);
         assert_eq!(fewer.describe(), "1 of 1 instances ready, 2 stopping");
         assert!(!fewer.is_settled);
+        let failed = Rollout::of(&json!({"desired": 1, "running": 1, "stopping": 1}), ChangeKind::Definition);
+        assert_eq!(failed.describe(), "0 of 1 instances ready, 1 stopping");
         assert!(Rollout::of(&json!({"desired": 0}), ChangeKind::Scale).is_settled);
     }
 }

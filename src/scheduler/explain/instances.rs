@@ -21,6 +21,8 @@ pub struct InstanceCounts {
     pub outdated: usize,
     /// Running without passing all health checks.
     pub unhealthy: usize,
+    /// Running with the current definition, but asked to stop.
+    pub stopping: usize,
 }
 
 impl InstanceCounts {
@@ -37,6 +39,9 @@ impl InstanceCounts {
             unreachable: live.len().saturating_sub(reachable().count()),
             outdated: reachable().filter(|row| state.is_outdated(row)).count(),
             unhealthy: unhealthy(state, live).count(),
+            stopping: reachable()
+                .filter(|row| has_started(row) && !should_run(row) && !state.is_outdated(row))
+                .count(),
         }
     }
 }
@@ -49,11 +54,12 @@ fn has_started(row: &InstanceRow) -> bool {
     row.task.as_ref().is_some_and(|task| task.status.state >= TaskState::Running)
 }
 
+fn should_run(row: &InstanceRow) -> bool {
+    let task = row.task.as_ref().filter(|task| !task.is_stopping());
+    row.goal == Goal::Running && task.is_some_and(|task| task.status.state == TaskState::Running)
+}
+
 fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterator<Item = &'a InstanceRow> {
-    let should_run = |row: &InstanceRow| {
-        let task = row.task.as_ref().filter(|task| !task.is_stopping());
-        row.goal == Goal::Running && task.is_some_and(|task| task.status.state == TaskState::Running)
-    };
     live.iter().copied().filter(move |row| {
         is_reachable(row) && should_run(row) && !row.is_serving(state.health_check_count(row))
     })
@@ -172,10 +178,10 @@ fn awaiting_replacement(live: &[&InstanceRow]) -> Option<String> {
 /// Instances without health checks that the traffic proxies do not use yet.
 fn not_routed_yet(state: &ClusterState, live: &[&InstanceRow]) -> Option<String> {
     let reachable = live.iter().filter(|row| is_reachable(row));
-    let mut addresses = reachable.filter_map(|row| state.unready_address(row));
-    let first = addresses.next()?;
+    let mut addresses = reachable.filter_map(|row| Some((row, state.unready_address(row)?)));
+    let (row, first) = addresses.next()?;
     let instances = pluralize(addresses.count() + 1, "running instance gets", "running instances get");
-    let seconds = MIN_READY.as_secs();
+    let seconds = state.app_version_of(row)?.spec.upgrade.options.min_ready.unwrap_or(MIN_READY).as_secs();
     Some(format!(
         "{instances} no requests at the service port yet. Without health checks, an instance must run for {seconds} s \
          and accept connections on its port, in this case {first}."

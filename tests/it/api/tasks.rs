@@ -112,6 +112,27 @@ async fn reports_ineligible_agents_in_explain_queue_and_offers() {
 }
 
 #[tokio::test]
+async fn explain_counts_instances_that_were_asked_to_stop() {
+    let api = TestApi::default();
+    api.app("/a", 2).await;
+    let tasks = api.run("/a", "host-1");
+    api.delete(&format!("/v2/apps/a/tasks/{}", tasks[0])).await.expect_status(200);
+    let explained = api.get("/v2/apps/a/explain").await.expect_status(200).json();
+    assert_eq!([&explained["running"], &explained["stopping"], &explained["unhealthy"]], [2, 1, 0]);
+}
+
+#[tokio::test]
+async fn explain_names_the_configured_time_until_ready() {
+    let api = TestApi::default();
+    let app = json!({"id": "/a", "cmd": "serve", "ports": [0], "upgradeStrategy": {"minReadySeconds": 20}});
+    api.post("/v2/apps", app).await.expect_status(201);
+    api.settle();
+    api.run("/a", "host-1");
+    let notes = api.get("/v2/apps/a/explain").await.expect_status(200).json()["notes"].to_string();
+    assert!(notes.contains("must run for 20 s"), "{notes}");
+}
+
+#[tokio::test]
 async fn serves_task_list_as_plain_text() {
     let api = TestApi::default();
     api.app("/a/b", 2).await;
