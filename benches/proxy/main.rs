@@ -2,6 +2,8 @@
 //!
 //! Both forward requests of one load generator to the same four servers. They take turns, so that other load affects
 //! both. Without HAProxy (Debian: `apt install haproxy`) only the proxy is measured.
+//!
+//! With `PLATFORMD_PREVIOUS_BINARY`, that binary's proxy takes the place of HAProxy. `ROUNDS` sets the number of turns.
 
 #![allow(
     clippy::disallowed_methods,
@@ -74,41 +76,50 @@ fn main() {
     let seconds = std::env::args().filter_map(|arg| arg.parse().ok()).next().unwrap_or(SECONDS);
     let (_servers, server_ports) = servers::start();
     let dir = tempfile::tempdir().unwrap();
-    let has_haproxy = Command::new("haproxy").arg("-v").stdout(Stdio::null()).status().is_ok();
-    if !has_haproxy {
+    let rounds = std::env::var("ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().unwrap());
+    let previous = std::env::var("PLATFORMD_PREVIOUS_BINARY").ok();
+    let has_other = previous.is_some() || Command::new("haproxy").arg("-v").output().is_ok();
+    if !has_other {
         not_run("comparison with HAProxy", "haproxy is not installed");
     }
     println!(
-        "{SERVERS} servers, {} connections, {ROUNDS} rounds of {seconds} s, medians\n",
+        "{SERVERS} servers, {} connections, {rounds} rounds of {seconds} s, medians\n",
         load::CONNECTIONS
     );
     println!("| Case | Proxy | Requests/s | CPU per request | p50 | p99 |");
     println!("|---|---|---|---|---|---|");
     for case in CASES {
+        let start = |binary: &str, port| start_platformd(binary, dir.path(), port, case.mode, &server_ports);
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for _ in 0..ROUNDS {
-            ours.push(measure(case, seconds, |port| {
-                start_platformd(dir.path(), port, case.mode, &server_ports)
-            }));
-            if has_haproxy {
-                theirs.push(measure(case, seconds, |port| {
-                    start_haproxy(dir.path(), port, case.mode, &server_ports)
+        for _ in 0..rounds {
+            ours.push(measure(case, seconds, |port| start(env!("CARGO_BIN_EXE_platformd"), port)));
+            if has_other {
+                theirs.push(measure(case, seconds, |port| match &previous {
+                    Some(binary) => start(binary, port),
+                    None => start_haproxy(dir.path(), port, case.mode, &server_ports),
                 }));
             }
         }
-        let ours = median(&ours);
-        print(case.name, "platformd", ours);
-        if has_haproxy {
-            let theirs = median(&theirs);
-            print("", "HAProxy", theirs);
+        print(case.name, "platformd", median(&ours));
+        if has_other {
+            print("", if previous.is_some() { "previous" } else { "HAProxy" }, median(&theirs));
+            // Turn by turn, since the speed of a machine drifts.
+            let ratios: Vec<Sample> =
+                ours.iter().zip(&theirs).map(|(ours, theirs)| ratio(ours, theirs)).collect();
+            let Sample { requests_per_second, cpu_us_per_request, p50_us, p99_us } = median(&ratios);
             println!(
-                "| | ratio | {:.2} | {:.2} | {:.2} | {:.2} |",
-                ours.requests_per_second / theirs.requests_per_second,
-                ours.cpu_us_per_request / theirs.cpu_us_per_request,
-                ours.p50_us / theirs.p50_us,
-                ours.p99_us / theirs.p99_us
+                "| | ratio | {requests_per_second:.2} | {cpu_us_per_request:.2} | {p50_us:.2} | {p99_us:.2} |"
             );
         }
+    }
+}
+
+fn ratio(ours: &Sample, theirs: &Sample) -> Sample {
+    Sample {
+        requests_per_second: ours.requests_per_second / theirs.requests_per_second,
+        cpu_us_per_request: ours.cpu_us_per_request / theirs.cpu_us_per_request,
+        p50_us: ours.p50_us / theirs.p50_us,
+        p99_us: ours.p99_us / theirs.p99_us,
     }
 }
 
@@ -158,10 +169,10 @@ fn median(samples: &[Sample]) -> Sample {
     }
 }
 
-fn start_platformd(dir: &Path, port: u16, mode: TrafficMode, servers: &[u16]) -> Process {
+fn start_platformd(binary: &str, dir: &Path, port: u16, mode: TrafficMode, servers: &[u16]) -> Process {
     let socket = dir.join("proxy.sock");
     let _previous = std::fs::remove_file(&socket);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
+    let mut command = Command::new(binary);
     command.args(["proxy", "--listen", "127.0.0.1", "--socket"]).arg(&socket).stderr(Stdio::null());
     let process = Process(command.spawn().unwrap());
     let endpoints = servers.iter().map(|port| Endpoint {
