@@ -25,8 +25,14 @@ pub struct UnsupportedCoding;
 /// requests or confirms an upgrade.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Result<Option<HeaderValue>, UnsupportedCoding> {
     // Many messages have none, and one pass over the names is faster than a lookup of each.
-    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
-        return Ok(None);
+    match headers.iter().filter(|(name, _)| HOP_BY_HOP.contains(name)).count() {
+        0 => return Ok(None),
+        // Most others have only this one.
+        1 if headers.get(header::CONNECTION).is_some_and(names_no_header) => {
+            headers.remove(header::CONNECTION);
+            return Ok(None);
+        }
+        _ => {}
     }
     if headers.contains_key(header::TRANSFER_ENCODING) {
         let is_plain = |coding: &[u8]| {
@@ -50,6 +56,12 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) -> Result<Option<HeaderValue>,
         headers.remove(name);
     }
     Ok(protocol)
+}
+
+fn names_no_header(connection: &HeaderValue) -> bool {
+    [b"close".as_slice(), b"keep-alive"]
+        .iter()
+        .any(|option| connection.as_bytes().eq_ignore_ascii_case(option))
 }
 
 /// The elements of a header that is a list.
@@ -112,6 +124,10 @@ mod tests {
         assert_eq!(remove_hop_by_hop(&mut map).unwrap().unwrap(), "websocket");
         assert_eq!(map, headers(&[("accept", "*/*")]));
         assert!(upgrade_protocol(&headers(&[("upgrade", "h2c")])).is_none());
+        for list in [[("connection", "Close"), ("connection", "x")], [("connection", "x"), ("x", "1")]] {
+            let mut map = headers(&list);
+            assert!(remove_hop_by_hop(&mut map).unwrap().is_none() && map.is_empty(), "{map:?}");
+        }
     }
 
     #[test]
