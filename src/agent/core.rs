@@ -333,6 +333,7 @@ impl AgentCore {
                     batch.act(Effect::UpdateRoutes(routes));
                 }
             }
+            FromMaster::SendCatalog => batch.act(Effect::SendCatalog),
             FromMaster::Catalog(changes) => {
                 if self.accept_fence(&changes.fence, batch) {
                     batch.act(Effect::UpdateCatalog(changes));

@@ -208,6 +208,7 @@ fn describe(effect: &Effect) -> String {
             format!("routes applied {:?}", report.fence.as_ref().map(|fence| fence.index))
         }
         Effect::UpdateRoutes(routes) => format!("update routes {}", routes.fence.index),
+        Effect::SendCatalog | Effect::Send(FromAgent::Catalog(_)) => "send catalog".to_owned(),
         Effect::UpdateCatalog(changes) => format!("update catalog {}", changes.fence.index),
         Effect::Disconnect(_) => "disconnect".to_owned(),
         Effect::StartTask { launch, check_ports } => {

@@ -170,6 +170,8 @@ pub(crate) enum Effect {
     UpdateRoutes(Routes),
     /// Passes changes of the service catalog on to the DNS server.
     UpdateCatalog(CatalogChanges),
+    /// Sends the catalog of the DNS server to the leader.
+    SendCatalog,
     StartTimer {
         delay: Duration,
         timer: Timer,

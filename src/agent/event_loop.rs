@@ -301,6 +301,11 @@ impl EventLoop {
                     proxy.update_routes(routes);
                 }
             }
+            Effect::SendCatalog => {
+                if let Some(copy) = self.dns.as_ref().and_then(|dns| dns.copy_catalog()) {
+                    self.send(FromAgent::Catalog(copy));
+                }
+            }
             Effect::UpdateCatalog(changes) => {
                 if let Some(dns) = &self.dns {
                     dns.update_catalog(changes);

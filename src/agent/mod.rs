@@ -182,6 +182,9 @@ pub trait HostProxy: Send + Sync + 'static {
 pub trait HostDns: Send + Sync + 'static {
     /// Applies catalog changes from the leader.
     fn update_catalog(&self, changes: CatalogChanges);
+
+    /// The whole catalog; `None` until a leader has sent it.
+    fn copy_catalog(&self) -> Option<CatalogChanges>;
 }
 
 #[derive(Debug, thiserror::Error)]

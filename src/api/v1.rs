@@ -3,6 +3,7 @@
 mod agent_client;
 pub(super) mod app_logs;
 pub(super) mod backup;
+pub(super) mod brake;
 pub(super) mod definitions;
 pub(super) mod deployments;
 pub(super) mod drain;

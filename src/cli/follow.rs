@@ -134,6 +134,7 @@ struct Problems {
     is_unplaceable_reported: bool,
     /// Whether the upgrade's note was printed. The note explains why the upgrade does not run as configured.
     is_note_reported: bool,
+    is_brake_reported: bool,
     /// Why new instances are not ready, and since when.
     unready: Option<(String, Instant)>,
     /// The last such reason that was printed.
@@ -317,6 +318,11 @@ async fn step(
     let upgrade = rows(deployment, "apps").find(|it| str_at(it, "app") == id.as_str());
     if let Some(note) = upgrade.and_then(|upgrade| upgrade.get("note")?.as_str())
         && !std::mem::replace(&mut problems.is_note_reported, true)
+    {
+        progress.note(&format!("{id}: {note}"))?;
+    }
+    if let Some(note) = explanation.get("brake").and_then(Value::as_str)
+        && !std::mem::replace(&mut problems.is_brake_reported, true)
     {
         progress.note(&format!("{id}: {note}"))?;
     }

@@ -3,6 +3,7 @@
 pub mod backup;
 
 mod apps;
+pub mod brake;
 mod changes;
 pub mod client;
 pub mod commands;
@@ -66,6 +67,7 @@ pub enum Command {
     Dev(DevSettings),
     App(AppCommand),
     Job(JobCommand),
+    Brake(brake::BrakeCommand),
     AgentsList {
         master: MasterAddress,
         output: OutputFormat,
@@ -167,6 +169,9 @@ enum CliCommand {
     /// Manage agents
     #[command(subcommand)]
     Agents(Agents),
+    /// Release the brake, which is on after a restore or after many agents were lost
+    #[command(subcommand)]
+    Brake(brake::BrakeCommand),
     /// Manage masters
     #[command(subcommand)]
     Members(members::MembersCommand),
@@ -366,6 +371,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
         CliCommand::App(command) => Command::App(command),
         CliCommand::Job(command) => Command::Job(command),
+        CliCommand::Brake(command) => Command::Brake(command),
         CliCommand::Agents(Agents::Drain { master, flags }) => Command::AgentsDrain { master, flags },
         CliCommand::Agents(Agents::Activate { master, agents }) => Command::AgentsActivate { master, agents },
         CliCommand::Agents(Agents::Remove { master, agents, force }) => {

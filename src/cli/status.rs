@@ -164,6 +164,10 @@ fn format_cluster(members: &Value, status: &Value) -> String {
     lines.extend(
         super::versions::summary(members, status).map(|versions| format!("Versions:     {versions}")),
     );
+    if let Some(brake) = super::brake::of_status(status) {
+        lines.push(format!("Brake:        {}", super::brake::summary(&brake)));
+        problems.extend(super::brake::problems(&brake));
+    }
     problems.extend(rows(status, "problems").map(|problem| {
         let named =
             |kind: &str| problem.get(kind).and_then(Value::as_str).map(|name| format!("{kind} {name}"));

@@ -4,6 +4,8 @@
 //! After a leader change or a stall of the leader's process, all timeouts restart, and no agent is marked
 //! unreachable until most have reconnected or [`SETTLE_MAX`] has passed. If only one agent is missing, this
 //! wait ends after [`RECONNECT_MAX`].
+//!
+//! Also turns the brake for lost agents on and off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,8 @@ use tokio::time::Instant;
 use super::{Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::dispatcher::{ConnectionStatus, Sessions};
 use crate::domain::{AgentId, AgentInfo, Timestamp};
-use crate::state::{AgentAvailability, AgentRow, ClusterState, Command};
+use crate::planner::{MissingAgents, plan_brake};
+use crate::state::{AgentAvailability, AgentRow, BrakeCause, ClusterState, Command, ReleaseReason};
 
 /// Time between two checks. If a check is much later, this process stalled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -74,6 +77,8 @@ pub struct LivenessLimits {
     pub agent_timeout: Duration,
     /// An agent whose connection was closed is unreachable after this time.
     pub restart_grace: Duration,
+    /// Longest time for which the instances of many lost agents are not replaced. Zero turns the brake off.
+    pub brake_time: Duration,
 }
 
 impl Default for LivenessLimits {
@@ -82,6 +87,7 @@ impl Default for LivenessLimits {
             ineligible_after: Duration::from_secs(3),
             agent_timeout: Duration::from_secs(10),
             restart_grace: Duration::from_secs(60),
+            brake_time: Duration::from_secs(120),
         }
     }
 }
@@ -119,6 +125,8 @@ pub(super) struct AgentLiveness {
     check_state: CheckState,
     /// Time of the last check, and the number of connection changes at that time.
     last_check: Option<(Instant, u64)>,
+    /// Start of the brake for lost agents, and when this leader first saw it.
+    brake_seen: Option<(Timestamp, Instant)>,
 }
 
 impl AgentLiveness {
@@ -135,6 +143,7 @@ impl AgentLiveness {
             stats,
             check_state: CheckState::starting(Instant::now()),
             last_check: None,
+            brake_seen: None,
         }
     }
 
@@ -168,6 +177,10 @@ impl AgentLiveness {
         let mut checked =
             LivenessChanges { commands: Vec::new(), lost: 0, has_agents: !state.agents.is_empty() };
         let CheckState { timeouts_start, has_settled, .. } = self.check_state;
+        let mut missing = MissingAgents::default();
+        // With a short timeout, the first of several lost agents times out before the others are ineligible.
+        let ineligible_after = self.limits.ineligible_after.min(self.limits.agent_timeout / 2);
+        let contact_limits = LivenessLimits { ineligible_after, ..self.limits };
         let mut check = |row: &AgentRow, status: ConnectionStatus| match row.availability {
             AgentAvailability::Registered
                 if has_settled && self.limits.is_unreachable(status, now, timeouts_start) =>
@@ -175,12 +188,17 @@ impl AgentLiveness {
                 let id = &row.info.id;
                 tracing::warn!(agent = %id, reason = absence(status, now, timeouts_start), "agent became unreachable");
                 checked.lost += 1;
+                missing.without_contact.insert(id.clone());
+                missing.timed_out.push(id.clone());
                 let run = row.info.incarnation.run;
                 checked.commands.push(Command::MarkAgentUnreachable {
                     agent: id.clone(),
                     run,
                     since: timestamp,
                 });
+            }
+            AgentAvailability::Registered if contact_limits.is_ineligible(status, now) => {
+                missing.without_contact.insert(row.info.id.clone());
             }
             // The agent has resumed sending on its old connection. An agent that reconnects registers itself.
             AgentAvailability::Unreachable { .. } if !self.limits.is_ineligible(status, now) => {
@@ -189,7 +207,29 @@ impl AgentLiveness {
             AgentAvailability::Registered | AgentAvailability::Unreachable { .. } => {}
         };
         visit_agents(&*self.connections, state, &mut check);
+        let brake = self.overdue_brake(state, now);
+        if let Some(command) =
+            brake.or_else(|| plan_brake(state, &missing, self.limits.brake_time, timestamp))
+        {
+            match &command {
+                Command::ReleaseBrake { reason, .. } => tracing::info!(?reason, "brake released"),
+                _ if state.brake().is_none() => {
+                    tracing::warn!(without_contact = missing.without_contact.len(), "brake engaged");
+                }
+                _ => {}
+            }
+            checked.commands.insert(0, command);
+        }
         checked
+    }
+
+    /// Releases the brake for lost agents by the monotonic clock, in case the wall clock was set back.
+    fn overdue_brake(&mut self, state: &ClusterState, now: Instant) -> Option<Command> {
+        let brake = state.brake().filter(|brake| matches!(brake.cause, BrakeCause::LostAgents { .. }))?;
+        let known = self.brake_seen.filter(|(since, _)| *since == brake.since);
+        let (since, seen_at) = *self.brake_seen.insert(known.unwrap_or((brake.since, now)));
+        (now.duration_since(seen_at) >= self.limits.brake_time)
+            .then_some(Command::ReleaseBrake { since, reason: ReleaseReason::TimePassed })
     }
 
     fn settle(&mut self, state: &ClusterState, now: Instant) {
@@ -263,6 +303,10 @@ fn reregister(row: &AgentRow) -> Command {
 impl Controller for AgentLiveness {
     fn name(&self) -> &'static str {
         "agent_liveness"
+    }
+
+    fn runs_after_restore(&self) -> bool {
+        true
     }
 
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {

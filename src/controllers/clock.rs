@@ -50,6 +50,10 @@ impl Controller for TimeCorrector {
         false
     }
 
+    fn runs_after_restore(&self) -> bool {
+        true
+    }
+
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
         Box::pin(self.correct())
     }

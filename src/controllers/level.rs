@@ -72,6 +72,10 @@ impl Controller for LevelRaiser {
         false
     }
 
+    fn runs_after_restore(&self) -> bool {
+        true
+    }
+
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
         Box::pin(self.raise())
     }

@@ -201,6 +201,10 @@ impl Controller for ClusterInitializer {
         "cluster_initializer"
     }
 
+    fn runs_after_restore(&self) -> bool {
+        true
+    }
+
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
         Box::pin(async { self.initialize().await.map(|()| None) })
     }

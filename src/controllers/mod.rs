@@ -39,6 +39,11 @@ pub trait Controller: Send {
         true
     }
 
+    /// Whether it runs while the brake of a restored cluster is on. Such a controller must start, stop and delete nothing.
+    fn runs_after_restore(&self) -> bool {
+        false
+    }
+
     /// Runs one pass. The next one runs after any change of the state, and at the returned time at the
     /// latest. The future may be dropped at any await point.
     ///

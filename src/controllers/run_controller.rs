@@ -41,6 +41,12 @@ pub(super) async fn run_controller(
     loop {
         applied.borrow_and_update();
         wake.borrow_and_update();
+        if !controller.runs_after_restore() && store.snapshot().0.is_braked_after_restore() {
+            match next_wake(&mut applied, &mut wake, None, &ended).await {
+                Wake::Ended => return,
+                Wake::Reconcile => continue,
+            }
+        }
         let (started_at, time_proposing_before) = (Instant::now(), store.time_proposing());
         let result = tokio::select! {
             biased;

@@ -43,6 +43,10 @@ impl Controller for Sessions {
         "sessions"
     }
 
+    fn runs_after_restore(&self) -> bool {
+        true
+    }
+
     fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
         Box::pin(self.end_sessions())
     }

@@ -115,6 +115,10 @@ impl AgentDns {
 }
 
 impl HostDns for AgentDns {
+    fn copy_catalog(&self) -> Option<CatalogChanges> {
+        self.catalog.latest().copy_changes_since(None)
+    }
+
     fn update_catalog(&self, changes: CatalogChanges) {
         self.catalog.merge(changes);
         if let Some(proxy) = &self.proxy {

@@ -48,6 +48,9 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         }
         Command::App(command) => main_runtime()?.block_on(cli::commands::run(command, master_client)),
         Command::Job(command) => main_runtime()?.block_on(cli::jobs::run(command, master_client)),
+        Command::Brake(cli::brake::BrakeCommand::Release { master }) => {
+            main_runtime()?.block_on(cli::brake::release(&master_client(master)?))
+        }
         Command::AgentsDrain { master, flags } => {
             main_runtime()?.block_on(cli::drain::drain(&master_client(master)?, &flags))
         }
@@ -242,6 +245,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         liveness: LivenessLimits {
             agent_timeout: settings.agent_timeout,
             restart_grace: settings.agent_restart_grace,
+            brake_time: settings.brake_time,
             ..LivenessLimits::default()
         },
         raft_runtime: Some(raft_runtime.clone()),

@@ -23,6 +23,9 @@ pub fn state_metrics(store: &Arc<dyn StateStore>, samples: &mut Samples) {
     samples.set_count(&metrics::APPS, &[], count(view.apps.len()));
     samples.set_count(&metrics::GROUPS, &[], count(count_groups(&view)));
     samples.set_count(&metrics::DEPLOYMENTS, &[], count(view.deployments.len()));
+    let is_restored = view.is_braked_after_restore();
+    samples.set_count(&metrics::BRAKE, &["restored"], is_restored.into());
+    samples.set_count(&metrics::BRAKE, &["lost_agents"], (view.brake().is_some() && !is_restored).into());
     task_metrics(&view, samples);
     resource_metrics(&view, samples);
 }

@@ -158,7 +158,14 @@ pub(super) struct UnneededTasks<'a> {
 impl UnneededTasks<'_> {
     pub(super) fn stop_reported(&self, reported: &[TaskReport]) -> Vec<Assignment> {
         let live = reported.iter().filter(|report| !report.status.state.is_terminal());
-        live.filter_map(|report| self.stop(&report.task)).collect()
+        live.filter_map(|report| self.stop(&report.task).or_else(|| self.stop_duplicate(&report.task)))
+            .collect()
+    }
+
+    /// A restored cluster may give a task the id that the lost cluster gave to a task on another agent.
+    fn stop_duplicate(&self, task: &TaskId) -> Option<Assignment> {
+        self.state.task(task).filter(|(_, known)| known.agent != *self.agent && !self.is_outdated)?;
+        Some(Assignment::Stop { task: task.clone(), reason: "the task runs on another agent".to_owned() })
     }
 
     /// Ignores tasks whose agent is unknown, since they belong to another cluster.
@@ -174,6 +181,9 @@ impl UnneededTasks<'_> {
     }
 
     fn stop(&self, task: &TaskId) -> Option<Assignment> {
+        if self.state.is_braked_after_restore() {
+            return None;
+        }
         let instance = task.parts().and_then(|(instance, _)| self.state.instances.get(&instance));
         let reason = match instance.and_then(|row| Some((row, row.task.as_ref()?))) {
             None if self.is_outdated => return None,

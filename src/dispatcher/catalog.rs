@@ -6,12 +6,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::routes::wait_for_change;
+use crate::domain::Level;
 use crate::endpoints::{Catalog, SharedCatalog};
-use crate::protocol::{CatalogChanges, Fence, MasterAddress};
+use crate::protocol::{CatalogChanges, Fence, MasterAddress, protocol_version};
 use crate::store::{StateStore, View};
 
 /// Keeps messages far below the maximum frame size: an instance takes about 200 bytes.
 const INSTANCES_PER_MESSAGE_MAX: usize = 50_000;
+
+/// Number of agents that the master of a restored cluster asks for their catalog. All have nearly the same one.
+const COPIES_MAX: usize = 20;
 
 /// Lists the masters of the cluster, the leader first.
 pub type MasterAddresses = Arc<dyn Fn() -> Vec<MasterAddress> + Send + Sync>;
@@ -62,9 +66,26 @@ impl SentCatalog {
         changes
     }
 
+    /// Whether the master of a restored cluster asks this agent for its copy of the catalog.
+    pub(super) fn should_request_copy(&self, protocol: u16) -> bool {
+        self.is_needed
+            && protocol >= protocol_version(Level::RECOVERY)
+            && self.catalog.count_request() <= COPIES_MAX
+    }
+
+    /// See [`SharedCatalog::offer`].
+    pub(super) fn offer(&self, copy: CatalogChanges, view: &View) -> bool {
+        view.is_braked_after_restore()
+            && view.cluster.as_ref() == Some(&copy.fence.cluster)
+            && self.catalog.offer(copy)
+    }
+
     /// Returns the messages that update the agent's copy to `view`, which includes all that earlier leaders sent.
     pub(super) fn next_messages(&mut self, view: &View, fence: Fence) -> Vec<CatalogChanges> {
         let catalog = self.catalog.at(view);
+        if view.is_braked_after_restore() && !catalog.is_inherited() {
+            return Vec::new();
+        }
         let fence = Fence { index: catalog.index(), ..fence };
         let changes = catalog.changes_since(self.sent.as_deref(), fence);
         self.sent = Some(catalog);

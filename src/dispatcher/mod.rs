@@ -14,6 +14,7 @@ mod proxies;
 mod recorder;
 mod registration;
 mod reports;
+mod restored;
 mod routes;
 mod session;
 pub mod sessions;
@@ -129,6 +130,9 @@ impl Dispatcher {
                 () = shutdown.cancelled() => return,
             }
             let current = self.store.snapshot();
+            if previous.is_braked_after_restore() && !current.is_braked_after_restore() {
+                self.sessions.end_all();
+            }
             for change in current.instances.changes_since(&previous.instances) {
                 let before = change.before.and_then(|row| desired_assignment(row));
                 let after = change.after.and_then(|row| desired_assignment(row));

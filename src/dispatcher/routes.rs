@@ -50,7 +50,8 @@ pub(super) async fn publish(
         let is_changed = table.update(&previous, &current);
         previous = current;
         published.send_if_modified(|published| {
-            let term = term.unwrap_or(published.term);
+            // The first agent that returns after all were lost must not get the empty table.
+            let term = if view.has_proxies() { term.unwrap_or(published.term) } else { 0 };
             let must_notify = is_changed || term != published.term;
             *published = PublishedRoutes { term, index: view.index, table: table.clone() };
             must_notify

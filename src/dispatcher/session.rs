@@ -13,16 +13,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::admission::{AdmittedSession, admit_session};
 use super::assignments::{
-    SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, missing_tasks,
-    split_into_messages,
+    SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, split_into_messages,
 };
 use super::catalog::SentCatalog;
 use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
 use super::reports::PendingReport;
+use super::restored::{is_allowed_while_braked, registration_commands};
 use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
 use super::{Dispatcher, Proxies, Pulls, fence, images};
-use crate::domain::{AgentId, Incarnation, Level, TaskId, TaskStatus, Timestamp, UpdateId, agent_limits};
+use crate::domain::{AgentId, Incarnation, Level, Timestamp, UpdateId, agent_limits};
 use crate::env::{Clock as _, SystemClock};
 use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, ImageReport, Register};
 use crate::state::Command;
@@ -94,6 +94,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 is_suspended: false,
                 unsent_acks: Vec::new(),
                 is_outdated: false,
+                is_braked: store.snapshot().is_braked_after_restore(),
             };
             let closed_by_agent = session.run(register, shutdown).await;
             session.pulls.forget(&agent);
@@ -138,6 +139,8 @@ struct Session {
     unsent_acks: Vec<UpdateId>,
     /// See [`UnneededTasks::is_outdated`].
     is_outdated: bool,
+    /// The session began while the brake of a restored cluster was on. It ends with the release.
+    is_braked: bool,
 }
 
 impl Session {
@@ -234,9 +237,12 @@ impl Session {
     /// Records the end of tasks that the agent has lost, then sends all assignments. Returns messages that the agent sent
     /// meanwhile.
     async fn reconcile(&mut self, register: Register) -> Result<VecDeque<FromAgent>, ClosedBy> {
-        let view = self.store.snapshot();
-        let lost = missing_tasks(&self.agent, &view, &register.tasks, view.now);
-        let messages = if lost.is_empty() { VecDeque::new() } else { self.record_lost_tasks(lost).await? };
+        if self.is_braked && self.sent_catalog.should_request_copy(register.protocol) {
+            self.send(&FromMaster::SendCatalog).await?;
+            self.flush().await?;
+        }
+        let commands = registration_commands(&self.agent, &self.store.snapshot(), &register);
+        let messages = if commands.is_empty() { VecDeque::new() } else { self.record(commands).await? };
         let _ = self.entry.changes.take(); // All instances are compared below.
         let view = self.store.snapshot();
         let seen = register.seen.as_ref().filter(|seen| seen.epoch == view.epoch);
@@ -254,14 +260,9 @@ impl Session {
     }
 
     /// Keeps reading from the connection, since a commit may take a while. Returns the messages received meanwhile.
-    async fn record_lost_tasks(
-        &mut self,
-        statuses: Vec<(TaskId, TaskStatus)>,
-    ) -> Result<VecDeque<FromAgent>, ClosedBy> {
-        tracing::warn!(agent = %self.agent, tasks = statuses.len(), "agent has lost tasks");
-        let command = Command::RecordStatuses { agent: self.agent.clone(), statuses };
+    async fn record(&mut self, commands: Vec<Command>) -> Result<VecDeque<FromAgent>, ClosedBy> {
         let store = Arc::clone(&self.store);
-        let mut recorded = store.propose(vec![command], Some(self.term));
+        let mut recorded = store.propose(commands, Some(self.term));
         let mut messages = VecDeque::new();
         loop {
             let event = tokio::select! {
@@ -330,6 +331,9 @@ impl Session {
 
     /// Buffers a message, which is sent by the next [`Session::flush`].
     async fn send(&mut self, message: &FromMaster) -> Result<(), ClosedBy> {
+        if self.is_braked && !is_allowed_while_braked(message) {
+            return Ok(());
+        }
         self.has_unsent = true;
         check_sent(timeout(SEND_TIMEOUT, self.connection.feed(message)).await)
     }
@@ -441,6 +445,12 @@ impl Session {
             FromAgent::Conditions { conditions } => {
                 self.reject_invalid(agent_limits::conditions_error(&conditions))?;
                 self.pending.push_back(PendingReport::Conditions(conditions));
+                Ok(())
+            }
+            FromAgent::Catalog(copy) => {
+                // The copy takes effect with the next log entry, which also wakes blocking queries.
+                let is_used = self.sent_catalog.offer(copy, &self.store.snapshot());
+                self.pending.extend(is_used.then(|| PendingReport::Statuses(Vec::new())));
                 Ok(())
             }
             FromAgent::OrphanedTasks { .. } if self.is_suspended => Ok(()), // The agent reports them again.

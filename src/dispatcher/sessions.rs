@@ -35,7 +35,7 @@ pub(super) struct SessionEntry {
     assigned_until: Arc<AtomicU64>,
     status: Arc<SharedStatus>,
     pub(super) changes: Arc<ChangeSignal>,
-    /// Notified when the agent opens another connection.
+    /// Notified when the agent opens another connection, or has to.
     pub(super) replaced: Arc<Notify>,
 }
 
@@ -214,6 +214,11 @@ impl Sessions {
         }
         drop(entries);
         self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Makes all agents register again.
+    pub(super) fn end_all(&self) {
+        self.lock().values().for_each(|entry| entry.replaced.notify_one());
     }
 
     /// Notifies the agent's session that the assignment of an instance may have changed.

@@ -9,7 +9,7 @@ use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use crate::domain::{NamedPort, PortProtocol, dns_label};
-use crate::endpoints::{Catalog, CatalogApp};
+use crate::endpoints::Catalog;
 use crate::env;
 use crate::protocol::{DATACENTER, InstanceEndpoint, MasterAddress};
 
@@ -144,9 +144,9 @@ impl Question<'_> {
 
     fn service(&self, name: &str, tag: Option<&str>) -> Resolved {
         let name = dns_label(name).unwrap_or_default();
-        let endpoints = self.catalog.service(&name).filter(|endpoint| {
+        let endpoints = self.catalog.resolve(&name).filter(|endpoint| {
             let has_tag = |tag: &str| endpoint.service.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
-            endpoint.instance.status.is_passing() && tag.is_none_or(has_tag)
+            tag.is_none_or(has_tag)
         });
         Resolved::Endpoints(
             endpoints.filter_map(|endpoint| Some((endpoint.instance.address?, endpoint.port))).collect(),
@@ -177,8 +177,10 @@ impl Question<'_> {
 
     /// The instances of an app that receive requests, each with the names of its ports.
     fn instances(&self, name: &str) -> impl Iterator<Item = (&[NamedPort], &InstanceEndpoint)> {
-        let instances = self.catalog.apps_by_reversed_path(name).flat_map(CatalogApp::instances);
-        instances.filter(|(_, instance)| instance.status.is_passing())
+        self.catalog.apps_by_reversed_path(name).flat_map(|app| {
+            let status = app.resolved_status();
+            app.instances().filter(move |(_, instance)| instance.status == status)
+        })
     }
 
     /// Resolves a name such as `_web-shop._tcp` to all ports of an app, or only to the port named `port`.

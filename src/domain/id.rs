@@ -282,6 +282,12 @@ impl InstanceId {
         Self(format!("{}{INSTANCE_MARK}", app.joined_with_underscores()).into())
     }
 
+    /// The app or run from which [`Self::new_id`] made this id.
+    pub fn app(&self) -> Option<AppId> {
+        let (name, _) = self.0.rsplit_once(INSTANCE_MARK)?;
+        Some(AppId(format!("/{}", name.replace('_', "/")).into()))
+    }
+
     /// The inverse of [`Self::new_id`]: returns the UUID, or `None` if this is not an instance id of `app`.
     pub fn uuid(&self, app: &AppId) -> Option<uuid::Uuid> {
         let (prefix, text) = self.0.split_at_checked(self.0.len().checked_sub(UUID_CHARS)?)?;

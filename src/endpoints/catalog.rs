@@ -32,6 +32,8 @@ pub struct Catalog {
     changed_at: ChangeIndexes,
     /// Fence of the latest merged changes.
     fence: Option<Fence>,
+    /// See [`Catalog::inherit`].
+    is_inherited: bool,
 }
 
 /// State indexes of the latest changes, as this process has seen them. After a restart, everything counts as changed.
@@ -226,10 +228,40 @@ impl Catalog {
         }
     }
 
+    /// On the master of a restored cluster, replaces apps and nodes with those of an agent's copy, which are newer than the
+    /// state at `index`.
+    pub(super) fn inherit(&mut self, copy: CatalogChanges, index: u64) {
+        let masters = Some(self.masters.clone());
+        self.fence = None;
+        self.merge(CatalogChanges { fence: Fence { index, ..copy.fence }, full: true, masters, ..copy });
+        (self.changed_at.removal, self.is_inherited) = (index, true);
+    }
+
+    pub fn is_inherited(&self) -> bool {
+        self.is_inherited
+    }
+
+    /// Ends [`Catalog::inherit`].
+    pub(super) fn rebuild(&mut self, state: &ClusterState) {
+        let masters = std::mem::take(&mut self.masters);
+        *self = Self::of(state);
+        self.set_masters(masters);
+        self.changed_at.removal = state.index;
+    }
+
     /// Endpoints of a service, including those that receive no requests. Omits ports to which clients cannot connect.
     pub fn service<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ServiceEndpoint<'a>> {
         let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
         apps.flat_map(|endpoints| endpoints.endpoints()).filter(move |endpoint| endpoint.service.name == name)
+    }
+
+    /// The endpoints of a service that DNS lists.
+    pub fn resolve<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ServiceEndpoint<'a>> {
+        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
+        apps.flat_map(move |app| {
+            let status = app.resolved_status();
+            app.endpoints().filter(move |it| it.service.name == name && it.instance.status == status)
+        })
     }
 
     /// Names of all services with their tags.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use crate::domain::{AppId, NamedPort, ServiceName, TaskId};
-use crate::protocol::{AppEndpoints, EndpointGroup, InstanceEndpoint};
+use crate::protocol::{AppEndpoints, EndpointGroup, EndpointStatus, InstanceEndpoint};
 use crate::state::Table;
 
 /// Names of services with their tags.
@@ -118,6 +118,12 @@ impl CatalogApp {
         groups.flat_map(|group| group.instances.values().map(|instance| (&*group.ports, &**instance)))
     }
 
+    /// The status of the instances that DNS lists: those of lost agents only if the app has no other.
+    pub fn resolved_status(&self) -> EndpointStatus {
+        let has_passing = self.instances().any(|(_, instance)| instance.status.is_passing());
+        if has_passing { EndpointStatus::Passing } else { EndpointStatus::Unreachable }
+    }
+
     /// One endpoint for each combination of instance, port and service.
     pub fn endpoints(&self) -> impl Iterator<Item = ServiceEndpoint<'_>> {
         self.instances().flat_map(move |(names, instance)| {
@@ -136,12 +142,13 @@ impl CatalogApp {
 
     /// What agents get: the instances that receive requests.
     pub(super) fn message(&self) -> Arc<AppEndpoints> {
-        let group = |group: &Group| {
-            let passing = group.instances.values().filter(|instance| instance.status.is_passing());
-            let instances = passing.map(|instance| InstanceEndpoint::clone(instance)).collect();
-            EndpointGroup { ports: group.ports.to_vec(), instances }
-        };
         let message = || {
+            let status = self.resolved_status();
+            let group = |group: &Group| {
+                let resolved = group.instances.values().filter(|instance| instance.status == status);
+                let instances = resolved.map(|instance| InstanceEndpoint::clone(instance)).collect();
+                EndpointGroup { ports: group.ports.to_vec(), instances }
+            };
             Arc::new(AppEndpoints { app: self.app.clone(), groups: self.groups.iter().map(group).collect() })
         };
         Arc::clone(self.message.get_or_init(message))
@@ -149,12 +156,16 @@ impl CatalogApp {
 
     /// Whether an earlier clone differs only in data that is not sent to agents.
     pub(super) fn is_same_for_agents(&self, old: &Self) -> bool {
+        let status = self.resolved_status();
         let is_same = |(own, old): (&Group, &Group)| {
-            let is_passing = |instance: &&Arc<InstanceEndpoint>| instance.status.is_passing();
+            let is_sent =
+                |instance: &&Arc<InstanceEndpoint>| instance.status.is_passing() || instance.status == status;
             let mut changes = own.instances.changes_since(&old.instances).into_iter();
             own.ports == old.ports
-                && changes.all(|change| change.before.filter(is_passing) == change.after.filter(is_passing))
+                && changes.all(|change| change.before.filter(is_sent) == change.after.filter(is_sent))
         };
-        self.groups.len() == old.groups.len() && self.groups.iter().zip(&old.groups).all(is_same)
+        status == old.resolved_status()
+            && self.groups.len() == old.groups.len()
+            && self.groups.iter().zip(&old.groups).all(is_same)
     }
 }

@@ -29,8 +29,9 @@ pub(super) fn instance_changes<'a>(
     changed_agents: &[&'a AgentId],
 ) -> BTreeMap<&'a AppId, InstanceChanges<'a>> {
     let mut apps: BTreeMap<&AppId, InstanceChanges<'_>> = BTreeMap::new();
-    let relevant =
-        |(row, task): ListedInstance<'a>| (&task.id, row.version, row.is_ready(), &task.status.ip_addresses);
+    let relevant = |(row, task): ListedInstance<'a>| {
+        (&task.id, row.version, row.is_ready(), was_ready(row, task), &task.status.ip_addresses)
+    };
     for change in new.instances.changes_since(&old.instances) {
         let before = change.before.and_then(|row| listed(row));
         let after = change.after.and_then(|row| listed(row));
@@ -80,6 +81,11 @@ impl InstanceChanges<'_> {
 fn listed(row: &InstanceRow) -> Option<ListedInstance<'_>> {
     let task = row.task.as_ref().filter(|task| task.status.state == TaskState::Running && !task.inactive)?;
     (!row.expunged && !row.app.is_job_run()).then_some((row, task))
+}
+
+/// Whether the instance is ready, or was when its agent became unreachable.
+fn was_ready(row: &InstanceRow, task: &TaskRow) -> bool {
+    row.may_take_traffic() && task.status.ready
 }
 
 pub(super) fn agent_address(row: &AgentRow) -> Option<IpAddr> {
@@ -133,6 +139,7 @@ impl VersionPorts {
         let status = match row.is_ready() {
             true if state.has_traffic(row) => EndpointStatus::Passing,
             true => EndpointStatus::NoTraffic,
+            false if was_ready(row, task) && state.has_traffic(row) => EndpointStatus::Unreachable,
             false => EndpointStatus::Critical,
         };
         InstanceEndpoint {

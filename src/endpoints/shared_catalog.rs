@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::Catalog;
-use crate::protocol::{CatalogChanges, MasterAddress};
+use crate::protocol::{CatalogChanges, Fence, MasterAddress};
 use crate::state::ClusterState;
 
 #[derive(Default)]
@@ -14,6 +14,11 @@ struct Latest {
     /// The state from which `catalog` was computed. Empty on agents.
     state: ClusterState,
     catalog: Arc<Catalog>,
+    /// An agent's copy that replaces the catalog with the next state.
+    offered: Option<CatalogChanges>,
+    /// Fence of the newest copy that an agent has offered.
+    newest_offer: Option<Fence>,
+    requested_copies: usize,
 }
 
 impl SharedCatalog {
@@ -25,8 +30,14 @@ impl SharedCatalog {
     pub fn at(&self, state: &ClusterState) -> Arc<Catalog> {
         let mut latest = self.lock();
         if latest.state.index < state.index {
-            let Latest { state: previous, catalog } = &mut *latest;
-            Arc::make_mut(catalog).update(previous, state);
+            let Latest { state: previous, catalog, offered, .. } = &mut *latest;
+            let (catalog, is_braked) = (Arc::make_mut(catalog), state.is_braked_after_restore());
+            match offered.take().filter(|_| is_braked) {
+                Some(copy) => catalog.inherit(copy, state.index),
+                None if !catalog.is_inherited() => catalog.update(previous, state),
+                None if !is_braked => catalog.rebuild(state),
+                None => {}
+            }
             *previous = state.clone();
         }
         Arc::clone(&latest.catalog)
@@ -42,6 +53,24 @@ impl SharedCatalog {
         if latest.catalog.masters() != masters {
             Arc::make_mut(&mut latest.catalog).set_masters(masters);
         }
+    }
+
+    /// Counts a request for the copy of an agent. Returns the number of requests so far.
+    pub fn count_request(&self) -> usize {
+        let mut latest = self.lock();
+        latest.requested_copies = latest.requested_copies.saturating_add(1);
+        latest.requested_copies
+    }
+
+    /// Offers the copy of an agent. While the brake of a restored cluster is on, the newest copy takes the place of the
+    /// state's catalog, from the next log entry on. Returns whether this one is the newest.
+    pub fn offer(&self, copy: CatalogChanges) -> bool {
+        let mut latest = self.lock();
+        let is_newest = latest.newest_offer.as_ref().is_none_or(|known| !known.is_at_least(&copy.fence));
+        if is_newest {
+            (latest.newest_offer, latest.offered) = (Some(copy.fence.clone()), Some(copy));
+        }
+        is_newest
     }
 
     /// Merges changes that the leader has sent to this agent.

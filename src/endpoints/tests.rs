@@ -157,7 +157,7 @@ fn lists_instances_by_service_from_start_to_stop() {
     assert_eq!(addresses(&Catalog::of(&cluster.state), "web"), [(Some("10.0.0.1".to_owned()), port)]);
 
     cluster.mark_unreachable("a1");
-    assert_eq!(status(&cluster), [EndpointStatus::Critical], "a lost agent");
+    assert_eq!(status(&cluster), [EndpointStatus::Unreachable], "a lost agent");
     cluster.record(vec![an_agent("a1").hostname("10.0.0.2").run(2).register()]);
     assert_eq!(addresses(&Catalog::of(&cluster.state), "web"), [(Some("10.0.0.2".to_owned()), port)]);
     let tasks = vec![cluster.row(&instance).task.as_ref().unwrap().id.clone()];

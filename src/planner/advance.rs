@@ -59,6 +59,13 @@ impl StepPlanner<'_> {
             (ActionKind::Stop, _) => self.stop(&action.app),
             // The app was removed by a later deployment.
             (_, None) => true,
+            // These would replace or stop the instances of lost agents.
+            (kind, Some(app_version))
+                if (kind == ActionKind::Restart || app_version.spec.is_on_every_agent())
+                    && self.state.brake_holds(&action.app) =>
+            {
+                false
+            }
             (ActionKind::Scale, Some(app_version)) => self.scale(action, app_version),
             (ActionKind::Restart, Some(app_version)) => self.upgrade(&action.app, app_version),
         }

@@ -9,6 +9,8 @@ use crate::state::{ClusterState, InstanceRow, JobRow, PinnedRun, RunRow, Schedul
 
 const LOST_AFTER: Duration = crate::state::jobs::RUN_LOST_AFTER;
 
+const BRAKE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long a pinned run waits for its host, which may never return.
 const HOST_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -214,6 +216,9 @@ fn check_run(
     let task = instance.task.as_ref().filter(|task| task.is_live());
     if let Some(since) = task.and_then(|task| task.unreachable_since) {
         let lost_at = since.plus(LOST_AFTER);
+        // The brake may be released at any time.
+        let lost_at =
+            if state.brake().is_some() { lost_at.max(now.plus(BRAKE_CHECK_INTERVAL)) } else { lost_at };
         if lost_at <= now {
             intents.push(JobIntent::ReplaceLost { run: run.owner.clone(), instance: instance.id.clone() });
         }

@@ -21,6 +21,8 @@ enum KillOrder {
     /// Unhealthy, or not ready yet.
     NotServing,
     Relocating,
+    /// Not ready yet, in a cluster without proxies.
+    NotReady,
     Running,
     Ending,
 }
@@ -37,6 +39,7 @@ fn kill_order(state: &ClusterState, row: &InstanceRow) -> KillOrder {
             KillOrder::NotServing
         }
         TaskState::Running if row.is_relocating() => KillOrder::Relocating,
+        TaskState::Running if !row.is_ready() => KillOrder::NotReady,
         TaskState::Running => KillOrder::Running,
         _ => KillOrder::Ending,
     }

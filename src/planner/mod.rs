@@ -6,6 +6,7 @@
 
 mod advance;
 mod app_instances;
+mod brake;
 mod capacity;
 mod change_app;
 mod config_keys;
@@ -29,6 +30,7 @@ mod unready;
 mod unsuccessful;
 
 pub use advance::advance;
+pub use brake::{MissingAgents, plan_brake};
 pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
 pub use config_keys::{changed_keys, resolve_keys, update_keys};
 pub use dependency_order::CyclicDependencies;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Intent;
 use super::advance::create;
-use super::app_instances::{AppInstances, returning_instances};
+use super::app_instances::{AppInstances, is_unreachable, returning_instances};
 use super::drain_deadline::overdue_tasks;
 use super::every_agent;
 use super::kill_selection::victims;
@@ -61,8 +61,9 @@ impl Reconciler {
         now: Timestamp,
         new_id: &mut dyn FnMut(&AppId) -> InstanceId,
     ) -> Reconciliation {
-        if self.checked.has_proxies() != state.has_proxies() {
-            *self = Self::default(); // Changes which instances of every app count as capacity.
+        let affects_all_apps = |state: &ClusterState| (state.has_proxies(), state.brake().is_some());
+        if affects_all_apps(&self.checked) != affects_all_apps(state) {
+            *self = Self::default();
         }
         let mut apps = state.apps_changed_since(&self.checked);
         for app in &apps {
@@ -101,7 +102,8 @@ fn reconcile_rows(
     for (app, rows) in rows.into_iter().filter(|(app, _)| !app.is_job_run()) {
         let app_instances = AppInstances::group(rows.into_iter());
         let mut target = state.current(app).map_or(0, |app_version| app_version.spec.instances);
-        let agents = every_agent::desired_agents(state, app);
+        let is_held = state.brake_holds(app);
+        let agents = every_agent::desired_agents(state, app).filter(|_| !is_held);
         if let Some(agents) = &agents {
             let instances = u32::try_from(agents.len()).unwrap_or(u32::MAX);
             let version = state.apps.get(app).map(|row| row.version).filter(|_| instances != target);
@@ -118,6 +120,7 @@ fn reconcile_rows(
         timeouts.extend(next_checks.into_iter().flatten().min().map(|at| (app.clone(), at)));
         intents.extend(match agents {
             _ if locked.contains(app) => Vec::new(),
+            _ if is_held => drop_unready_surplus(state, app, &app_instances),
             Some(agents) => every_agent::balance(state, app, &agents, &app_instances, new_id),
             None => reconcile_app(state, app, &app_instances, new_id),
         });
@@ -150,6 +153,18 @@ fn reconcile_app(
     let relocations =
         app_version.and_then(|app_version| relocate(state, app, app_version, app_instances, new_id));
     relocations.unwrap_or_else(|| scale(state, app, app_instances, new_id))
+}
+
+/// While the brake holds an app, removes only replacements that are not ready and whose original has returned.
+fn drop_unready_surplus(state: &ClusterState, app: &AppId, app_instances: &AppInstances<'_>) -> Vec<Intent> {
+    let Some(spec) = state.current(app).map(|app_version| &app_version.spec) else { return Vec::new() };
+    let counted = &app_instances.counted;
+    let surplus = counted.len().saturating_sub(usize::try_from(spec.instances).unwrap_or(usize::MAX));
+    let relocating = counted.iter().filter(|row| row.is_relocating()).count();
+    let unready: Vec<&InstanceRow> =
+        counted.iter().copied().filter(|row| !row.is_ready() && !is_unreachable(row)).collect();
+    let ids = victims(state, &unready, surplus.saturating_sub(relocating), &[], spec);
+    Intent::decommission(state, app, ids, Some(0), "more instances than desired").into_iter().collect()
 }
 
 /// Creates missing instances or removes surplus ones.

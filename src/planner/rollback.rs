@@ -71,6 +71,9 @@ pub fn rollout_failure(
         let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));
     }
+    if state.brake().is_some() {
+        return Ok(None); // Instances may be missing only because of the network.
+    }
     let counts = rollout_counts(state, app, now);
     if matches!(rollout.phase, RolloutPhase::Canary | RolloutPhase::Baking) {
         let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));

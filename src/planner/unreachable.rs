@@ -30,8 +30,10 @@ impl UnreachableInstances {
     ) {
         // Deployments do not wait for these instances. They are stopped when their agent returns.
         self.expunged.extend(app_instances.stopping_unreachable.iter().map(|row| row.id.clone()));
-        for row in app_instances.counted.iter().chain(&app_instances.inactive) {
-            self.add_unreachable(state, row, now, new_id);
+        if state.brake().is_none() {
+            for row in app_instances.counted.iter().chain(&app_instances.inactive) {
+                self.add_unreachable(state, row, now, new_id);
+            }
         }
         self.add_returned(state, app_instances, target);
     }
@@ -71,7 +73,8 @@ impl UnreachableInstances {
 
     /// Restores or stops the instances whose agent has reconnected.
     ///
-    /// * A serving instance is restored if fewer than `target` others serve. Its replacement is then removed as surplus.
+    /// * A serving instance is restored if fewer than `target` others serve, and a ready one if fewer are ready. Its
+    ///   replacement is then removed as surplus.
     /// * An instance that does not serve is restored only if the app has fewer than `target` instances.
     /// * An outdated instance is restored only during an upgrade, which then replaces it.
     fn add_returned(&mut self, state: &ClusterState, app_instances: &AppInstances<'_>, target: u32) {
@@ -84,14 +87,16 @@ impl UnreachableInstances {
         let mut surplus = Vec::new();
         let mut serving = app_instances.counted.iter().filter(|row| serves(state, row)).count();
         let mut counted = app_instances.counted.len();
+        let mut ready = app_instances.counted.iter().filter(|row| row.is_ready()).count();
         let counts_as_capacity = state.counts_as_capacity(&first.app);
         let mut capacity = app_instances.counted.iter().filter(|row| counts_as_capacity(row)).count();
         for row in &app_instances.reconnected {
             let is_serving = serves(state, row);
             // During an upgrade, new instances may be able to serve but get no requests yet, so they are not capacity.
             let is_capacity_needed = counts_as_capacity(row) && capacity < target;
-            let is_needed =
-                is_capacity_needed || if is_serving { serving < target } else { counted < target };
+            let is_needed = is_capacity_needed
+                || (row.is_ready() && ready < target)
+                || if is_serving { serving < target } else { counted < target };
             let is_upgrading = || state.apps.get(&row.app).is_some_and(|app| app.rollout.is_some());
             if state.is_outdated(row) && !is_upgrading() {
                 // An outdated instance that is not stopped here keeps serving until its replacements serve.
@@ -105,6 +110,7 @@ impl UnreachableInstances {
                 continue;
             }
             serving += usize::from(is_serving);
+            ready += usize::from(row.is_ready());
             capacity += usize::from(counts_as_capacity(row));
             counted += 1;
             self.restored.push(row.id.clone());

@@ -85,7 +85,9 @@ pub enum EndpointStatus {
     Passing,
     /// Ready, but receives no requests because of an upgrade.
     NoTraffic,
-    /// Not ready, unreachable or stopping.
+    /// Was ready when its agent became unreachable. DNS lists it only if no instance of the app is passing.
+    Unreachable,
+    /// Not ready, or stopping.
     Critical,
 }
 
@@ -99,7 +101,7 @@ impl EndpointStatus {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Passing => "passing",
-            Self::NoTraffic | Self::Critical => "critical",
+            Self::NoTraffic | Self::Unreachable | Self::Critical => "critical",
         }
     }
 }

@@ -97,6 +97,8 @@ pub enum FromAgent {
     /// State of the proxy on the agent's host. Sent when it changes, and after each registration. An agent
     /// without a proxy never sends it.
     RoutesApplied(RoutesApplied),
+    /// The response to [`FromMaster::SendCatalog`], if the agent has a catalog.
+    Catalog(CatalogChanges),
     /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
     UnusedVolumes { instances: Vec<InstanceId> },
     /// From [`Level::V0_2`] on.
@@ -220,6 +222,8 @@ pub enum FromMaster {
     Routes(Routes),
     /// Sent to agents that answer DNS queries: in full after the registration, then when it changes.
     Catalog(CatalogChanges),
+    /// Asks for the agent's copy of the catalog, which is newer than a restored state. From [`Level::RECOVERY`] on.
+    SendCatalog,
     /// Sent only while the leader is in contact with its quorum.
     HeartbeatAck { fence: Fence, seq: u64 },
     /// Delete the persistent volumes of these instances, which do not exist any more.

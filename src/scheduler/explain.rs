@@ -52,6 +52,8 @@ pub struct Explanation {
     pub suggestions: Vec<String>,
     /// Other reasons why the app is delayed or instances do not serve.
     pub notes: Vec<String>,
+    /// The one of `notes` that says that the app waits for the brake.
+    pub brake: Option<String>,
     /// Placed tasks with the scores of their agents, at most [`PLACED_MAX`].
     pub placed: Vec<PlacedTask>,
     pub placed_left_out: usize,
@@ -155,6 +157,7 @@ pub fn explain(
             Vec::new()
         },
         notes: instances::notes(state, app, &live),
+        brake: instances::brake(state, app),
         placed_left_out: (instances.running + instances.starting).saturating_sub(placed.len()),
         placed,
         next_agent: placement::next_agent(state, app_version, &eligible, strategy),

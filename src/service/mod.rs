@@ -2,6 +2,7 @@
 //!
 //! [`ClusterService`] plans changes of apps one after another, each based on the result of the previous one.
 
+mod brake;
 mod caller;
 mod change_queue;
 mod definitions;

@@ -66,6 +66,9 @@ pub struct MasterFlags {
     /// Time that an agent may take to reconnect after its connection was closed [default: 60s]
     #[arg(long, env = "PLATFORMD_AGENT_RESTART_GRACE", value_name = "DURATION")]
     pub agent_restart_grace: Option<String>,
+    /// Longest wait for agents after many were lost at once; 0 replaces their instances without a wait [default: 2m]
+    #[arg(long, env = "PLATFORMD_BRAKE_TIME", value_name = "DURATION")]
+    pub brake_time: Option<String>,
     /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
     #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
@@ -90,7 +93,7 @@ impl MasterFlags {
         fill!(self from file: backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
-              dns, dns_ttl, placement_strategy, log, log_format);
+              brake_time, dns, dns_ttl, placement_strategy, log, log_format);
         self
     }
 }

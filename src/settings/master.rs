@@ -33,6 +33,8 @@ pub struct MasterSettings {
     pub agent_timeout: Duration,
     /// Time that an agent may take to reconnect after its connection was closed.
     pub agent_restart_grace: Duration,
+    /// Longest wait for agents after many were lost at once.
+    pub brake_time: Duration,
     /// `None` if this master answers no DNS queries.
     pub dns: Option<DnsSettings>,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
@@ -47,6 +49,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const AGENT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const AGENT_RESTART_GRACE: Duration = Duration::from_secs(60);
+const BRAKE_TIME: Duration = Duration::from_secs(120);
 
 impl MasterSettings {
     /// Checks flags and adds defaults.
@@ -100,6 +103,12 @@ impl MasterSettings {
                 flags.agent_restart_grace,
                 AGENT_RESTART_GRACE,
                 grace_bounds,
+            )?,
+            brake_time: values::duration(
+                "--brake-time",
+                flags.brake_time,
+                BRAKE_TIME,
+                (Duration::ZERO, DAY),
             )?,
             dns: dns::dns(flags.dns, flags.dns_ttl)?,
             placement_strategy: strategy(flags.placement_strategy.as_deref())?,

@@ -83,7 +83,8 @@ pub(super) fn duration(
     (min, max): (Duration, Duration),
 ) -> Result<Duration, BadSetting> {
     let Some(raw) = given else { return Ok(default) };
-    let value = parse_duration(&raw).map_err(|expected| BadSetting::new(flag, raw.as_str(), expected))?;
+    let parsed = if raw == "0" { Ok(Duration::ZERO) } else { parse_duration(&raw) };
+    let value = parsed.map_err(|expected| BadSetting::new(flag, raw.as_str(), expected))?;
     if value < min || value > max {
         let expected = format!("expected between {} s and {} s", min.as_secs(), max.as_secs());
         return Err(BadSetting::new(flag, raw, expected));

@@ -1,12 +1,12 @@
 //! The brake: while it is on, the leader does not act on a state that may be wrong.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
-use crate::domain::{AgentId, JobId, Level, Timestamp};
+use super::{ClusterState, InstanceRow, Table};
+use crate::domain::{AgentId, AppId, Goal, JobId, Level, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brake {
@@ -31,6 +31,21 @@ pub enum BrakeCause {
     },
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseReason {
+    User,
+    /// All lost agents have returned, or so many others that it was no large failure.
+    AgentsReturned,
+    TimePassed,
+}
+
+/// Numbers of tasks of one app.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TaskChanges {
+    pub stops: usize,
+    pub starts: usize,
+}
+
 impl ClusterState {
     pub fn brake(&self) -> Option<&Brake> {
         self.brake.as_deref()
@@ -39,6 +54,57 @@ impl ClusterState {
     /// Whether the brake is on because the state was restored. Nothing may be started, stopped or deleted then.
     pub fn is_braked_after_restore(&self) -> bool {
         self.brake().is_some_and(|brake| matches!(brake.cause, BrakeCause::Restored { .. }))
+    }
+
+    /// Whether the brake keeps instances of this app on lost agents. The app is then neither upgraded nor balanced.
+    pub fn brake_holds(&self, app: &AppId) -> bool {
+        let is_lost = |row: &InstanceRow| {
+            let task = row.task.as_ref().filter(|task| task.is_live());
+            row.goal == Goal::Running
+                && !row.expunged
+                && task.is_some_and(|it| it.unreachable_since.is_some())
+        };
+        self.brake.is_some() && self.app_instances(app).any(is_lost)
+    }
+
+    /// A copy for predictions of what happens after the release.
+    #[must_use]
+    pub fn without_brake(&self) -> Self {
+        Self { brake: None, unknown_tasks: Table::default(), ..self.clone() }
+    }
+
+    /// Number of agents that have not listed their tasks since the restore. Omits drained ones.
+    pub fn agents_not_reported(&self) -> usize {
+        self.agents.iter().filter(|(id, _)| !self.unknown_tasks.contains(*id) && !self.is_drained(id)).count()
+    }
+
+    /// The apps and runs of a restored state whose tasks differ from those that the agents have listed. Reads all instances.
+    pub fn changes_after_release(&self) -> BTreeMap<AppId, TaskChanges> {
+        let mut changes: BTreeMap<AppId, TaskChanges> = BTreeMap::new();
+        let unknown = self.unknown_tasks.values().flat_map(|tasks| tasks.iter());
+        for app in unknown.filter_map(|task| task.parts()?.0.app()) {
+            changes.entry(app).or_default().stops += 1;
+        }
+        let mut kept: BTreeMap<&AppId, usize> = BTreeMap::new();
+        for row in self.instances.values() {
+            match row.task.as_ref().filter(|task| task.is_live()) {
+                Some(task) if task.is_stopping() => changes.entry(row.app.clone()).or_default().stops += 1,
+                Some(_) if row.is_counted() => *kept.entry(&row.app).or_default() += 1,
+                None if row.is_pending() && row.app.is_job_run() => {
+                    changes.entry(row.app.clone()).or_default().starts += 1;
+                }
+                Some(_) | None => {}
+            }
+        }
+        for (app, _) in self.apps.iter() {
+            let desired = self.current(app).map_or(0, |app_version| app_version.spec.instances);
+            let desired = usize::try_from(desired).unwrap_or(usize::MAX);
+            let missing = desired.saturating_sub(kept.get(app).copied().unwrap_or_default());
+            if missing > 0 {
+                changes.entry(app.clone()).or_default().starts = missing;
+            }
+        }
+        changes
     }
 
     /// Turns the brake on in a state from which a new cluster of one master starts. Call it before changing
@@ -52,6 +118,7 @@ impl ClusterState {
         };
         self.brake = Some(Arc::new(Brake { since: now, cause: BrakeCause::Restored { state_at } }));
         self.level = self.level.max(Level::RECOVERY);
+        self.unknown_tasks = Table::default();
         let jobs: Vec<JobId> = self.jobs.values().map(|row| row.id.clone()).collect();
         for job in &jobs {
             let Some(row) = self.jobs.get_mut(job) else { continue };

@@ -42,6 +42,10 @@ pub struct ClusterState {
     pub(super) level: Level,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) brake: Option<Arc<Brake>>,
+    /// While the brake of a restored cluster is on: for each agent that has registered, its live tasks that no instance
+    /// has (`RecordUnknownTasks`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub(super) unknown_tasks: Table<AgentId, Vec<TaskId>>,
     /// Term of the latest recorded leader.
     #[serde(default)]
     pub leader_term: u64,

@@ -14,7 +14,7 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp,
     Traffic,
 };
-use crate::state::{KvOperation, Origin, Session};
+use crate::state::{KvOperation, Origin, ReleaseReason, Session};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,6 +73,13 @@ pub enum Command {
         run: u64,
         since: Timestamp,
     },
+    /// Turns the brake on for lost agents, or adds agents to it. Proposed by `controllers::agent_liveness`, from
+    /// [`Level::RECOVERY`] on. Ignored while the brake of a restored cluster is on.
+    EngageBrake { agents: Vec<AgentId>, until: Timestamp },
+    /// Proposed by `controllers::agent_liveness` and `service`. Ignored unless the brake has been on since `since`.
+    ReleaseBrake { since: Timestamp, reason: ReleaseReason },
+    /// Records the live tasks of an agent that a restored state does not know. Proposed by `dispatcher`.
+    RecordUnknownTasks { agent: AgentId, tasks: Vec<TaskId> },
     /// Drains an agent: it gets no new tasks, and its instances relocate. For an agent that is already
     /// draining, changes the deadline. Proposed by `service`. Refused when the agent is unknown.
     DrainAgent {
@@ -387,6 +394,9 @@ impl Command {
             Self::SetHeldPorts { .. } => "set_held_ports",
             Self::SetAgentConditions { .. } => "set_agent_conditions",
             Self::MarkAgentUnreachable { .. } => "mark_agent_unreachable",
+            Self::EngageBrake { .. } => "engage_brake",
+            Self::ReleaseBrake { .. } => "release_brake",
+            Self::RecordUnknownTasks { .. } => "record_unknown_tasks",
             Self::DrainAgent { .. } => "drain_agent",
             Self::RemoveAgent { .. } => "remove_agent",
             Self::ActivateAgent { .. } => "activate_agent",

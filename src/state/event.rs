@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::ReleaseReason;
 use crate::domain::{
     AgentConditions, AgentId, AppId, DeploymentId, InstanceId, JobId, Plan, RolloutPhase, RunId, SpecVersion,
     TaskId, TaskState, Timestamp,
@@ -30,6 +31,13 @@ pub enum Event {
     Deployment(Arc<DeploymentEvent>),
     Instance(Arc<InstanceEvent>),
     Job(Arc<JobEvent>),
+    /// Many agents were lost at once.
+    BrakeEngaged,
+    BrakeReleased {
+        reason: ReleaseReason,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<Arc<str>>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

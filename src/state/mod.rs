@@ -26,7 +26,7 @@ mod started_times;
 pub mod table;
 
 pub use apply::{Applied, apply};
-pub use brake::{Brake, BrakeCause};
+pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};
 pub use cluster_state::ClusterState;
 pub use command::{
     AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LogEntry, PinnedRun, Placement, PutJob,

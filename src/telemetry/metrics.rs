@@ -125,6 +125,7 @@ metrics! {
     STALLS = "platformd_leader_stalls_total" Counter Count Master []
         "Number of times that the leader process was paused; agents then get extra time to report";
     AGENTS_LOST = "platformd_agents_lost_total" Counter Count Master [] "Agents that this master marked unreachable";
+    BRAKE = "platformd_brake" Gauge Count Master ["cause"] "1 while the brake is on, because of `lost_agents` or `restored`";
 
     API_REQUESTS = "platformd_api_requests_total" Counter Count Master ["method", "route", "code"]
         "API requests answered, by path template";

@@ -268,6 +268,7 @@ impl Agent {
                                     | FromMaster::HeartbeatAck { .. }
                                     | FromMaster::Routes(_)
                                     | FromMaster::Catalog(_)
+                                    | FromMaster::SendCatalog
                                     | FromMaster::RemoveImages { .. }
             | FromMaster::RemoveVolumes { .. }
                                     | FromMaster::Refuse { .. } => {}

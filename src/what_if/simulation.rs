@@ -32,7 +32,7 @@ impl Simulation {
     /// Starts at `state`; `ineligible_agents` get no new tasks. Copying the state is cheap.
     pub fn start(state: &ClusterState, ineligible_agents: IneligibleAgents, now: Timestamp) -> Self {
         Self {
-            state: state.clone(),
+            state: state.without_brake(),
             now: now.max(state.now),
             ineligible_agents,
             strategy: Strategy::default(),

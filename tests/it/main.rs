@@ -18,6 +18,8 @@ mod backups;
 #[cfg(not(feature = "sim"))]
 mod binary;
 #[cfg(not(feature = "sim"))]
+mod brake;
+#[cfg(not(feature = "sim"))]
 mod cluster;
 #[cfg(not(feature = "sim"))]
 mod docker_proxy;

@@ -215,7 +215,9 @@ impl ServiceRecord {
         let output = match self.status {
             EndpointStatus::Passing => "",
             EndpointStatus::NoTraffic => "ready, but receives no requests during this upgrade",
-            EndpointStatus::Critical => "not ready for requests; see platformd explain",
+            EndpointStatus::Unreachable | EndpointStatus::Critical => {
+                "not ready for requests; see platformd explain"
+            }
         };
         json!({
             "Node": self.node.name,

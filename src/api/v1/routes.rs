@@ -1,7 +1,7 @@
 //! The routes of platformd's own API.
 
 use super::{
-    app_logs, backup, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
+    app_logs, backup, brake, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
     instances, logs, member_changes, rebalance, resilience, status, usage, what_if,
 };
 use crate::api::route::Permission::{Admin, Deploy, View};
@@ -39,6 +39,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query("force")
             .body("DeployRequest")
             .ok("DeployResponse"),
+        route("POST /v1/brake/release", Admin, brake::release, "Release the brake").ok("BrakeRelease"),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
             .query("ended stale")
             .ok("DeploymentList"),

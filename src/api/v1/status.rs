@@ -12,6 +12,7 @@ use super::endpoints::closed_port_notes;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
+use crate::api::wire::brake::BrakeStatus;
 use crate::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
 use crate::endpoints::ClosedPort;
 use crate::env::blocking;
@@ -114,6 +115,7 @@ fn status(
         "appsNotReady": not_ready.len(),
         "instances": { "desired": desired, "ready": serving },
         "deployments": state.deployments.len(),
+        "brake": BrakeStatus::of(state),
         "totals": amounts(totals),
         "used": amounts(used),
         "problems": problems,

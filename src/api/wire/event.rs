@@ -11,7 +11,7 @@ use crate::state::event::{
     AgentChange, AgentEvent, AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, InstanceChange,
     InstanceEvent, JobChange, JobEvent,
 };
-use crate::state::{ClusterState, Event, PastEvent};
+use crate::state::{ClusterState, Event, PastEvent, ReleaseReason};
 
 /// Fields of an app that are not part of its definition, or follow from others.
 const DERIVED_FIELDS: [&str; 5] = ["instances", "ports", "uris", "version", "versionInfo"];
@@ -58,6 +58,7 @@ impl EventKind {
     pub fn of(event: &Event) -> Option<Self> {
         Some(match event {
             Event::ClusterInitialized | Event::LeaderElected { .. } => Self::Cluster,
+            Event::BrakeEngaged | Event::BrakeReleased { .. } => Self::Cluster,
             Event::Agent(agent) if agent.change == AgentChange::HeldPortsChanged => return None,
             Event::Agent(_) => Self::Agent,
             Event::TimeCorrected { .. } => Self::Cluster,
@@ -93,6 +94,7 @@ pub fn is_about(event: &Event, app: &AppId) -> bool {
         Event::Instance(event) => is_in(&event.app),
         Event::Job(event) => AppId::run_prefix(&event.job).starts_with(&format!("{app}/")),
         Event::ClusterInitialized | Event::LeaderElected { .. } | Event::Agent(_) => false,
+        Event::BrakeEngaged | Event::BrakeReleased { .. } => false,
     }
 }
 
@@ -106,6 +108,19 @@ pub fn event_json(past: &PastEvent, state: &ClusterState) -> Option<Value> {
             map.insert("member".to_owned(), json!(master));
             map.insert("term".to_owned(), json!(term));
             ("leader_elected", format!("became leader in term {term}"), map)
+        }
+        Event::BrakeEngaged => (
+            "brake_engaged",
+            "engaged the brake, because many agents were lost at once".to_owned(),
+            Map::new(),
+        ),
+        Event::BrakeReleased { reason, .. } => {
+            let message = match reason {
+                ReleaseReason::User => "released the brake on request",
+                ReleaseReason::AgentsReturned => "released the brake, because agents have returned",
+                ReleaseReason::TimePassed => "released the brake, because --brake-time has passed",
+            };
+            ("brake_released", message.to_owned(), Map::new())
         }
         Event::Agent(event) => agent(event),
         Event::App(event) => app(event, state),
@@ -131,7 +146,8 @@ pub fn event_json(past: &PastEvent, state: &ClusterState) -> Option<Value> {
 
 fn user(event: &Event) -> Option<&Arc<str>> {
     match event {
-        Event::ClusterInitialized | Event::LeaderElected { .. } => None,
+        Event::ClusterInitialized | Event::LeaderElected { .. } | Event::BrakeEngaged => None,
+        Event::BrakeReleased { user, .. } => user.as_ref(),
         Event::Agent(event) => event.user.as_ref(),
         Event::App(event) => event.user.as_ref(),
         Event::Deployment(event) => event.user.as_ref(),

@@ -57,6 +57,7 @@ pub fn summary_json(explanation: &Explanation) -> Map<String, Value> {
         ("closestAgent", json!(explanation.closest.as_ref().map(agent_json))),
         ("suggestions", json!(explanation.suggestions)),
         ("notes", json!(explanation.notes)),
+        ("brake", json!(explanation.brake)),
         ("placed", placed.collect()),
         ("placedLeftOut", json!(explanation.placed_left_out)),
         ("nextAgent", json!(explanation.next_agent.as_ref().map(score_json))),

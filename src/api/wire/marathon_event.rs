@@ -47,6 +47,7 @@ pub fn marathon_events(past: &PastEvent, state: &ClusterState) -> Vec<MarathonEv
         Event::ClusterInitialized | Event::LeaderElected { .. } | Event::Agent(_) | Event::Job(_) => {
             Vec::new()
         }
+        Event::BrakeEngaged | Event::BrakeReleased { .. } => Vec::new(),
         Event::App(event) => app(event, past.at, state),
         Event::Deployment(event) => deployment(event, past.at, state),
         Event::TimeCorrected { .. } => Vec::new(),

@@ -3,7 +3,7 @@
 use super::{PLACED_MAX, pluralize};
 use crate::domain::{AppId, Goal, MIN_READY, Step, TaskState, UnreachableStrategy};
 use crate::scheduler::launch_queue::count_pending;
-use crate::state::{ClusterState, InstanceRow, TaskRow};
+use crate::state::{BrakeCause, ClusterState, InstanceRow, TaskRow};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InstanceCounts {
@@ -67,6 +67,7 @@ fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterato
 
 pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Vec<String> {
     let notes = [
+        brake(state, app),
         paused(state, app),
         earlier_step(state, app),
         relocating_instances(live),
@@ -79,6 +80,21 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) ->
         awaiting_volumes(state, app),
     ];
     notes.into_iter().flatten().chain(blocked_tasks(state, live)).collect()
+}
+
+pub(super) fn brake(state: &ClusterState, app: &AppId) -> Option<String> {
+    match &state.brake()?.cause {
+        BrakeCause::Restored { .. } => Some(
+            "The brake is on, because the cluster was restored. No task starts or stops until 'platformd brake release'."
+                .to_owned(),
+        ),
+        BrakeCause::LostAgents { until, .. } => state.brake_holds(app).then(|| {
+            format!(
+                "The brake is on, because many agents were lost at once. Replacements and upgrades wait for their return, \
+                 until {until} or 'platformd brake release'."
+            )
+        }),
+    }
 }
 
 fn paused(state: &ClusterState, app: &AppId) -> Option<String> {
@@ -203,6 +219,7 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
         UnreachableStrategy::Disabled => {
             "is never created, because unreachableStrategy is disabled".to_owned()
         }
+        UnreachableStrategy::After { .. } if state.brake().is_some() => "waits for the brake".to_owned(),
         UnreachableStrategy::After { inactive, .. } => format!("is created at {}", since.plus(inactive)),
     };
     let instances = pluralize(count, "instance is", "instances are");

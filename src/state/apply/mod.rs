@@ -3,6 +3,7 @@
 //! Masters of different versions must agree: never change what an existing command does.
 
 mod agents;
+mod brake;
 mod clock;
 mod deployments;
 mod drains;
@@ -140,6 +141,11 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             agents::update_agent_and_proxy_count(state, agent, |state| {
                 agents::mark_unreachable(state, agent, *run, *since, record);
             });
+        }
+        Command::EngageBrake { agents, until } => brake::engage(state, agents, *until, record),
+        Command::ReleaseBrake { since, reason } => brake::release(state, *since, *reason, record),
+        Command::RecordUnknownTasks { agent, tasks } => {
+            brake::record_unknown_tasks(state, agent, tasks, record)
         }
         Command::DrainAgent { agent, deadline } => agents::drain(state, agent, *deadline, record),
         Command::ActivateAgent { agent } => agents::activate(state, agent, record),

@@ -121,6 +121,7 @@ pub(super) fn record_statuses(
     statuses: &[(TaskId, TaskStatus)],
     record: &mut Recorder,
 ) {
+    super::brake::forget_ended_tasks(state, agent, statuses);
     for (task, status) in statuses {
         if let Err(refusal) = record_status(state, agent, task, status, record) {
             record.refuse(refusal);

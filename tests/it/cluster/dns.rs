@@ -1,6 +1,6 @@
 //! DNS of masters and agents.
 
-mod discovery;
+pub mod discovery;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::cluster::harness::{Cluster, apply, eventually, get};
 use crate::spawned::free_addresses;
 
 /// The code and the answers. As a resolver does, accepts only a response from the address of `server`.
-fn ask(server: &str, name: &str, class: DNSClass) -> Option<(ResponseCode, Vec<String>)> {
+pub fn ask(server: &str, name: &str, class: DNSClass) -> Option<(ResponseCode, Vec<String>)> {
     let mut query = Query::query(Name::from_ascii(name).unwrap(), RecordType::A);
     query.set_query_class(class);
     let mut request = Message::query();

@@ -1,0 +1,18 @@
+//! `POST /v1/brake/release`.
+
+use axum::Json;
+use axum::extract::State;
+
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::wire::brake::{BrakeRelease, BrakeStatus};
+use crate::env::blocking;
+use crate::service::Caller;
+
+pub(in crate::api) async fn release(
+    State(context): State<Context>,
+    caller: Caller,
+) -> Result<Json<BrakeRelease>, ApiError> {
+    let before = context.service.release_brake(&caller).await?;
+    Ok(Json(BrakeRelease { released: blocking(move || BrakeStatus::of(&before)).await }))
+}

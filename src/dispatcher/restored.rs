@@ -1,0 +1,67 @@
+//! Sessions of a restored cluster, whose state may be older than what the agents run.
+
+use std::collections::BTreeSet;
+
+use super::assignments::missing_tasks;
+use crate::domain::{AgentId, TaskId, TaskState, TaskStatus};
+use crate::protocol::{FromMaster, Register};
+use crate::state::{ClusterState, Command};
+
+/// Whether a message may be sent while the brake of a restored cluster is on. The others would start or stop tasks, change
+/// routes or delete data. The sessions end when the brake is released, and the next ones send everything.
+pub(super) fn is_allowed_while_braked(message: &FromMaster) -> bool {
+    matches!(
+        message,
+        FromMaster::Redirect { .. }
+            | FromMaster::Acknowledge { .. }
+            | FromMaster::HeartbeatAck { .. }
+            | FromMaster::SendCatalog
+            | FromMaster::Catalog(_)
+    )
+}
+
+/// The commands that bring the state in line with the tasks that a registering agent lists.
+pub(super) fn registration_commands(
+    agent: &AgentId,
+    state: &ClusterState,
+    register: &Register,
+) -> Vec<Command> {
+    let mut statuses = missing_tasks(agent, state, &register.tasks, state.now);
+    if !statuses.is_empty() {
+        tracing::warn!(%agent, tasks = statuses.len(), "agent has lost tasks");
+    }
+    let is_from_lost_cluster = register.seen.as_ref().is_some_and(|seen| seen.epoch < state.epoch);
+    let unknown = (state.is_braked_after_restore() || is_from_lost_cluster).then(|| {
+        statuses.extend(forgotten_statuses(agent, state, register));
+        Command::RecordUnknownTasks { agent: agent.clone(), tasks: unknown_tasks(agent, state, register) }
+    });
+    let statuses = (!statuses.is_empty()).then(|| Command::RecordStatuses { agent: agent.clone(), statuses });
+    statuses.into_iter().chain(unknown).collect()
+}
+
+/// Statuses that the agent does not send again, because the lost cluster has acknowledged them. A staged task that the
+/// agent does not list may have run since, so it is not assigned again.
+fn forgotten_statuses(
+    agent: &AgentId,
+    state: &ClusterState,
+    register: &Register,
+) -> Vec<(TaskId, TaskStatus)> {
+    let tasks = state.live_instances_on(agent).filter_map(|row| row.task.as_ref());
+    tasks
+        .filter_map(|task| {
+            let status = match register.tasks.iter().find(|report| report.task == task.id) {
+                Some(report) => (report.status != task.status).then(|| report.status.clone()),
+                None => (task.status.state == TaskState::Staging)
+                    .then(|| TaskStatus::new(TaskState::Lost, state.now, "the task is not on its agent")),
+            };
+            Some((task.id.clone(), status?))
+        })
+        .collect()
+}
+
+fn unknown_tasks(agent: &AgentId, state: &ClusterState, register: &Register) -> Vec<TaskId> {
+    let known: BTreeSet<&TaskId> =
+        state.live_instances_on(agent).filter_map(|row| Some(&row.task.as_ref()?.id)).collect();
+    let live = register.tasks.iter().filter(|report| !report.status.state.is_terminal());
+    live.map(|report| &report.task).filter(|task| !known.contains(task)).cloned().collect()
+}
