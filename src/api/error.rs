@@ -12,6 +12,7 @@ use super::write_request::warn;
 use crate::api::wire::decode::{AppError, BodyError};
 use crate::api::wire::deployment::locked_json;
 use crate::domain::Level;
+use crate::domain::violation::truncated;
 use crate::service::ServiceError;
 use crate::store::ReadError;
 
@@ -34,7 +35,7 @@ pub struct ApiError {
 impl ApiError {
     /// Responds with `{"message": …}`.
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self::with_body(status, json!({ "message": message.into() }))
+        Self::with_body(status, json!({ "message": truncated(message.into()) }))
     }
 
     pub fn with_body(status: StatusCode, body: Value) -> Self {
@@ -82,7 +83,10 @@ impl ApiError {
 
 impl From<BodyError> for ApiError {
     fn from(error: BodyError) -> Self {
-        Self::with_body(StatusCode::BAD_REQUEST, error.body())
+        match error {
+            BodyError::TooLarge(violation) => AppError::from(violation).into(),
+            _ => Self::with_body(StatusCode::BAD_REQUEST, error.body()),
+        }
     }
 }
 

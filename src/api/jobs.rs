@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::credentials::caller_of;
+use super::decoding::in_background;
 use super::error::ApiError;
 use super::extract::{JSON, Query, read_body};
 use super::router::Resource;
@@ -19,7 +20,7 @@ use super::wire::job::{
     run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
 use super::write_request::{request_key, warn};
-use crate::domain::{AppId, JobId, RunId, Violation};
+use crate::domain::{AppId, JobId, RunId, Timestamp, Violation};
 use crate::env::blocking;
 use crate::service::{Caller, JobError, NewSchedules, ScheduleChange};
 use crate::state::{JobRow, RequestKey, ScheduleRow};
@@ -131,17 +132,27 @@ impl JobRequest {
         Ok(Embeds { history_limit: history_limit.unwrap_or_default(), ..embeds })
     }
 
-    fn json(&self) -> Result<Value, JobApiError> {
+    /// Even a small body can take long: a schedule that matches no date, or regular expressions.
+    async fn decode<T: Send + 'static>(
+        &self,
+        decode: impl FnOnce(&Value, Timestamp) -> Result<T, AppError> + Send + 'static,
+    ) -> Result<T, JobApiError> {
         let kind = self.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let kind = kind.unwrap_or(JSON).split(';').next().unwrap_or_default().trim();
         if ![JSON, "text/json"].iter().any(|json| kind.eq_ignore_ascii_case(json)) {
             let message = "Expecting text/json or application/json body";
             return Err(request_error(&self.uri, StatusCode::UNSUPPORTED_MEDIA_TYPE, message).into());
         }
-        parse_body(&self.body).map_err(|error| {
-            let (BodyError::NotJson(details) | BodyError::Empty(details)) = error;
-            self.bad_request(&format!("Invalid Json: {}", escape(&details)))
-        })
+        let (now, uri) = (self.context.now(), self.uri.clone());
+        let work = move |bytes: &[u8]| match parse_body(bytes) {
+            Ok(body) => Ok(decode(&body, now)?),
+            Err(BodyError::TooLarge(violation)) => Err(AppError::from(violation).into()),
+            Err(BodyError::NotJson(details) | BodyError::Empty(details)) => {
+                let message = format!("Invalid Json: {}", escape(&details));
+                Err(request_error(&uri, StatusCode::BAD_REQUEST, &message).into())
+            }
+        };
+        in_background(&self.body, work).await
     }
 
     async fn list(self) -> JobResponse {
@@ -162,7 +173,7 @@ impl JobRequest {
     }
 
     async fn create(self) -> JobResponse {
-        let job = decode_job(&self.json()?, self.context.now())?;
+        let job = self.decode(decode_job).await?;
         let row = self.context.service.create_job(&self.caller, &job.id, job.content).await?;
         let mut response = self.changed(StatusCode::CREATED, &row);
         warn(&mut response, &job.warnings);
@@ -178,7 +189,7 @@ impl JobRequest {
     }
 
     async fn replace(&self, keeps_schedules: bool) -> JobResponse {
-        let (id, job) = (self.job()?, decode_job(&self.json()?, self.context.now())?);
+        let (id, job) = (self.job()?, self.decode(decode_job).await?);
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row =
@@ -215,22 +226,29 @@ impl JobRequest {
     }
 
     async fn add_schedule(self) -> JobResponse {
-        let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, None, self.context.now())?);
+        let id = self.job()?;
+        let (schedule, warnings) = self.decode(|body, now| decode_schedule(body, None, now)).await?;
         let name = schedule.id.clone();
         let row =
             self.context.service.change_schedule(&self.caller, &id, ScheduleChange::Add(schedule)).await?;
-        self.schedule_response(StatusCode::CREATED, &row, &name)
+        let mut response = self.schedule_response(StatusCode::CREATED, &row, &name)?;
+        warn(&mut response, &warnings);
+        Ok(response)
     }
 
     async fn replace_schedule(self) -> JobResponse {
         let name = self.resource.item.as_str();
-        let (id, schedule) = (self.job()?, decode_schedule(&self.json()?, Some(name), self.context.now())?);
+        let (id, own_name) = (self.job()?, name.to_owned());
+        let (schedule, warnings) =
+            self.decode(move |body, now| decode_schedule(body, Some(&own_name), now)).await?;
         let row = self
             .context
             .service
             .change_schedule(&self.caller, &id, ScheduleChange::Replace(schedule))
             .await?;
-        self.schedule_response(StatusCode::OK, &row, name)
+        let mut response = self.schedule_response(StatusCode::OK, &row, name)?;
+        warn(&mut response, &warnings);
+        Ok(response)
     }
 
     async fn remove_schedule(self) -> JobResponse {

@@ -13,6 +13,7 @@ mod consul;
 mod context;
 mod credentials;
 mod cross_origin;
+mod decoding;
 mod docs;
 mod error;
 mod etag;

@@ -31,8 +31,10 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::context::{Context, ReplaceError, ReplaceOutcome};
+use super::decoding::decode_bytes;
 use super::error::ApiError;
 use super::extract::{JsonBytes, Query};
+use super::wire::decode::parse_json;
 use super::write_request::change_response;
 use crate::api::wire;
 use crate::api::wire::deprecated;
@@ -197,14 +199,9 @@ const REPLACE_USAGE: &str = "send {\"old\": id, \"new\": id} with ids from 'plat
 /// # Errors
 /// 400 for invalid JSON, 422 for invalid fields.
 fn decode_replacement(bytes: &[u8]) -> Result<(u64, u64), ApiError> {
-    if bytes.iter().all(u8::is_ascii_whitespace) {
-        let message = format!("empty body; {REPLACE_USAGE}");
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
-    }
-    let body: Value = serde_json::from_slice(bytes).map_err(|error| {
-        let message = format!("invalid JSON: {error}; {REPLACE_USAGE}");
-        ApiError::new(StatusCode::BAD_REQUEST, message)
-    })?;
+    let refused = |why: String| ApiError::new(StatusCode::BAD_REQUEST, format!("{why}; {REPLACE_USAGE}"));
+    let body = parse_json(bytes).map_err(|error| refused(error.to_string()))?;
+    let body = body.ok_or_else(|| refused("empty body".to_owned()))?;
     let Some(fields) = body.as_object() else {
         let violation = Violation::new("/", "expected an object, {\"old\": id, \"new\": id}");
         return Err(invalid_fields(&[violation]));
@@ -222,7 +219,7 @@ fn decode_replacement(bytes: &[u8]) -> Result<(u64, u64), ApiError> {
         id
     };
     let (old, new) = (id("old"), id("new"));
-    for name in fields.keys().filter(|name| !["old", "new"].contains(&name.as_str())) {
+    for name in fields.keys().filter(|name| !["old", "new"].contains(&name.as_str())).take(10) {
         violations.push(Violation::new(format!("/{name}"), "is unknown; expected old and new"));
     }
     match (old, new, violations.as_slice()) {
@@ -245,7 +242,7 @@ pub(super) async fn replace_member(
     State(context): State<Context>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
-    let (old, new) = decode_replacement(&bytes)?;
+    let (old, new) = decode_bytes(&bytes, decode_replacement).await?;
     let message = match context.members.replace(old, new).await? {
         ReplaceOutcome::Replaced => format!("replaced master {old} with {new}"),
         ReplaceOutcome::AlreadyReplaced => format!("master {new} has already replaced {old}"),

@@ -89,18 +89,19 @@ pub enum Operator {
 }
 
 impl Operator {
+    pub const NAMES: [(&str, Self); 7] = [
+        ("UNIQUE", Self::Unique),
+        ("CLUSTER", Self::Cluster),
+        ("GROUP_BY", Self::GroupBy),
+        ("LIKE", Self::Like),
+        ("MAX_PER", Self::MaxPer),
+        ("UNLIKE", Self::Unlike),
+        ("IS", Self::Is),
+    ];
+
     /// Parses Marathon's name, ignoring case.
     pub fn parse(raw: &str) -> Option<Self> {
-        Some(match raw.to_ascii_uppercase().as_str() {
-            "UNIQUE" => Self::Unique,
-            "CLUSTER" => Self::Cluster,
-            "GROUP_BY" => Self::GroupBy,
-            "LIKE" => Self::Like,
-            "MAX_PER" => Self::MaxPer,
-            "UNLIKE" => Self::Unlike,
-            "IS" => Self::Is,
-            _ => return None,
-        })
+        Self::NAMES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(raw)).map(|(_, operator)| operator)
     }
 
     /// Whether the operand is a regular expression.

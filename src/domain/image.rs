@@ -34,6 +34,7 @@ impl<'a> ImageName<'a> {
         }
         let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
         Some(match name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+            Some((repository, _)) if repository.rsplit('/').next()?.contains(':') => return None,
             Some((repository, tag)) => Self { repository, tag: Some(tag), digest },
             None => Self { repository: name, tag: None, digest },
         })

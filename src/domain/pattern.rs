@@ -3,10 +3,14 @@
 //! Matching takes linear time and the size of a pattern is limited, so no pattern can block a master. Therefore
 //! look-around and back-references, which Java has, are not supported.
 
+mod classes;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use regex::{Regex, RegexBuilder};
+
+use self::classes::Classes;
 
 /// Longest pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 4_096;
@@ -14,6 +18,8 @@ const PATTERN_BYTES_MAX: usize = 4_096;
 const COMPILED_BYTES_MAX: usize = 128 << 10;
 /// Largest cache of one pattern's matcher, in bytes.
 const MATCHING_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of classes such as `\w` or `\pL` with all their Unicode characters. Each has hundreds of ranges.
+const UNICODE_CLASSES_MAX: usize = 16;
 /// Number of compiled patterns to keep.
 const CACHED_MAX: usize = 1_024;
 
@@ -38,8 +44,19 @@ pub enum PatternError {
     /// Valid in Java, but not supported here.
     #[error("uses look-around or a back-reference, which are not supported")]
     LookAround,
-    #[error("is too large for a regular expression")]
+    #[error(
+        "is too large for a regular expression, which has at most {PATTERN_BYTES_MAX} bytes, and {} KiB when compiled; \
+         use + instead of large counts",
+        COMPILED_BYTES_MAX >> 10
+    )]
     TooLarge,
+    #[error("must not have more than {UNICODE_CLASSES_MAX} Unicode classes such as \\pL")]
+    TooManyClasses,
+    #[error(
+        "must not combine (?i) with \\p, a range of more than 1024 characters, or a negated class inside brackets; \
+         remove (?i)"
+    )]
+    WideIgnoringCase,
 }
 
 impl Pattern {
@@ -57,11 +74,33 @@ impl Pattern {
         compiled
     }
 
-    fn compile(text: &str) -> Result<Self, PatternError> {
-        // Checked without the parentheses added below, which could make an invalid pattern valid.
-        if let Err(error) = regex_syntax::parse(text) {
-            return Err(parse_error(&error.to_string()));
+    /// Checks the limits for new patterns without compiling. Stored ones may exceed them.
+    ///
+    /// # Errors
+    /// If compiling would take long. [`Self::parse`] reports everything else.
+    pub fn check_cost(text: &str) -> Result<(), PatternError> {
+        let classes = (text.len() <= PATTERN_BYTES_MAX).then(|| Classes::of(text));
+        match classes {
+            Some(Ok(it)) if it.unicode > UNICODE_CLASSES_MAX => Err(PatternError::TooManyClasses),
+            Some(Ok(it)) if it.ignores_case && it.has_wide => Err(PatternError::WideIgnoringCase),
+            _ => Ok(()),
         }
+    }
+
+    /// With all of Unicode, three `\w` are too large. They then match only ASCII, as in Java.
+    fn compile(text: &str) -> Result<Self, PatternError> {
+        // Parsed without the parentheses that `build` adds, which could make an invalid pattern valid.
+        let classes = Classes::of(text).map_err(|error| parse_error(&error.kind().to_string()))?;
+        if classes.perl.len() <= UNICODE_CLASSES_MAX {
+            match Self::build(text) {
+                Err(PatternError::TooLarge) if !classes.perl.is_empty() => {}
+                result => return result,
+            }
+        }
+        Self::build(&classes.with_ascii_only(text))
+    }
+
+    fn build(text: &str) -> Result<Self, PatternError> {
         let mut builder = RegexBuilder::new(&format!(r"\A(?:{text})\z"));
         builder.size_limit(COMPILED_BYTES_MAX).dfa_size_limit(MATCHING_BYTES_MAX);
         builder.build().map(Self).map_err(|error| match error {
@@ -136,7 +175,7 @@ mod tests {
         check_rejected("[", &PatternError::Syntax);
         check_rejected("(?=a)b", &PatternError::LookAround);
         check_rejected(r"(a)\1", &PatternError::LookAround);
-        check_rejected(r"\w{5000}", &PatternError::TooLarge);
+        check_rejected(r"\w{50000}", &PatternError::TooLarge);
         check_rejected(&"a".repeat(5_000), &PatternError::TooLarge);
     }
 

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use croner::Cron;
+use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConcurrencyPolicy, Timestamp};
 
 /// Longest cron expression.
-const EXPRESSION_BYTES_MAX: usize = 1024;
+pub const EXPRESSION_BYTES_MAX: usize = 1024;
 
 /// Minimum time between two scheduled times.
 const RESOLUTION: Duration = Duration::from_secs(60);
@@ -79,12 +80,18 @@ impl ParsedSchedule {
 
     /// The first scheduled time after `at`. `None` if there is none.
     pub fn next_after(&self, at: Timestamp) -> Option<Timestamp> {
-        SEARCH_OFFSET_HOURS.iter().find_map(|hours| {
+        for hours in SEARCH_OFFSET_HOURS {
             let from =
                 at.plus(Duration::from_secs(hours * 3600)).to_jiff().to_zoned_datetime(self.zone.clone());
-            let next = self.cron.find_next_occurrence(&from, false).ok()?;
-            Some(Timestamp::from_millis(next.timestamp().as_millisecond())).filter(|next| *next > at)
-        })
+            let next = self.cron.find_next_occurrence(&from, false);
+            match next.map(|next| Timestamp::from_millis(next.timestamp().as_millisecond())) {
+                Ok(next) if next > at => return Some(next),
+                // The library has tried all days until the year 5000, which is too slow to repeat.
+                Err(CronError::TimeSearchLimitExceeded) => return None,
+                _ => {}
+            }
+        }
+        None
     }
 
     /// The last scheduled time after `after` that is not later than `until`. The cost hardly depends on how many there are.
@@ -111,8 +118,11 @@ pub fn normalize_cron(expression: &str) -> String {
 }
 
 fn parse_cron(expression: &str) -> Result<Cron, String> {
+    if expression.len() > EXPRESSION_BYTES_MAX {
+        return Err(format!("it is longer than {EXPRESSION_BYTES_MAX} bytes"));
+    }
     let mut fields: Vec<&str> = expression.split_whitespace().collect();
-    if !matches!(fields.len(), 5 | 6) || expression.len() > EXPRESSION_BYTES_MAX {
+    if !matches!(fields.len(), 5 | 6) {
         return Err("expected the fields minute, hour, day of month, month, day of week".to_owned());
     }
     if let Some(hour) = fields.get_mut(1).filter(|hour| matches!(**hour, "*/1" | "0/1" | "/1")) {

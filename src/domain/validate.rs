@@ -6,10 +6,14 @@
 mod inputs;
 mod parameters;
 mod pod;
+mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::inputs::{ARTIFACTS_MAX, SECRETS_MAX};
 pub use self::parameters::docker_parameters;
+pub use self::pod::CONTAINERS_MAX;
+pub use self::size::{costly_pattern, too_large};
 use super::agent_limits::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX};
 use super::readiness_check;
 use super::violation::Violations;
@@ -37,16 +41,22 @@ pub const TEXT_BYTES_MAX: usize = 128 * 1024 - 1;
 /// Largest encoded definition. Every master keeps all versions in memory.
 pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 
+/// Maximum number of violations that are reported for a definition.
+const VIOLATIONS_MAX: usize = 100;
+
 /// Label that limits an app to one instance.
 const SINGLE_INSTANCE: &str = "MARATHON_SINGLE_INSTANCE_APP";
 
-/// All violations in the definition of app or pod `id`.
+/// The violations in the definition of app or pod `id`.
 pub fn run_spec(id: &AppId, spec: &RunSpec) -> Vec<Violation> {
+    if let Some(violation) = size::encoded_size(spec) {
+        return vec![violation];
+    }
     let mut violations = match &spec.pod {
         Some(pod) => pod::violations(id, spec, pod),
         None => app(id, spec),
     };
-    check_encoded_size(spec, &mut violations);
+    violations.0.truncate(VIOLATIONS_MAX);
     violations.0
 }
 
@@ -143,13 +153,6 @@ fn check_sizes(spec: &RunSpec, violations: &mut Violations) {
     }
 }
 
-fn check_encoded_size(spec: &RunSpec, violations: &mut Violations) {
-    let bytes = rmp_serde::to_vec_named(spec).map_or(usize::MAX, |bytes| bytes.len());
-    if bytes > SPEC_BYTES_MAX {
-        violations.add("/", format!("must not be larger than {SPEC_BYTES_MAX} bytes, is {bytes}"));
-    }
-}
-
 fn check_amounts(spec: &RunSpec, violations: &mut Violations) {
     if spec.instances > INSTANCES_MAX {
         violations.add("/instances", format!("must not be more than {INSTANCES_MAX}"));
@@ -169,8 +172,11 @@ fn check_roles(id: &AppId, spec: &RunSpec, violations: &mut Violations) {
         violations.add("/role", format!("is not one of ({})", known.join(",")));
     }
     let accepted = &spec.accepted_resource_roles;
-    if accepted.iter().any(|other| other != ANY_ROLE && other != role) {
-        let message = format!("acceptedResourceRoles can only contain * and {}", shortened(role));
+    if let Some(other) = accepted.iter().find(|other| *other != ANY_ROLE && *other != role) {
+        let (role, other) = (shortened(role), shortened(other));
+        let message = format!(
+            "acceptedResourceRoles can only contain * and {role}; remove '{other}', or make it the 'role'"
+        );
         violations.add("/acceptedResourceRoles", message);
     }
     let has_no_duplicates = are_distinct(accepted.iter().map(String::as_str));
@@ -438,7 +444,7 @@ mod tests {
         let hard = |at: usize| Constraint {
             field: "rack".to_owned(),
             operator: Operator::Like,
-            operand: Some(format!(r"(?:\w{{50}}){{8}}{at}")),
+            operand: Some(format!(r"(?:\pL{{50}}){{8}}{at}")),
         };
         let spec = RunSpec { constraints: (0..100_000).map(hard).collect(), ..RunSpec::default() };
         let mut violations = Violations::default();

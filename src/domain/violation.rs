@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Longest path and message, in characters. Both may quote a document.
+const TEXT_CHARS_MAX: usize = 1_000;
+
 /// The API lists violations in responses with status 422.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
@@ -12,7 +15,12 @@ pub struct Violation {
 
 impl Violation {
     pub fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { path: path.into(), message: message.into() }
+        Self { path: truncated(path.into()), message: truncated(message.into()) }
+    }
+
+    /// A list or map has `count` entries instead of at most `max`.
+    pub fn too_many(path: &str, count: usize, max: usize) -> Self {
+        Self::new(path, format!("must not have more than {max} entries, has {count}"))
     }
 
     /// Prefixes the path with `parent`, for a document that is nested in another.
@@ -20,6 +28,14 @@ impl Violation {
     pub fn below(self, parent: &str) -> Self {
         let path = if self.path == "/" { "" } else { self.path.as_str() };
         Self { path: format!("{parent}{path}"), message: self.message }
+    }
+}
+
+/// Limits the length of a message that quotes input.
+pub fn truncated(text: String) -> String {
+    match text.char_indices().nth(TEXT_CHARS_MAX).and_then(|(end, _)| text.get(..end)) {
+        Some(start) => format!("{start}..."),
+        None => text,
     }
 }
 
@@ -40,7 +56,7 @@ impl Violations {
 
     pub(super) fn check_count(&mut self, count: usize, max: usize, path: &str) {
         if count > max {
-            self.add(path, format!("must not have more than {max} entries, has {count}"));
+            self.0.push(Violation::too_many(path, count, max));
         }
     }
 }

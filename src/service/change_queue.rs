@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::edits::{InstancesToKill, idempotent_result, plan};
 use super::groups::{Edits, GroupEdit};
 use super::{DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
+use crate::domain::validate::SPEC_BYTES_MAX;
 use crate::domain::{AppId, DeploymentId, Timestamp};
 use crate::env::{self, Clock, random_uuid};
 use crate::planner::next_version;
@@ -24,6 +25,9 @@ const WAITING_MAX: usize = 4_096;
 
 /// Once a log entry reaches this size, no further requests are added to it.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// Largest encoded deployment. With [`ENTRY_BYTES_MAX`] of others, it still fits into a log entry.
+const DEPLOYMENT_BYTES_MAX: usize = 30 << 20;
 
 /// After this time, no further requests are planned for the same log entry.
 const PLANNING_MAX: Duration = Duration::from_millis(20);
@@ -229,6 +233,7 @@ fn plan_request(
         failed: None,
         origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
     };
+    check_size(&start)?;
     let mut commands = try_apply(state, now, vec![Command::StartDeployment(Box::new(start))])?;
     if let Some(row) = state.deployments.get(deployment).map(Arc::clone) {
         let steps = finish_without_instances(state, &row);
@@ -236,6 +241,18 @@ fn plan_request(
     }
     let (created, app) = (planned.created, planned.requested);
     Ok((commands, StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app }))
+}
+
+fn check_size(start: &StartDeployment) -> Result<(), ServiceError> {
+    // A few definitions always fit, so most requests need not be encoded for this.
+    let may_exceed = start.changes.len() * SPEC_BYTES_MAX > DEPLOYMENT_BYTES_MAX / 2;
+    if may_exceed && codec::encode(start).len() > DEPLOYMENT_BYTES_MAX {
+        let max = DEPLOYMENT_BYTES_MAX >> 20;
+        let message =
+            format!("One request may change at most {max} MiB of definitions. Change fewer apps at a time.");
+        return Err(ServiceError::Invalid(message));
+    }
+    Ok(())
 }
 
 fn try_apply(

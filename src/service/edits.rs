@@ -14,7 +14,7 @@ use crate::domain::{
 use crate::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use crate::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestRow};
 
-/// Maximum number of distinct regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
+/// Maximum number of distinct new regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
 /// other changes.
 const PATTERNS_MAX: usize = 256;
 
@@ -94,6 +94,7 @@ pub(super) fn plan(
     instances_to_kill: &InstancesToKill,
     version: SpecVersion,
 ) -> Result<Planned, ServiceError> {
+    check_new_patterns(state, edits)?;
     let mut free_ports = FreePorts::without(edits.apps.iter().flat_map(|(_, edit)| requested_ports(edit)));
     let mut planned = Planned {
         plan: Plan::default(),
@@ -103,7 +104,6 @@ pub(super) fn plan(
         requested: None,
     };
     let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
-    let mut patterns = BTreeSet::new();
     for (app, edit) in &edits.apps {
         let Some((mut spec, source)) = target(state, app, edit)? else {
             targets.push((app.clone(), None));
@@ -129,10 +129,6 @@ pub(super) fn plan(
         }
         if enforces_role(state, &edits.groups, app) {
             set_role(app, current, &mut spec);
-        }
-        patterns.extend(spec.patterns().map(str::to_owned));
-        if patterns.len() > PATTERNS_MAX {
-            return Err(ServiceError::Violations(vec![too_many_patterns()]));
         }
         let mut violations = validate::run_spec(app, &spec);
         violations
@@ -181,16 +177,44 @@ fn invalid(app: &AppId, violations: Vec<Violation>, edits: &Edits) -> ServiceErr
     })
 }
 
-/// Service ports that a new definition names.
-fn requested_ports(edit: &Edit) -> Vec<u16> {
-    let mut ports = match edit {
+/// The definition that the client sent, unless the edit uses a stored one.
+fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
+    match edit {
         Edit::Create(spec)
         | Edit::Put(spec)
         | Edit::PutBack { spec, .. }
         | Edit::Redefine { spec, .. }
-        | Edit::Update { spec, .. } => spec.service_ports(),
-        Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => Vec::new(),
-    };
+        | Edit::Update { spec, .. } => Some(spec),
+        Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => None,
+    }
+}
+
+/// Limits the cost of compiling regular expressions. Those of stored versions do not count, so that these can always be
+/// scaled and restored.
+fn check_new_patterns(state: &ClusterState, edits: &Edits) -> Result<(), ServiceError> {
+    let mut all = BTreeSet::new();
+    for (app, edit) in &edits.apps {
+        let mut new: BTreeSet<&str> = requested_spec(edit).into_iter().flat_map(RunSpec::patterns).collect();
+        if new.is_empty() {
+            continue;
+        }
+        for stored in state.app_versions(app).flat_map(|(_, version)| version.spec.patterns()) {
+            new.remove(stored);
+        }
+        new.retain(|pattern| all.insert(*pattern));
+        if all.len() > PATTERNS_MAX {
+            return Err(ServiceError::Violations(vec![too_many_patterns()]));
+        }
+        if let Some(violation) = validate::costly_pattern(new) {
+            return Err(invalid(app, vec![violation], edits));
+        }
+    }
+    Ok(())
+}
+
+/// Service ports that a new definition names.
+fn requested_ports(edit: &Edit) -> Vec<u16> {
+    let mut ports = requested_spec(edit).map(RunSpec::service_ports).unwrap_or_default();
     ports.retain(|port| *port != 0);
     ports
 }

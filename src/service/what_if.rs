@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::edits::{InstancesToKill, plan};
 use super::groups::Edits;
 use super::{ClusterService, Definitions, ServiceError, find_agent};
+use crate::domain::agent_limits::attributes_error;
 use crate::domain::{
     AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources, SpecVersion,
     Timestamp, Violation,
@@ -28,6 +29,10 @@ const SIMULATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Maximum number of agents that one simulation may add.
 pub const ADDED_AGENTS_MAX: u32 = 10_000;
+
+/// Maximum number of attributes and port ranges of all added agents together, and bytes of their attributes.
+const ADDED_PARTS_MAX: u64 = 200_000;
+const ADDED_ATTRIBUTE_BYTES_MAX: u64 = 4 << 20;
 
 /// Changes to simulate, all at once.
 #[derive(Default)]
@@ -135,9 +140,7 @@ fn apply_scenario(
     version: SpecVersion,
 ) -> Result<(), ServiceError> {
     let (state, now) = (simulation.state(), simulation.now());
-    let added = scenario.add.iter().fold(0_u32, |sum, added| sum.saturating_add(added.count));
-    if added > ADDED_AGENTS_MAX {
-        let problem = format!("cannot add {added} agents; add at most {ADDED_AGENTS_MAX}");
+    if let Some(problem) = excess_of_added(&scenario.add) {
         return Err(ServiceError::Violations(vec![Violation::new("/add", problem)]));
     }
     let mut commands = Vec::new();
@@ -173,6 +176,31 @@ fn apply_scenario(
     };
     let applied = simulation.record(vec![Command::StartDeployment(Box::new(start))]);
     applied.refusals.into_iter().next().map_or(Ok(()), |(_, refusal)| Err(refusal.into()))
+}
+
+/// A message if the added agents exceed a limit. Each gets its own copy of the attributes and ports.
+fn excess_of_added(added: &[AddedAgents]) -> Option<String> {
+    let total = |each: fn(&AddedAgents) -> usize| {
+        let all = added.iter().map(|added| u64::from(added.count).saturating_mul(each(added) as u64));
+        all.fold(0, u64::saturating_add)
+    };
+    let agents = total(|_| 1);
+    if agents > u64::from(ADDED_AGENTS_MAX) {
+        return Some(format!("cannot add {agents} agents; add at most {ADDED_AGENTS_MAX}"));
+    }
+    if let Some(problem) = added.iter().find_map(|added| attributes_error(&added.attributes)) {
+        return Some(format!("an added agent {problem}"));
+    }
+    let parts = total(|added| added.attributes.len() + added.resources.ports.ranges().len());
+    let bytes =
+        total(|added| added.attributes.iter().map(|(name, it)| name.len() + it.rendered().len()).sum());
+    (parts > ADDED_PARTS_MAX || bytes > ADDED_ATTRIBUTE_BYTES_MAX).then(|| {
+        format!(
+            "all added agents together may have at most {ADDED_PARTS_MAX} attributes and port ranges, with {} MiB \
+             of text; add fewer",
+            ADDED_ATTRIBUTE_BYTES_MAX >> 20
+        )
+    })
 }
 
 /// Commands that register new agents under unused ids.

@@ -30,7 +30,7 @@ pub struct AppBuilder {
 }
 
 impl AppBuilder {
-    fn with(mut self, change: impl FnOnce(&mut RunSpec)) -> Self {
+    pub fn with(mut self, change: impl FnOnce(&mut RunSpec)) -> Self {
         change(&mut self.spec);
         self
     }

@@ -7,12 +7,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use super::body::{Object, parse_body};
+use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{check_datacenter, json_response};
 use super::records::{self, NodeRecord, ServiceRecord};
 use crate::api::context::Context;
-use crate::api::extract::{Query, read_body};
+use crate::api::extract::Query;
 use crate::endpoints::Catalog;
 use crate::protocol::{DATACENTER, EndpointStatus};
 use crate::state::ClusterState;
@@ -214,8 +214,7 @@ pub(super) async fn peers(State(context): State<Context>, query: Query) -> Consu
 pub(super) async fn register(State(context): State<Context>, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
     let (catalog, view) = read(&context, &query).await?;
-    let body = read_body(request.into_body()).await?;
-    let body = Object::of(parse_body(&body)?.unwrap_or_default())?;
+    let body = Object::of(read_json(request.into_body()).await?)?;
     if body.text("Name")?.is_empty() {
         return Err(ConsulError::bad_request("Missing service name"));
     }

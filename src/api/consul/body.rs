@@ -2,23 +2,47 @@
 
 use std::time::Duration;
 
+use axum::body::Body;
+use axum::http::StatusCode;
 use serde_json::{Map, Value};
 
 use super::duration::parse_duration;
 use super::error::ConsulError;
+use crate::api::decoding::decode_bytes;
+use crate::api::extract::read_body;
+use crate::api::wire::decode::{BodyError, parse_json};
+
+/// Largest JSON body. The values of a transaction have at most 512 KiB, and a third more in base64.
+const JSON_BYTES_MAX: usize = 2 << 20;
+/// Longest string other than the value of a key.
+const TEXT_BYTES_MAX: usize = 4_096;
 
 /// An object in a request body.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Object(Map<String, Value>);
 
+/// Reads and parses a body. An empty one is `null`.
+///
 /// # Errors
-/// 400 for invalid JSON. An empty body is `None`.
-pub(super) fn parse_body(bytes: &[u8]) -> Result<Option<Value>, ConsulError> {
-    if bytes.iter().all(u8::is_ascii_whitespace) {
-        return Ok(None);
+/// 400 for invalid JSON, 413 beyond a limit.
+pub(super) async fn read_json(body: Body) -> Result<Value, ConsulError> {
+    let bytes = read_body(body).await?;
+    if bytes.len() > JSON_BYTES_MAX {
+        let message = format!("Request body exceeds {JSON_BYTES_MAX} byte limit");
+        return Err(ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
-    let parsed = serde_json::from_slice(bytes);
-    parsed.map(Some).map_err(|error| ConsulError::bad_request(format!("Request decode failed: {error}")))
+    Ok(decode_bytes(&bytes, parse_body).await?.unwrap_or_default())
+}
+
+fn parse_body(bytes: &[u8]) -> Result<Option<Value>, ConsulError> {
+    parse_json(bytes).map_err(|error| match error {
+        BodyError::TooLarge(violation) => {
+            ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, violation.to_string())
+        }
+        BodyError::NotJson(why) | BodyError::Empty(why) => {
+            ConsulError::bad_request(format!("Request decode failed: {why}"))
+        }
+    })
 }
 
 impl Object {
@@ -53,6 +77,12 @@ impl Object {
 
     /// A string, which is empty if the field is missing.
     pub(super) fn text(&self, name: &str) -> Result<&str, ConsulError> {
+        let too_long = || invalid(name, &format!("a string of at most {TEXT_BYTES_MAX} bytes"));
+        Some(self.long_text(name)?).filter(|text| text.len() <= TEXT_BYTES_MAX).ok_or_else(too_long)
+    }
+
+    /// As [`Self::text`], for fields that have a limit of their own.
+    pub(super) fn long_text(&self, name: &str) -> Result<&str, ConsulError> {
         match self.get(name) {
             None => Ok(""),
             Some(Value::String(text)) => Ok(text),

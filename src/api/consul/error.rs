@@ -4,6 +4,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::api::error::ApiError;
+use crate::domain::violation::truncated;
 use crate::service::ServiceError;
 use crate::store::ReadError;
 
@@ -17,7 +18,7 @@ pub(super) struct ConsulError {
 
 impl ConsulError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: truncated(message.into()) }
     }
 
     /// 400: the request is wrong.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::blocking_queries::Topic;
-use super::body::{Object, parse_body};
+use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{Content, ReadQuery, check_datacenter, json_response};
 use crate::api::context::Context;
@@ -219,8 +219,7 @@ pub(super) async fn transaction(
 ) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
-    let body = read_body(request.into_body()).await?;
-    let Some(Value::Array(items)) = parse_body(&body)? else {
+    let Value::Array(items) = read_json(request.into_body()).await? else {
         return Err(ConsulError::bad_request("Failed to parse body: expected a list of operations"));
     };
     if items.len() > OPERATIONS_MAX {
@@ -292,7 +291,7 @@ fn operation(item: Value) -> Result<KvOperation, ConsulError> {
     let fields = Object::of(kv.clone())?;
     // With a misspelt `Key`, `delete-tree` would delete all keys.
     fields.allow_only(&["Verb", "Key", "Value", "Flags", "Index", "Session", "Namespace", "Partition"])?;
-    let key = fields.text("Key")?.to_owned();
+    let key = fields.long_text("Key")?.to_owned();
     check_key(&key)?;
     let verb = fields.text("Verb")?;
     if key.is_empty() && !matches!(verb, "get-tree" | "delete-tree") {
@@ -304,7 +303,7 @@ fn operation(item: Value) -> Result<KvOperation, ConsulError> {
         session => Ok(session.to_owned()),
     };
     let write = || {
-        let value = BASE64.decode(fields.text("Value")?.replace(['\r', '\n'], "")).map_err(|error| {
+        let value = BASE64.decode(fields.long_text("Value")?.replace(['\r', '\n'], "")).map_err(|error| {
             ConsulError::bad_request(format!(
                 "Failed to parse body: Value of \"{key}\" is not base64: {error}"
             ))

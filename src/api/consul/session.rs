@@ -8,13 +8,13 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::blocking_queries::Topic;
-use super::body::{Object, parse_body};
+use super::body::{Object, read_json};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
 use super::query::{ReadQuery, check_datacenter, json_response};
 use super::records::{self, NODE_CHECK};
 use crate::api::context::Context;
-use crate::api::extract::{Query, read_body};
+use crate::api::extract::Query;
 use crate::domain::AgentId;
 use crate::env;
 use crate::service::{Caller, find_agent};
@@ -66,8 +66,7 @@ fn session_json(session: &Session) -> SessionJson<'_> {
 pub(super) async fn create(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
     check_datacenter(&query)?;
-    let body = read_body(request.into_body()).await?;
-    let fields = Object::of(parse_body(&body)?.unwrap_or_default())?;
+    let fields = Object::of(read_json(request.into_body()).await?)?;
     let view = context.read(/* stale */ false).await?;
     let master = &context.local_master;
     let host = master.http.rsplit_once(':').map_or(master.http.as_str(), |(host, _)| host);

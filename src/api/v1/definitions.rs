@@ -6,17 +6,19 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{invalid, read_for_optional_app};
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
-use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::decode::AppError;
 use crate::api::wire::definitions::{
     Decoder, DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome,
     Warning, changes_of, minimal_json, with_warnings,
 };
+use crate::api::wire::limits::check_listed;
 use crate::api::write_request::{WriteRequest, deployment_response};
 use crate::domain::{AppId, DeploymentId};
 use crate::env::blocking;
@@ -29,12 +31,14 @@ pub(in crate::api) async fn deploy(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let bytes = request.json_bytes()?.clone();
-    let decode = move || {
-        let body: DeployRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
-        Ok::<_, ApiError>((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune))
+    let decode = |body: Value| {
+        body.get("definitions")
+            .map_or(Ok(()), |list| check_listed(list, "/definitions"))
+            .map_err(AppError::from)?;
+        let body: DeployRequest = serde_json::from_value(body).map_err(invalid)?;
+        Ok((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune))
     };
-    let ((definitions, warnings), is_dry_run, prune) = blocking(decode).await?;
+    let ((definitions, warnings), is_dry_run, prune) = decode_json(request.json_bytes()?, decode).await?;
     let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
     definitions.prune = prune;
     if prune && definitions.groups.is_empty() {

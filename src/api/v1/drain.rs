@@ -6,9 +6,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::{agents_json, invalid};
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
-use crate::api::wire::decode::parse_body;
 use crate::api::wire::drain::DrainRequest;
 use crate::domain::AgentId;
 use crate::service::{Caller, find_agent};
@@ -24,7 +24,7 @@ pub(in crate::api) async fn start(
     let request: DrainRequest = if bytes.is_empty() {
         DrainRequest::default()
     } else {
-        serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?
+        decode_json(&bytes, |body| serde_json::from_value(body).map_err(invalid)).await?
     };
     let agent = context.service.drain_agent(&caller, &name, request.deadline_seconds).await?;
     show_agent(&context, context.store().snapshot(), agent).await

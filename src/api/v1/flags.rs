@@ -8,9 +8,11 @@ use serde_json::{Map, Value, json};
 
 use crate::api::accept;
 use crate::api::context::Context;
+use crate::api::decoding::decode_bytes;
 use crate::api::error::ApiError;
 use crate::api::extract::{JSON, Query};
 use crate::api::ops::accept_header;
+use crate::api::wire::decode::parse_body;
 use crate::api::write_request::WriteRequest;
 use crate::service::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 
@@ -57,7 +59,11 @@ pub(in crate::api) async fn put(
     Path(name): Path<String>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let update: FlagUpdate = serde_json::from_slice(request.any_bytes()).map_err(|error| {
+    let decode = |bytes: &[u8]| {
+        let body = parse_body(bytes).map_err(|error| error.to_string())?;
+        serde_json::from_value::<FlagUpdate>(body).map_err(|error| error.to_string())
+    };
+    let update = decode_bytes(request.any_bytes(), decode).await.map_err(|error| {
         let message = format!("invalid flag: {error}; expected {{\"type\": \"bool\", \"value\": true}}");
         ApiError::new(StatusCode::BAD_REQUEST, message)
     })?;

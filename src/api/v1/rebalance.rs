@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::api::context::Context;
+use crate::api::decoding::decode_bytes;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::wire::deprecated::{self, MoveLimitsBody};
@@ -30,7 +31,7 @@ pub(in crate::api) async fn apply(
     query: Query,
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
-    let limits = limits(&query, &MoveLimitsBody::decode(&body)?)?;
+    let limits = limits(&query, &decode_bytes(&body, MoveLimitsBody::decode).await?)?;
     let ineligible_agents = context.ineligible_agents(&context.store().snapshot());
     let plan = context.service.rebalance(&caller, limits, ineligible_agents).await?;
     Ok(plan_response(&context, &plan))

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::definitions::{not_valid, refused};
 use super::invalid;
 use crate::api::context::Context;
+use crate::api::decoding::in_background;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::v2::app_writes::parse_listed_app;
@@ -18,6 +19,7 @@ use crate::api::wire::app::warnings_about;
 use crate::api::wire::decode::{AppError, parse_body};
 use crate::api::wire::definitions::{Decoder, Warning, is_plain_app, with_warnings};
 use crate::api::wire::deprecated;
+use crate::api::wire::limits::check_listed;
 use crate::api::wire::what_if::{WhatIfRequest, outcome_json};
 use crate::domain::AppId;
 use crate::env::blocking;
@@ -29,16 +31,32 @@ pub(in crate::api) async fn simulate(
     query: Query,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
-    let mut body = parse_body(&bytes)?;
+    let view = context.read(query.is_stale()).await?;
+    let (state, force) = (Arc::clone(&view), query.flag("force", false));
+    let (scenario, warnings) = in_background(&bytes, move |bytes| decode(bytes, &state, force)).await?;
+    let ineligible_agents = context.ineligible_agents(&view);
+    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await;
+    let outcome = outcome.map_err(|error| refused(error, &warnings))?;
+    let respond = move || {
+        let mut body = outcome_json(&outcome);
+        deprecated::extend_outcome(&mut body, &outcome, &view);
+        Json(with_warnings(body, &warnings)).into_response()
+    };
+    Ok(blocking(respond).await)
+}
+
+fn decode(bytes: &[u8], state: &ClusterState, force: bool) -> Result<(WhatIf, Vec<Warning>), ApiError> {
+    let mut body = parse_body(bytes)?;
+    for (name, list) in body.as_object().into_iter().flatten() {
+        check_listed(list, &format!("/{name}")).map_err(AppError::from)?;
+    }
     let mut add = deprecated::take_added_agents(&mut body)?;
     let request: WhatIfRequest = serde_json::from_value(body).map_err(invalid)?;
-    let view = context.read(query.is_stale()).await?;
     let mut edits: Vec<(AppId, Edit)> = Vec::new();
     for (app, instances) in request.scale {
         edits.push((AppId::parse(&app).map_err(invalid)?, Edit::Scale(instances)));
     }
-    let (put, state) = (request.put, Arc::clone(&view));
-    let (definitions, warnings) = blocking(move || decode_put(&state, put)).await;
+    let (definitions, warnings) = decode_put(state, request.put);
     let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
     edits.append(&mut definitions.apps);
     for app in request.delete {
@@ -52,22 +70,7 @@ pub(in crate::api) async fn simulate(
         add.push(added.into_agents().map_err(invalid)?);
     }
     definitions.apps = edits;
-    let scenario = WhatIf {
-        lose: request.lose,
-        drain: request.drain,
-        add,
-        definitions,
-        force: query.flag("force", false),
-    };
-    let ineligible_agents = context.ineligible_agents(&view);
-    let outcome = context.service.what_if(Arc::clone(&view), scenario, ineligible_agents).await;
-    let outcome = outcome.map_err(|error| refused(error, &warnings))?;
-    let respond = move || {
-        let mut body = outcome_json(&outcome);
-        deprecated::extend_outcome(&mut body, &outcome, &view);
-        Json(with_warnings(body, &warnings)).into_response()
-    };
-    Ok(blocking(respond).await)
+    Ok((WhatIf { lose: request.lose, drain: request.drain, add, definitions, force }, warnings))
 }
 
 /// An app on its own is a partial update, as in `PUT /v2/apps`. Everything else is read as by `POST /v1/definitions`.

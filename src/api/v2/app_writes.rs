@@ -10,10 +10,14 @@ use serde_json::Value;
 
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
-use crate::api::wire::app::{AppUpdate, created_json, decode_app, decode_update, warnings_about};
+use crate::api::wire::app::{
+    AppUpdate, created_json, decode_app, decode_id, decode_update_in, warnings_about,
+};
 use crate::api::wire::decode::{AppError, parse_body};
 use crate::api::wire::deployment::result_json;
+use crate::api::wire::limits::check_listed;
 use crate::api::write_request::{WriteRequest, deployment_response, warn};
 use crate::domain::{AppId, RunSpec, SpecVersion, Violation};
 use crate::env::blocking;
@@ -23,6 +27,10 @@ use crate::state::ClusterState;
 /// Maximum number of attempts to merge a request into definitions that other requests keep changing. Each time
 /// an attempt fails, another request has succeeded.
 const MERGE_ATTEMPTS_MAX: u32 = 100;
+
+/// A refused request is decoded again for its warnings only up to this size and this number of apps.
+const WARNED_BYTES_MAX: usize = 64 * 1024;
+const WARNED_APPS_MAX: usize = 100;
 
 /// The change that a PUT or PATCH requests.
 enum Change {
@@ -50,7 +58,7 @@ impl ParsedChange {
             let change = Change::Replace(Box::new(decoded.spec));
             return Ok(Self { app, change, warnings: decoded.warnings });
         }
-        let mut update = decode_update(&body)?.within(app.parent());
+        let mut update = decode_update_in(&body, app.parent())?;
         let warnings = std::mem::take(&mut update.warnings);
         let change = match update.version {
             Some(version) => Change::Rollback(SpecVersion(version)),
@@ -156,15 +164,17 @@ fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
     if error.status() != StatusCode::UNPROCESSABLE_ENTITY {
         return error;
     }
-    let warnings = match request.json_bytes().map(|bytes| parse_body(bytes)) {
-        Ok(Ok(Value::Array(bodies))) => bodies
+    let body = request.json_bytes().ok().filter(|bytes| bytes.len() <= WARNED_BYTES_MAX);
+    let warnings = match body.map(|bytes| parse_body(bytes)) {
+        Some(Ok(Value::Array(bodies))) => bodies
             .iter()
+            .take(WARNED_APPS_MAX)
             .flat_map(|body| {
                 let app = body.get("id").and_then(Value::as_str).unwrap_or_default();
                 warnings_about(body).into_iter().map(move |warning| format!("{app}: {warning}"))
             })
             .collect(),
-        Ok(Ok(body)) => warnings_about(&body),
+        Some(Ok(body)) => warnings_about(&body),
         _ => Vec::new(),
     };
     error.with_warnings(warnings)
@@ -179,7 +189,7 @@ pub(in crate::api) async fn create(
 }
 
 async fn create_app(context: &Context, request: &WriteRequest) -> Result<Response, ApiError> {
-    let decoded = decode_app(&parse_body(request.json_bytes()?)?, "/")?;
+    let decoded = decode_json(request.json_bytes()?, |body| Ok(decode_app(&body, "/")?)).await?;
     let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
     let app = decoded.id.ok_or_else(missing)?;
     let edit = Edit::Create(Box::new(decoded.spec.clone()));
@@ -205,9 +215,9 @@ pub(super) async fn put(
 async fn put_app(context: &Context, id: &PathId, request: &WriteRequest) -> Result<Response, ApiError> {
     let app = AppId::parse(id.as_str())
         .map_err(|error| AppError::NotValid(vec![Violation::new("/id", error.to_string())]))?;
-    let body = parse_body(request.json_bytes()?)?;
-    let is_partial = request.query.flag("partialUpdate", true);
-    let mut change = ParsedChange::parse_at_path(app.clone(), body, is_partial)?;
+    let (id, is_partial) = (app.clone(), request.query.flag("partialUpdate", true));
+    let parse = move |body| Ok(ParsedChange::parse_at_path(id, body, is_partial)?);
+    let mut change = decode_json(request.json_bytes()?, parse).await?;
     let warnings = std::mem::take(&mut change.warnings);
     let started = write_changes(context, request, vec![change], true).await?;
     let status = if started.created { StatusCode::CREATED } else { StatusCode::OK };
@@ -229,8 +239,9 @@ pub(super) async fn patch(
 }
 
 async fn patch_app(context: &Context, id: &PathId, request: &WriteRequest) -> Result<Response, ApiError> {
-    let body = parse_body(request.json_bytes()?)?;
-    let mut change = ParsedChange::parse_at_path(parse_id(id)?, body, true)?;
+    let app = parse_id(id);
+    let parse = move |body| Ok(ParsedChange::parse_at_path(app?, body, true)?);
+    let mut change = decode_json(request.json_bytes()?, parse).await?;
     let warnings = std::mem::take(&mut change.warnings);
     let started = write_changes(context, request, vec![change], false).await?;
     let mut response = started_response(StatusCode::OK, &started);
@@ -260,13 +271,24 @@ async fn change_all(
     may_create: bool,
 ) -> Result<Response, ApiError> {
     let is_partial = !may_create || request.query.flag("partialUpdate", true);
-    let Value::Array(bodies) = parse_body(request.json_bytes()?)? else {
+    let (changes, warnings) =
+        decode_json(request.json_bytes()?, move |body| parse_list(body, is_partial)).await?;
+    let started = write_changes(context, request, changes, may_create).await?;
+    let mut response = started_response(StatusCode::OK, &started);
+    warn(&mut response, &warnings);
+    Ok(response)
+}
+
+/// Returns the changes and warnings.
+fn parse_list(body: Value, is_partial: bool) -> Result<(Vec<ParsedChange>, Vec<String>), ApiError> {
+    check_listed(&body, "/").map_err(AppError::from)?;
+    let Value::Array(bodies) = body else {
         return Err(AppError::InvalidJson(vec![Violation::new("/", "error.expected.jsarray")]).into());
     };
     let (mut changes, mut warnings, mut apps) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (index, body) in bodies.into_iter().enumerate() {
         let path = format!("({index})");
-        let app = id_in(&body).map_err(|error| error.below(&path))?;
+        let app = decode_id(&body).map_err(|error| error.below(&path))?;
         if !apps.insert(app.clone()) {
             let message = format!("'{app}' is named twice; each app may appear once");
             let repeated = AppError::NotValid(vec![Violation::new("/id", message)]);
@@ -276,23 +298,14 @@ async fn change_all(
         warnings.extend(change.warnings.iter().map(|warning| format!("{}: {warning}", change.app)));
         changes.push(change);
     }
-    let started = write_changes(context, request, changes, may_create).await?;
-    let mut response = started_response(StatusCode::OK, &started);
-    warn(&mut response, &warnings);
-    Ok(response)
+    Ok((changes, warnings))
 }
 
 /// Parses a partial definition that contains the id of its app.
 pub(in crate::api) fn parse_listed_app(state: &ClusterState, body: Value) -> Result<(AppId, Edit), AppError> {
-    let change = ParsedChange::parse(id_in(&body)?, body, true)?;
+    let change = ParsedChange::parse(decode_id(&body)?, body, true)?;
     let edit = change.edit(state)?;
     Ok((change.app, edit))
-}
-
-/// The app id in `body`, which is one element of a list of definitions.
-fn id_in(body: &Value) -> Result<AppId, AppError> {
-    let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
-    decode_update(body)?.id.ok_or_else(missing)
 }
 
 /// `POST /v2/apps/{id}/restart`

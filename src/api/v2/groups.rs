@@ -12,13 +12,14 @@ use super::apps::parse_version;
 use super::group_json::{GroupEmbeds, GroupTree};
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::{JSON, Query};
 use crate::api::router::Resource;
 use crate::api::wire::app::app_json;
-use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::decode::AppError;
 use crate::api::wire::deployment::step_json;
-use crate::api::wire::group::{GroupUpdate, GroupUpdateKind, decode_group};
+use crate::api::wire::group::{GroupUpdate, GroupUpdateKind, decode_group, decode_group_patch};
 use crate::api::wire::pod::status_json;
 use crate::api::write_request::{WriteRequest, warn};
 use crate::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
@@ -132,9 +133,9 @@ fn group_json_at_version(
 }
 
 /// Decodes a body, whose id may be relative to the path.
-fn parse(id: &PathId, request: &WriteRequest) -> Result<GroupUpdate, ApiError> {
+async fn parse(id: &PathId, request: &WriteRequest) -> Result<GroupUpdate, ApiError> {
     let base = valid_id(id)?;
-    Ok(decode_group(&parse_body(request.any_bytes())?, &base)?)
+    decode_json(request.any_bytes(), move |body| Ok(decode_group(&body, &base)?)).await
 }
 
 /// # Errors
@@ -153,7 +154,7 @@ pub(in crate::api) async fn post(
     id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let GroupUpdate { group, change, warnings } = parse(&id, &request)?;
+    let GroupUpdate { group, change, warnings } = parse(&id, &request).await?;
     let edit = match change {
         GroupUpdateKind::Define(definition) => GroupEdit::Create(definition),
         other => to_group_edit(group.clone(), other),
@@ -171,7 +172,7 @@ pub(in crate::api) async fn put(
     id: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let GroupUpdate { group, change, warnings } = parse(&id, &request)?;
+    let GroupUpdate { group, change, warnings } = parse(&id, &request).await?;
     let edit = to_group_edit(group, change);
     let mut response = if request.query.flag("dryRun", false) {
         let plan = context.service.plan_group(edit).await?;
@@ -201,19 +202,14 @@ pub(in crate::api) async fn patch(
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
     let group = valid_id(&id)?;
-    let body = parse_body(request.any_bytes())?;
-    let enforce = match body.get("enforceRole") {
-        Some(Value::Bool(enforce)) => Ok(*enforce),
-        None | Some(Value::Null) => Err("error.path.missing"),
-        Some(_) => Err("error.expected.jsboolean"),
-    };
-    let enforce =
-        enforce.map_err(|code| AppError::InvalidJson(vec![Violation::new("/enforceRole", code)]))?;
+    let (enforce, warnings) = decode_json(request.any_bytes(), |body| Ok(decode_group_patch(&body)?)).await?;
     if group == ROOT_GROUP || group.rfind('/') != Some(0) {
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "Path needs to be top-level"));
     }
     context.service.edit_group(GroupEdit::EnforceRole { group, enforce }, request.options(false)).await?;
-    Ok(StatusCode::OK.into_response())
+    let mut response = StatusCode::OK.into_response();
+    warn(&mut response, &warnings);
+    Ok(response)
 }
 
 /// `DELETE /v2/groups/{id}`: removes the group with everything in it.

@@ -1,5 +1,7 @@
 //! Pods: definitions, status, versions and instances.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -10,12 +12,14 @@ use super::app_writes::set_location;
 use super::apps::{all_apps, parse_version};
 use crate::api::app_path::PathId;
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::api::headers::{DEPLOYMENT, INDEX};
 use crate::api::router::Resource;
 use crate::api::wire::app::Decoded;
-use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::decode::AppError;
+use crate::api::wire::limits::check_listed;
 use crate::api::wire::pod::{decode_pod, pod_json, status_json};
 use crate::api::write_request::{WriteRequest, deployment_response, warn};
 use crate::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
@@ -96,8 +100,8 @@ pub(super) async fn version(
     Ok(Json(pod_json(app_version.ok_or_else(|| ApiError::missing(message))?)).into_response())
 }
 
-fn decode(request: &WriteRequest) -> Result<(AppId, Decoded), ApiError> {
-    let mut decoded = decode_pod(&parse_body(request.json_bytes()?)?)?;
+async fn decode(request: &WriteRequest) -> Result<(AppId, Decoded), ApiError> {
+    let mut decoded = decode_json(request.json_bytes()?, |body| Ok(decode_pod(&body)?)).await?;
     let missing = || AppError::InvalidJson(vec![Violation::new("/id", "error.path.missing")]);
     Ok((decoded.id.take().ok_or_else(missing)?, decoded))
 }
@@ -122,7 +126,7 @@ pub(in crate::api) async fn create(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let (id, decoded) = decode(&request)?;
+    let (id, decoded) = decode(&request).await?;
     let edits = vec![(id.clone(), Edit::Create(Box::new(decoded.spec.clone())))];
     let started = match context.service.edit_apps(edits, request.options(false)).await {
         Err(ServiceError::AppExists(id)) => {
@@ -142,7 +146,7 @@ pub(in crate::api) async fn put(
     path: PathId,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let (id, decoded) = decode(&request)?;
+    let (id, decoded) = decode(&request).await?;
     if id.as_str() != path.as_str() {
         let message = format!("'{}' does not match definition's id ('{id}')", path.as_str());
         return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
@@ -159,7 +163,7 @@ pub(super) async fn kill_several(
 ) -> Result<Response, ApiError> {
     let view = context.read(/* stale */ false).await?;
     let pod = find(&view, &id)?;
-    let ids = parse_instances(&parse_body(request.json_bytes()?)?)?;
+    let ids = decode_json(request.json_bytes()?, |body| Ok(parse_instances(&body)?)).await?;
     Ok(Json(kill(&context, &view, pod, &ids, &request).await?).into_response())
 }
 
@@ -171,7 +175,8 @@ pub(super) async fn kill_one(
 ) -> Result<Response, ApiError> {
     let view = context.read(/* stale */ false).await?;
     let killed =
-        kill(&context, &view, find(&view, &id)?, &[InstanceId::new(instance.as_str())], &request).await?;
+        kill(&context, &view, find(&view, &id)?, &[InstanceId::new(instance.as_str())].into(), &request)
+            .await?;
     let missing = || ApiError::missing(format!("Instance '{instance}' does not exist"));
     Ok(Json(killed.into_iter().next().ok_or_else(missing)?).into_response())
 }
@@ -202,7 +207,8 @@ pub(super) async fn delete(
 }
 
 /// A JSON array of instance ids.
-fn parse_instances(body: &Value) -> Result<Vec<InstanceId>, AppError> {
+fn parse_instances(body: &Value) -> Result<BTreeSet<InstanceId>, AppError> {
+    check_listed(body, "/")?;
     let invalid = |path: String, code| AppError::InvalidJson(vec![Violation::new(path, code)]);
     let items = body.as_array().ok_or_else(|| invalid("/".to_owned(), "error.expected.jsarray"))?;
     let id = |(at, item): (usize, &Value)| {
@@ -217,7 +223,7 @@ async fn kill(
     context: &Context,
     state: &ClusterState,
     pod: &AppVersion,
-    ids: &[InstanceId],
+    ids: &BTreeSet<InstanceId>,
     request: &WriteRequest,
 ) -> Result<Vec<Value>, ApiError> {
     let rows = state.app_instances(&pod.app).filter(|row| !row.expunged && ids.contains(&row.id));

@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use super::apps::{all_apps, visible_task_json, visible_tasks};
 use crate::api::accept;
 use crate::api::context::Context;
+use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::{JSON, Query};
 use crate::api::ops::accept_header;
-use crate::api::wire::decode::{AppError, parse_body};
+use crate::api::wire::decode::AppError;
 use crate::api::wire::deployment::result_json;
 use crate::api::wire::task::{AppTasks, TaskContext, state_name, tasks_text};
 use crate::api::write_request::{WriteRequest, change_response, deployment_response, unknown_value, warn};
@@ -99,8 +100,7 @@ pub(in crate::api) async fn delete(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let body = parse_body(request.json_bytes()?)?;
-    let (ids, warnings) = parse_ids(&body)?;
+    let (ids, warnings) = decode_json(request.json_bytes()?, |body| parse_ids(&body)).await?;
     let view = context.read(/* stale */ false).await?;
     let is_shown = |id: &TaskId| view.task(id).is_some_and(|(instance, _)| !instance.expunged);
     let known = ids.into_iter().filter(is_shown).collect();

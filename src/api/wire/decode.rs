@@ -2,9 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
+use super::limits;
 use crate::domain::Violation;
+use crate::env::text;
 
-/// The body is not a JSON object or array. Becomes 400.
+/// The body is not a JSON object or array, which becomes 400, or exceeds a limit, which becomes 422.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// Contains the parser's message.
@@ -13,6 +15,8 @@ pub enum BodyError {
     /// The body is empty, or a single string or number.
     #[error("{0}")]
     Empty(String),
+    #[error("{0}")]
+    TooLarge(Violation),
 }
 
 impl BodyError {
@@ -23,6 +27,7 @@ impl BodyError {
             Self::Empty(details) => {
                 json!({"message": "Please specify data in JSON format", "details": details})
             }
+            Self::TooLarge(violation) => AppError::NotValid(vec![violation.clone()]).body(),
         }
     }
 }
@@ -66,6 +71,12 @@ impl AppError {
     }
 }
 
+impl From<Violation> for AppError {
+    fn from(violation: Violation) -> Self {
+        Self::NotValid(vec![violation])
+    }
+}
+
 fn join(violations: &[Violation]) -> String {
     violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ")
 }
@@ -83,16 +94,26 @@ fn details(violations: &[Violation]) -> Vec<Value> {
     merged.into_iter().map(|(path, errors)| json!({"path": path, "errors": errors})).collect()
 }
 
-/// Parses a JSON object or array.
+/// Parses any JSON value in UTF-8 or UTF-16. `None` if the body is blank.
 ///
 /// # Errors
 /// [`BodyError`], also for more than 128 levels of nesting.
-pub fn parse_body(bytes: &[u8]) -> Result<Value, BodyError> {
-    if bytes.iter().all(u8::is_ascii_whitespace) {
-        return Err(BodyError::Empty("the body is empty; expected an object".to_owned()));
+pub fn parse_json(bytes: &[u8]) -> Result<Option<Value>, BodyError> {
+    let text = text::decode(bytes).map_err(|error| BodyError::NotJson(error.to_string()))?;
+    if text.trim_ascii().is_empty() {
+        return Ok(None);
     }
-    let value: Value =
-        serde_json::from_slice(bytes).map_err(|error| BodyError::NotJson(error.to_string()))?;
+    limits::check_body(&text).map_err(BodyError::TooLarge)?;
+    serde_json::from_str(&text).map(Some).map_err(|error| BodyError::NotJson(text::json_error(&text, &error)))
+}
+
+/// Parses a JSON object or array.
+///
+/// # Errors
+/// As [`parse_json`], and for other values.
+pub fn parse_body(bytes: &[u8]) -> Result<Value, BodyError> {
+    let empty = || BodyError::Empty("the body is empty; expected an object".to_owned());
+    let value = parse_json(bytes)?.ok_or_else(empty)?;
     let found = match &value {
         Value::Object(_) | Value::Array(_) => return Ok(value),
         Value::Null => "null",

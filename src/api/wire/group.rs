@@ -6,13 +6,12 @@ use serde_json::Value;
 
 use super::app::{parse_version, read_app, read_dependencies};
 use super::decode::AppError;
+use super::limits::LISTED_MAX;
 use super::reader::{Fields, Problems};
-use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Timestamp};
+use crate::domain::{AppId, GroupDefinition, ROOT_GROUP, RunSpec, Timestamp, Violation};
 
 /// Maximum depth of nested groups. The JSON parser accepts at most 128 levels in total.
 const DEPTH_MAX: u32 = 32;
-/// Maximum number of apps in a group definition.
-const APPS_MAX: usize = 10_000;
 /// Largest factor of `scaleBy`.
 const FACTOR_MAX: f64 = 1e6;
 
@@ -49,6 +48,21 @@ pub fn decode_group(body: &Value, base: &str) -> Result<GroupUpdate, AppError> {
     Ok(GroupUpdate { group, change, warnings })
 }
 
+/// Decodes the body of a PATCH: the value of `enforceRole`, and warnings.
+///
+/// # Errors
+/// If the field is missing or no boolean.
+pub fn decode_group_patch(body: &Value) -> Result<(bool, Vec<String>), AppError> {
+    let problems = Problems::default();
+    let enforce = Fields::open(body, "", &problems).and_then(|mut fields| {
+        let enforce = fields.flag("enforceRole");
+        let enforce = fields.required("enforceRole", enforce);
+        fields.finish();
+        enforce
+    });
+    problems.into_result(enforce)
+}
+
 fn read_update(body: &Value, base: &str, problems: &Problems) -> Option<(String, GroupUpdateKind)> {
     let mut fields = Fields::open(body, "", problems)?;
     let given = FIELDS.iter().filter(|name| body.get(name).is_some_and(|value| !value.is_null()));
@@ -61,6 +75,8 @@ fn read_update(body: &Value, base: &str, problems: &Problems) -> Option<(String,
         if !is_only_field {
             fields.violation("scaleBy", exclusive_message);
         }
+        fields.skip(&FIELDS);
+        fields.finish();
         return Some((base.to_owned(), GroupUpdateKind::Scale(factor)));
     }
     if let Some(version) = fields.text("version").filter(|_| !is_complete) {
@@ -68,9 +84,11 @@ fn read_update(body: &Value, base: &str, problems: &Problems) -> Option<(String,
             fields.violation("version", exclusive_message);
         }
         let parsed = parse_version(&version).map_err(|message| fields.violation("version", message));
+        fields.skip(&FIELDS);
+        fields.finish();
         return Some((base.to_owned(), GroupUpdateKind::Rollback(parsed.ok()?)));
     }
-    let mut reader = Reader { problems, apps: 0, seen: BTreeSet::new() };
+    let mut reader = Reader { problems, apps: 0, groups: 0, seen: BTreeSet::new() };
     let definition = reader.read(body, "", base, DEPTH_MAX)?;
     Some((definition.id.clone(), GroupUpdateKind::Define(definition)))
 }
@@ -78,6 +96,7 @@ fn read_update(body: &Value, base: &str, problems: &Problems) -> Option<(String,
 struct Reader<'p> {
     problems: &'p Problems,
     apps: usize,
+    groups: usize,
     /// Ids of all apps and groups.
     seen: BTreeSet<String>,
 }
@@ -88,6 +107,11 @@ impl Reader<'_> {
         let mut fields = Fields::open(value, path, self.problems)?;
         fields.skip(&["version", "scaleBy"]);
         let is_nested = !path.is_empty();
+        self.groups += usize::from(is_nested);
+        self.check_count(self.groups, "groups")?;
+        if is_nested && fields.value("scaleBy").is_some() {
+            self.problems.warn("no effect in a nested group:", &fields.path_of("scaleBy"));
+        }
         let id = match fields.text("id").as_deref() {
             None | Some("") if is_nested => {
                 fields.json_error("id", "error.path.missing");
@@ -130,13 +154,18 @@ impl Reader<'_> {
         Some(GroupDefinition { id, apps, groups, dependencies, enforce_role })
     }
 
+    /// `None` if the document has too many of `what`.
+    fn check_count(&self, count: usize, what: &str) -> Option<()> {
+        if count == LISTED_MAX + 1 {
+            let message = format!("a group must not have more than {LISTED_MAX} {what}");
+            self.problems.exceeds_limit(Violation::new("/", message));
+        }
+        (count <= LISTED_MAX).then_some(())
+    }
+
     fn read_app(&mut self, path: &str, value: &Value, group: &str) -> Option<(AppId, RunSpec)> {
         self.apps += 1;
-        if self.apps > APPS_MAX {
-            let message = format!("a group must not have more than {APPS_MAX} apps");
-            self.problems.violation(path, message);
-            return None;
-        }
+        self.check_count(self.apps, "apps")?;
         let (id, spec) = read_app(value, path, group, self.problems)?;
         let Some(id) = id else {
             // An invalid id has already been reported, so only a missing id is reported here.

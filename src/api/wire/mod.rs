@@ -15,6 +15,7 @@ pub mod explain;
 pub mod failure;
 pub mod group;
 pub mod job;
+pub mod limits;
 pub mod marathon_event;
 pub mod members;
 pub mod number;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::decode::AppError;
+use super::limits::{self, Size};
 use crate::domain::Violation;
 
 /// Maximum number of problems of each kind that are reported for a document. A body may have millions.
@@ -26,6 +27,9 @@ pub(super) struct Problems(RefCell<Lists>);
 
 #[derive(Debug, Default)]
 struct Lists {
+    /// The document contains a stored definition, to which [`limits`] do not apply.
+    is_stored: bool,
+    limits: Vec<Violation>,
     json: Vec<Violation>,
     semantic: Vec<Violation>,
     warnings: Vec<String>,
@@ -34,6 +38,26 @@ struct Lists {
 }
 
 impl Problems {
+    /// For a stored definition, merged with fields that were checked before.
+    pub(super) fn without_limits() -> Self {
+        Self(RefCell::new(Lists { is_stored: true, ..Lists::default() }))
+    }
+
+    /// Reports an exceeded limit. Returns whether the value may be read nevertheless.
+    pub(super) fn exceeds_limit(&self, violation: Violation) -> bool {
+        let lists = &mut *self.0.borrow_mut();
+        if !lists.is_stored {
+            push_violation(&mut lists.limits, &violation.path, violation.message);
+        }
+        lists.is_stored
+    }
+
+    /// Reports the size of the definition at `path` if it is too large, unless a more specific limit was reported.
+    pub(super) fn fits(&self, path: &str, size: Size) -> bool {
+        let has_exceeded = !self.0.borrow().limits.is_empty();
+        !has_exceeded && size.excess().is_none_or(|message| self.exceeds_limit(Violation::new(path, message)))
+    }
+
     /// Reports a wrong type or a value out of range.
     pub(super) fn json_error(&self, path: &str, code: &str) {
         push_violation(&mut self.0.borrow_mut().json, path, code);
@@ -50,7 +74,9 @@ impl Problems {
             return;
         }
         let name: String = name.chars().take(WARNING_PATH_CHARS_MAX).collect();
-        let similarity = |known: &str| strsim::normalized_damerau_levenshtein(known, &name);
+        let lower = name.to_ascii_lowercase();
+        let similarity =
+            |known: &str| strsim::normalized_damerau_levenshtein(&known.to_ascii_lowercase(), &lower);
         let scored = known.iter().map(|known| (similarity(known), known));
         let best = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
         self.warn("unknown field", &format!("{path}/{name}"));
@@ -68,12 +94,22 @@ impl Problems {
         }
     }
 
+    /// Adds the warnings about a part of the document that was decoded separately.
+    pub(super) fn add_warnings(&self, more: Vec<String>) {
+        let warnings = &mut self.0.borrow_mut().warnings;
+        warnings.extend(more);
+        warnings.truncate(WARNINGS_MAX);
+    }
+
     /// Returns the value and the warnings.
     ///
     /// # Errors
-    /// Wrong types if there are any, otherwise violated rules.
+    /// Exceeded limits if there are any, otherwise wrong types, otherwise violated rules.
     pub(super) fn into_result<T>(self, value: Option<T>) -> Result<(T, Vec<String>), AppError> {
         let lists = self.0.into_inner();
+        if !lists.limits.is_empty() {
+            return Err(AppError::NotValid(lists.limits));
+        }
         if !lists.json.is_empty() {
             return Err(AppError::InvalidJson(lists.json));
         }
@@ -98,10 +134,10 @@ impl Problems {
     /// Returns the warnings and ignores violated rules.
     ///
     /// # Errors
-    /// Wrong types.
+    /// Exceeded limits and wrong types.
     pub(super) fn into_warnings(self) -> Result<Vec<String>, AppError> {
-        let lists = self.0.into_inner();
-        if lists.json.is_empty() { Ok(lists.warnings) } else { Err(AppError::InvalidJson(lists.json)) }
+        self.0.borrow_mut().semantic.clear();
+        self.into_result(Some(())).map(|((), warnings)| warnings)
     }
 }
 
@@ -222,22 +258,69 @@ impl<'v, 'p> Fields<'v, 'p> {
         Some(number)
     }
 
-    pub(super) fn choice<T>(
-        &mut self,
-        name: &'static str,
-        parse: impl FnOnce(&str) -> Option<T>,
-    ) -> Option<T> {
-        let text = self.text(name)?;
-        let chosen = parse(&text);
-        if chosen.is_none() {
-            self.json_error(name, "error.unknown.enum.literal");
-        }
-        chosen
+    /// A string that is not longer than a path.
+    pub(super) fn short_text(&mut self, name: &'static str) -> Option<String> {
+        let (text, max) = (self.non_empty_text(name)?, limits::PATH_BYTES_MAX);
+        self.has_bytes_max(name, &text, max).then_some(text)
     }
 
+    /// Reports the `text` of a field if it is longer than `max`.
+    pub(super) fn has_bytes_max(&self, name: &str, text: &str, max: usize) -> bool {
+        let message = || format!("must not be longer than {max} bytes, is {}", text.len());
+        text.len() <= max || self.problems.exceeds_limit(Violation::new(self.path_of(name), message()))
+    }
+
+    /// The value of the choice that the field names, in any letter case.
+    pub(super) fn choice<T: Copy>(&mut self, name: &'static str, choices: &[(&str, T)]) -> Option<T> {
+        let text = self.text(name)?;
+        let chosen = choices.iter().find(|(choice, _)| choice.eq_ignore_ascii_case(&text));
+        if chosen.is_none() {
+            let names: Vec<String> = choices.iter().map(|(choice, _)| format!("'{choice}'")).collect();
+            self.wrong_choice(name, &names.join(", "));
+        }
+        chosen.map(|(_, value)| *value)
+    }
+
+    /// Reports Marathon's code, which programs may expect, and then the `choices` for people.
+    pub(super) fn wrong_choice(&self, name: &str, choices: &str) {
+        self.json_error(name, "error.unknown.enum.literal");
+        self.json_error(name, &format!("expected one of {choices}"));
+    }
+
+    fn has_few_entries(&self, name: &str, count: usize) -> bool {
+        let max = limits::entries_max(name);
+        count <= max || self.problems.exceeds_limit(Violation::too_many(&self.path_of(name), count, max))
+    }
+
+    /// Reports more items than [`limits::entries_max`].
     pub(super) fn list(&mut self, name: &'static str) -> Option<Vec<Item<'v>>> {
-        let value = self.value(name)?;
+        let value =
+            self.value(name).filter(|it| self.has_few_entries(name, it.as_array().map_or(0, Vec::len)))?;
         items_at(value, &self.path_of(name), self.problems)
+    }
+
+    /// An object whose keys the user chooses. Reports more entries than [`limits::entries_max`].
+    pub(super) fn map(&mut self, name: &'static str) -> Option<&'v Map<String, Value>> {
+        let Some(map) = self.value(name)?.as_object() else {
+            self.json_error(name, "error.expected.jsobject");
+            return None;
+        };
+        self.has_few_entries(name, map.len()).then_some(map)
+    }
+
+    /// The size of this object without the fields `ignored`.
+    pub(super) fn size(&self, ignored: &[&str]) -> Size {
+        let mut size = Size::default();
+        let counted = self.map.iter().filter(|(name, _)| !ignored.contains(&name.as_str()));
+        counted.for_each(|(name, value)| size.add_field(name, value, 1));
+        size
+    }
+
+    /// Warns about a list that has no effect, unless it is empty.
+    pub(super) fn ignored_list(&mut self, name: &'static str) {
+        if self.value(name).and_then(Value::as_array).is_some_and(|items| !items.is_empty()) {
+            self.problems.warn("not supported, ignored:", &self.path_of(name));
+        }
     }
 
     pub(super) fn texts(&mut self, name: &'static str) -> Option<Vec<String>> {
@@ -246,11 +329,7 @@ impl<'v, 'p> Fields<'v, 'p> {
     }
 
     pub(super) fn text_map(&mut self, name: &'static str) -> Option<BTreeMap<String, String>> {
-        let value = self.value(name)?;
-        let Some(map) = value.as_object() else {
-            self.json_error(name, "error.expected.jsobject");
-            return None;
-        };
+        let map = self.map(name)?;
         let mut texts = BTreeMap::new();
         for (key, value) in map {
             let path = format!("{}/{key}", self.path_of(name));
@@ -287,7 +366,7 @@ impl<'v, 'p> Fields<'v, 'p> {
 
     /// Rejects unknown fields. For objects that Marathon does not have.
     pub(super) fn finish_strictly(self) {
-        for name in self.unknown_names() {
+        for name in self.unknown_names().take(PROBLEMS_MAX) {
             let short: String = name.chars().take(WARNING_PATH_CHARS_MAX).collect();
             let message = format!("is unknown; expected {}", self.known.join(", "));
             self.problems.violation(&self.path_of(&short), message);

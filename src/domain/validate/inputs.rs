@@ -4,8 +4,8 @@ use super::{Violations, are_distinct};
 use crate::domain::{ARTIFACT_SCHEMES, Limit, Millionths, RunSpec, Scalar, UnreachableStrategy, Volume};
 
 /// Maximum number of artifacts per app. Each instance downloads them one after another.
-const ARTIFACTS_MAX: usize = 128;
-const SECRETS_MAX: usize = 256;
+pub const ARTIFACTS_MAX: usize = 128;
+pub const SECRETS_MAX: usize = 256;
 /// Maximum number of environment variables with values from the key/value store.
 const ENV_KEYS_MAX: usize = 256;
 /// Maximum number of files with values from the key/value store.

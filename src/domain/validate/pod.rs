@@ -8,7 +8,7 @@ use crate::domain::{
     RunSpec, Violation,
 };
 
-const CONTAINERS_MAX: usize = 32;
+pub const CONTAINERS_MAX: usize = 32;
 const VOLUMES_MAX: usize = 128;
 
 /// Maps the JSON path of a field in an app to its path in a pod.

@@ -63,11 +63,6 @@ async fn reports_path_and_code_for_invalid_values() {
         (json!({"id": "/b", "cmd": "x", "constraints": {}}), "/constraints", "error.expected.jsarray"),
         (json!({"id": "/b", "cmd": "x", "requirePorts": "yes"}), "/requirePorts", "error.expected.jsboolean"),
         (
-            json!({"id": "/b", "cmd": "x", "killSelection": "RANDOM"}),
-            "/killSelection",
-            "error.unknown.enum.literal",
-        ),
-        (
             json!({"id": "/b", "cmd": "x", "portDefinitions": [{"port": 70000}]}),
             "/portDefinitions(0)/port",
             "error.max",

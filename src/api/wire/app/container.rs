@@ -29,13 +29,8 @@ pub(super) struct ContainerDraft {
 
 pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
     let mut inner = fields.object("container")?;
-    let kind = inner
-        .choice("type", |text| match text.to_ascii_uppercase().as_str() {
-            "DOCKER" => Some(ContainerKind::Docker),
-            "MESOS" => Some(ContainerKind::Mesos),
-            _ => None,
-        })
-        .unwrap_or_default();
+    let kinds = [("DOCKER", ContainerKind::Docker), ("MESOS", ContainerKind::Mesos)];
+    let kind = inner.choice("type", &kinds).unwrap_or_default();
     let docker = read_docker(&mut inner, kind);
     let mappings = read_mappings(&mut inner);
     let items = inner.list("volumes").unwrap_or_default();
@@ -65,13 +60,13 @@ fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFiel
     let force_pull = inner.flag("forcePullImage").unwrap_or_default();
     let mut privileged = inner.flag("privileged").unwrap_or_default();
     let mut parameters = read_parameters(&mut inner);
-    let network = inner.choice("network", |text| match text.to_ascii_uppercase().as_str() {
-        "HOST" => Some(LegacyNetwork::Host),
-        "BRIDGE" => Some(LegacyNetwork::Bridge),
-        "USER" => Some(LegacyNetwork::User),
-        "NONE" => Some(LegacyNetwork::None),
-        _ => None,
-    });
+    let networks = [
+        ("HOST", LegacyNetwork::Host),
+        ("BRIDGE", LegacyNetwork::Bridge),
+        ("USER", LegacyNetwork::User),
+        ("NONE", LegacyNetwork::None),
+    ];
+    let network = inner.choice("network", &networks);
     let mappings = read_mappings(&mut inner);
     let pull_secret = read_pull_secret(&mut inner, kind);
     inner.unsupported("credential", "credentials of the Docker containerizer");
@@ -157,12 +152,7 @@ pub(super) fn port(fields: &mut Fields, name: &'static str) -> Option<u16> {
 }
 
 pub(super) fn transport(fields: &mut Fields) -> PortProtocol {
-    fields
-        .choice("protocol", |text| match text.to_ascii_lowercase().as_str() {
-            "tcp" => Some(PortProtocol::Tcp),
-            "udp" => Some(PortProtocol::Udp),
-            "udp,tcp" | "tcp,udp" => Some(PortProtocol::UdpTcp),
-            _ => None,
-        })
-        .unwrap_or_default()
+    use PortProtocol::{Tcp, Udp, UdpTcp};
+    let protocols = [("tcp", Tcp), ("udp", Udp), ("udp,tcp", UdpTcp), ("tcp,udp", UdpTcp)];
+    fields.choice("protocol", &protocols).unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Item, Problems, items_at, text_at};
-use super::{health, inputs, network, placement, readiness, volumes};
+use super::{health, inputs, network, placement, readiness, roles, volumes};
 use crate::domain::{
     AppId, Backoff, Canary, Constraint, IdError, KeyChangeAction, KillSelection, Millionths, Operator,
     RolloutOptions, RunSpec, Scalar, Timestamp, UnreachableStrategy, UpgradeStrategy,
@@ -35,6 +35,9 @@ const READ_ONLY: [&str; 12] = [
     "readinessCheckResults",
     "storeUrls",
 ];
+
+/// Read-only fields that grow with the number of tasks, and do not count towards the size of a definition.
+pub(super) const TASK_LISTS: [&str; 2] = ["tasks", "readinessCheckResults"];
 
 /// Whether a field is part of the definition, and not an id, a version or a status.
 pub(super) fn is_definition_field(name: &str) -> bool {
@@ -78,6 +81,7 @@ pub(in super::super) fn read_app(
 ) -> Option<(Option<AppId>, RunSpec)> {
     let mut fields = Fields::open(value, path, problems)?;
     fields.skip(&READ_ONLY);
+    fields.ignored_list("storeUrls");
     // Has no effect, but must be valid, as in Marathon.
     if let Some(Err(message)) = fields.text("version").map(|raw| parse_version(&raw)) {
         fields.violation("version", message);
@@ -89,7 +93,7 @@ pub(in super::super) fn read_app(
     read_process(&mut fields, &mut spec);
     read_amounts(&mut fields, &mut spec);
     inputs::read(&mut fields, &mut spec);
-    read_placement(&mut fields, &mut spec);
+    read_placement(&mut fields, &mut spec, &group);
     read_policies(&mut fields, &mut spec);
     spec.dependencies = read_dependencies(&mut fields, &group);
     spec.placement = placement::read(&mut fields, &group);
@@ -105,6 +109,7 @@ pub(in super::super) fn read_app(
     spec.health_checks = health::read_all(&mut fields);
     spec.readiness_checks = readiness::read_all(&mut fields);
     reject_unsupported(&mut fields);
+    problems.fits(path, fields.size(&TASK_LISTS));
     fields.finish();
     Some((id, spec))
 }
@@ -149,11 +154,11 @@ fn read_amounts(fields: &mut Fields, spec: &mut RunSpec) {
     spec.gpus = Scalar::from_thousandths(u64::from(gpus) * 1000);
 }
 
-fn read_placement(fields: &mut Fields, spec: &mut RunSpec) {
+fn read_placement(fields: &mut Fields, spec: &mut RunSpec, group: &str) {
     let items = fields.list("constraints").unwrap_or_default();
     spec.constraints = items.iter().filter_map(|item| read_constraint(item, fields.problems())).collect();
-    spec.role = fields.text("role").unwrap_or_else(|| "*".to_owned());
-    if let Some(roles) = fields.texts("acceptedResourceRoles") {
+    spec.role = roles::read_role(fields);
+    if let Some(roles) = roles::read_accepted(fields, &spec.role, group) {
         if roles.is_empty() {
             fields.violation("acceptedResourceRoles", "must not be empty; list roles or omit the field");
         }
@@ -163,6 +168,11 @@ fn read_placement(fields: &mut Fields, spec: &mut RunSpec) {
 
 /// `[field, operator]` or `[field, operator, operand]`.
 fn read_constraint(item: &Item, problems: &Problems) -> Option<Constraint> {
+    const WRONG_LENGTH: &str = "Each constraint must have either 2 or 3 fields";
+    if item.value.as_array().is_some_and(|parts| parts.len() > 3) {
+        problems.violation(&item.path, WRONG_LENGTH);
+        return None;
+    }
     let parts: Vec<String> = items_at(item.value, &item.path, problems)?
         .iter()
         .filter_map(|part| text_at(part.value, &part.path, problems))
@@ -174,7 +184,7 @@ fn read_constraint(item: &Item, problems: &Problems) -> Option<Constraint> {
         [field, operator] => (field, operator, None),
         [field, operator, operand] => (field, operator, Some(operand.clone())),
         _ => {
-            problems.violation(&item.path, "Each constraint must have either 2 or 3 fields");
+            problems.violation(&item.path, WRONG_LENGTH);
             return None;
         }
     };
@@ -202,42 +212,24 @@ fn read_policies(fields: &mut Fields, spec: &mut RunSpec) {
 }
 
 pub(in crate::api::wire) fn read_kill_selection(fields: &mut Fields) -> Option<KillSelection> {
-    fields.choice("killSelection", |text| match text.to_ascii_uppercase().as_str() {
-        "YOUNGEST_FIRST" => Some(KillSelection::YoungestFirst),
-        "OLDEST_FIRST" => Some(KillSelection::OldestFirst),
-        _ => None,
-    })
+    let choices =
+        [("YOUNGEST_FIRST", KillSelection::YoungestFirst), ("OLDEST_FIRST", KillSelection::OldestFirst)];
+    fields.choice("killSelection", &choices)
 }
 
+/// Both capacities are optional, as in Marathon 1.4.
 fn read_upgrade(fields: &mut Fields) -> Option<UpgradeStrategy> {
     let mut inner = fields.object("upgradeStrategy")?;
-    // Marathon requires both fractions. They are optional if the object has a field that only platformd supports.
-    let has_options = OPTION_FIELDS.into_iter().any(|name| inner.value(name).is_some());
     let default = UpgradeStrategy::default();
-    let mut fraction = |name: &'static str, fallback: Millionths| {
-        if has_options && inner.value(name).is_none() {
-            return Some(fallback);
-        }
-        let number = inner.number(name, 0.0, 1.0);
-        inner.required(name, number).and_then(Millionths::from_f64)
+    let mut share = |name| inner.number(name, 0.0, 1.0).and_then(Millionths::from_f64);
+    let strategy = UpgradeStrategy {
+        minimum_health_capacity: share("minimumHealthCapacity").unwrap_or(default.minimum_health_capacity),
+        maximum_over_capacity: share("maximumOverCapacity").unwrap_or(default.maximum_over_capacity),
+        options: read_options(&mut inner),
     };
-    let minimum = fraction("minimumHealthCapacity", default.minimum_health_capacity);
-    let maximum = fraction("maximumOverCapacity", default.maximum_over_capacity);
-    let options = read_options(&mut inner);
     inner.finish();
-    Some(UpgradeStrategy { minimum_health_capacity: minimum?, maximum_over_capacity: maximum?, options })
+    Some(strategy)
 }
-
-/// The fields that [`read_options`] reads.
-const OPTION_FIELDS: [&str; 7] = [
-    "canary",
-    "deadlineSeconds",
-    "bakeSeconds",
-    "autoRollback",
-    "drainSeconds",
-    "minReadySeconds",
-    "onKeyChange",
-];
 
 /// Reads the rollout options, which Marathon does not have.
 pub(in crate::api::wire) fn read_options(fields: &mut Fields) -> RolloutOptions {
@@ -273,7 +265,7 @@ fn read_on_key_change(fields: &mut Fields) -> Option<KeyChangeAction> {
 pub(in crate::api::wire) fn read_unreachable(fields: &mut Fields) -> Option<UnreachableStrategy> {
     if let Some(text) = fields.value("unreachableStrategy")?.as_str() {
         if !text.eq_ignore_ascii_case("disabled") {
-            fields.json_error("unreachableStrategy", "error.unknown.enum.literal");
+            fields.wrong_choice("unreachableStrategy", "'disabled', an object");
         }
         return Some(UnreachableStrategy::Disabled);
     }

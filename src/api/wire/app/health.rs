@@ -31,11 +31,8 @@ pub(super) fn read_all(fields: &mut Fields) -> Vec<HealthCheck> {
 
 fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let protocol = inner
-        .choice("protocol", |text| {
-            HealthProtocol::ALL.into_iter().find(|protocol| protocol.as_str().eq_ignore_ascii_case(text))
-        })
-        .unwrap_or(HealthProtocol::Http);
+    let protocols = HealthProtocol::ALL.map(|protocol| (protocol.as_str(), protocol));
+    let protocol = inner.choice("protocol", &protocols).unwrap_or(HealthProtocol::Http);
     let fixed_port = port(&mut inner, "port");
     let index = inner.integer("portIndex", 0, INT_MAX);
     // Marathon omits the default index in some cases. Always adding it keeps a definition unchanged when a
@@ -82,13 +79,7 @@ fn read_command(fields: &mut Fields) -> Option<String> {
 }
 
 fn read_ipv6(fields: &mut Fields) -> bool {
-    fields
-        .choice("ipProtocol", |text| match text.to_ascii_lowercase().as_str() {
-            "ipv4" => Some(false),
-            "ipv6" => Some(true),
-            _ => None,
-        })
-        .unwrap_or_default()
+    fields.choice("ipProtocol", &[("IPv4", false), ("IPv6", true)]).unwrap_or_default()
 }
 
 fn supports_ignore_http_1xx(protocol: HealthProtocol) -> bool {

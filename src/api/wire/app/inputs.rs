@@ -50,8 +50,7 @@ pub(in crate::api::wire) fn read_artifact(item: &Item, fields: &Fields) -> Optio
 
 /// Reads environment variables. Each has a literal value, or refers to a secret or to a key of the key/value store.
 pub(in crate::api::wire) fn read_env(fields: &mut Fields, field: &'static str, spec: &mut RunSpec) {
-    let Some(value) = fields.value(field) else { return };
-    let Some(map) = value.as_object() else { return fields.json_error(field, "error.expected.jsobject") };
+    let Some(map) = fields.map(field) else { return };
     for (name, value) in map {
         let path = format!("{}/{name}", fields.path_of(field));
         if let Some(secret) = value.get("secret") {
@@ -68,11 +67,7 @@ pub(in crate::api::wire) fn read_env(fields: &mut Fields, field: &'static str, s
 }
 
 pub(in crate::api::wire) fn read_secrets(fields: &mut Fields) -> BTreeMap<String, String> {
-    let Some(value) = fields.value("secrets") else { return BTreeMap::new() };
-    let Some(map) = value.as_object() else {
-        fields.json_error("secrets", "error.expected.jsobject");
-        return BTreeMap::new();
-    };
+    let Some(map) = fields.map("secrets") else { return BTreeMap::new() };
     let read = |(name, value): (&String, &Value)| {
         let path = format!("{}/{name}", fields.path_of("secrets"));
         let mut inner = Fields::open(value, path, fields.problems())?;

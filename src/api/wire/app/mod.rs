@@ -12,6 +12,7 @@ pub(super) mod inputs;
 pub(super) mod network;
 mod placement;
 mod readiness;
+pub(super) mod roles;
 mod update;
 mod volumes;
 
@@ -22,7 +23,7 @@ pub(in crate::api::wire) use health::write as health_check_json;
 pub(in crate::api::wire) use info::failure_json;
 pub use info::{AppInfo, Embeds};
 pub use readiness::readiness_results_json;
-pub use update::{AppUpdate, decode_update};
+pub use update::{AppUpdate, decode_id, decode_update, decode_update_in};
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,8 @@ use crate::domain::{Container, ContainerKind, Network, PortDefinition, PortMappi
 /// Network name that means bridge networking in `ipAddress`.
 const BRIDGE_NAME: &str = "mesos-bridge";
 const NETWORK_NAME_CHARS_MAX: usize = 63;
-const NAME_MISSING: &str = "Network name must be specified when container network is selected.";
+/// Docker's own network, for container networks without a name. Marathon has `--default_network_name` for them.
+const DEFAULT_NETWORK: &str = "bridge";
 
 /// Fields that depend on each other, with legacy forms converted.
 pub(super) struct NetworkSettings {
@@ -34,12 +35,9 @@ pub(super) fn read(fields: &mut Fields) -> NetworkSettings {
     let ip_address = read_ip_address(fields);
     let definitions = read_definitions(fields, ip_address.is_some());
     let require_ports = fields.flag("requirePorts").unwrap_or_default();
-    reject_mixed_forms(fields, draft.as_ref(), networks.is_some(), ip_address.as_ref());
+    reject_docker_discovery(fields, draft.as_ref(), ip_address.as_ref());
 
-    let networks = match networks {
-        Some(networks) => networks,
-        None => vec![legacy_network(fields, draft.as_ref(), ip_address.as_ref())],
-    };
+    let networks = choose_networks(fields, networks, draft.as_ref(), ip_address.as_ref());
     if networks.contains(&Network::Host) {
         // Like Marathon, ignores port mappings with host networking.
         let container = draft.map(|draft| draft.container);
@@ -81,10 +79,7 @@ fn read_networks(fields: &mut Fields) -> Option<Vec<Network>> {
 
 pub(in crate::api::wire) fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let mode = inner.choice("mode", |text| {
-        let text = text.to_ascii_lowercase();
-        ["host", "container/bridge", "container"].into_iter().find(|mode| *mode == text)
-    });
+    let mode = inner.choice("mode", &["host", "container/bridge", "container"].map(|mode| (mode, mode)));
     // The default applies only to a missing mode. If the mode is invalid, `choice` has already reported it.
     let mode = mode.unwrap_or(if inner.value("mode").is_some() { "invalid" } else { "container" });
     let name = inner.text("name");
@@ -111,14 +106,16 @@ pub(in crate::api::wire) fn read_network(item: &Item, problems: &Problems) -> Op
             Some(Network::Bridge)
         }
         ("container", Some(name)) => Some(Network::Named { name, labels }),
-        ("container", None) => {
-            problems.violation(inner.path(), NAME_MISSING);
-            Some(Network::Bridge)
-        }
+        ("container", None) => Some(default_network(problems, inner.path(), labels)),
         _ => None,
     };
     inner.finish();
     network
+}
+
+fn default_network(problems: &Problems, path: &str, labels: BTreeMap<String, String>) -> Network {
+    problems.warn("Docker's network 'bridge' is used, since no name is given in", path);
+    Network::Named { name: DEFAULT_NETWORK.to_owned(), labels }
 }
 
 fn is_network_name(name: &str) -> bool {
@@ -133,7 +130,7 @@ fn read_ip_address(fields: &mut Fields) -> Option<IpAddress> {
     let mut inner = fields.object("ipAddress")?;
     let network_name = inner.text("networkName");
     let labels = inner.text_map("labels").unwrap_or_default();
-    inner.skip(&["groups"]);
+    inner.ignored_list("groups");
     let discovery = inner.object("discovery").and_then(|mut discovery| {
         let ports = discovery.list("ports");
         let problems = discovery.problems();
@@ -203,20 +200,37 @@ fn default_definition() -> PortDefinition {
     PortDefinition { name: Some("default".to_owned()), ..PortDefinition::default() }
 }
 
-/// Rejects combinations of legacy and current fields that could contradict each other.
-fn reject_mixed_forms(
+/// Marathon 1.4 ignored `networks`, and later versions refused it beside a legacy field. So that field decides the mode.
+fn choose_networks(
     fields: &Fields,
+    networks: Option<Vec<Network>>,
     draft: Option<&ContainerDraft>,
-    has_networks: bool,
     ip_address: Option<&IpAddress>,
-) {
-    let reject = |message| fields.problems().violation(fields.path(), message);
-    if has_networks && draft.is_some_and(|draft| draft.network.is_some()) {
-        reject("must not specify both container.docker.network and networks");
+) -> Vec<Network> {
+    let Some(networks) = networks else { return vec![legacy_network(fields, draft, ip_address)] };
+    let mode = draft.and_then(|draft| draft.network);
+    if mode.is_none() && ip_address.is_none() {
+        return networks;
     }
-    if has_networks && ip_address.is_some() {
-        reject("must not specify both networks and ipAddress");
+    let legacy = if mode.is_some() { "container/docker/network" } else { "ipAddress" };
+    let legacy_name = ip_address.and_then(|ip_address| ip_address.network_name.as_deref());
+    let agrees = |network: &Network| match (network, mode) {
+        (Network::Host, Some(LegacyNetwork::Host)) | (Network::Bridge, Some(LegacyNetwork::Bridge)) => true,
+        (Network::Named { name, .. }, Some(LegacyNetwork::User) | None) => {
+            legacy_name.is_none_or(|it| it == name)
+        }
+        _ => false,
+    };
+    if networks.iter().all(agrees) {
+        fields.problems().warn("no effect beside 'networks':", &fields.path_of(legacy));
+        return networks;
     }
+    let what = format!("ignored, since it contradicts '{}':", legacy.replace('/', "."));
+    fields.problems().warn(&what, &fields.path_of("networks"));
+    vec![legacy_network(fields, draft, ip_address)]
+}
+
+fn reject_docker_discovery(fields: &Fields, draft: Option<&ContainerDraft>, ip_address: Option<&IpAddress>) {
     let is_docker = draft.is_some_and(|draft| draft.container.kind == ContainerKind::Docker);
     let has_discovery_ports =
         ip_address.and_then(|ip| ip.discovery.as_ref()).is_some_and(|ports| !ports.is_empty());
@@ -240,16 +254,11 @@ fn legacy_network(
         }
         (Some(LegacyNetwork::User) | None, ip_address) => {
             let name = ip_address.and_then(|ip_address| ip_address.network_name.clone());
+            let labels = ip_address.map(|ip_address| ip_address.labels.clone()).unwrap_or_default();
             match name {
                 Some(name) if name == BRIDGE_NAME => Network::Bridge,
-                Some(name) => {
-                    let labels = ip_address.map(|ip_address| ip_address.labels.clone()).unwrap_or_default();
-                    Network::Named { name, labels }
-                }
-                None => {
-                    fields.violation("networks", NAME_MISSING);
-                    Network::Bridge
-                }
+                Some(name) => Network::Named { name, labels },
+                None => default_network(fields.problems(), &fields.path_of("ipAddress/networkName"), labels),
             }
         }
     }

@@ -22,11 +22,7 @@ pub(super) fn read_all(fields: &mut Fields) -> Vec<ReadinessCheck> {
 
 fn read(item: &Item, problems: &Problems) -> Option<ReadinessCheck> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let is_https = inner.choice("protocol", |text| match text.to_ascii_uppercase().as_str() {
-        "HTTP" => Some(false),
-        "HTTPS" => Some(true),
-        _ => None,
-    });
+    let is_https = inner.choice("protocol", &[("HTTP", false), ("HTTPS", true)]);
     let check = ReadinessCheck {
         name: inner.non_empty_text("name").unwrap_or_else(|| "readinessCheck".to_owned()),
         is_https: is_https.unwrap_or_default(),

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
-use super::super::decode::{AppError, into_map};
-use super::super::reader::Problems;
-use super::definition::{decode_app, is_definition_field, parse_version, read_app};
+use super::super::decode::AppError;
+use super::super::reader::{Fields, Problems};
+use super::definition::{TASK_LISTS, is_definition_field, parse_version, read_app, read_id};
 use super::{encode, network};
 use crate::domain::{AppId, RunSpec, Timestamp, Violation};
 
@@ -20,17 +20,40 @@ pub struct AppUpdate {
     group: String,
 }
 
-/// Decodes a partial definition. Checks types only; rules are checked after the merge.
+/// Decodes only the `id` of a definition.
 ///
 /// # Errors
-/// Wrong types, a `version` that is not a timestamp, and a `version` together with other fields.
-pub fn decode_update(body: &Value) -> Result<AppUpdate, AppError> {
+/// If it is missing or invalid.
+pub fn decode_id(body: &Value) -> Result<AppId, AppError> {
     let problems = Problems::default();
-    let read = read_app(body, "", "/", &problems);
+    let id = Fields::open(body, "", &problems).and_then(|mut fields| {
+        let id = read_id(&mut fields, "/");
+        fields.required("id", id)
+    });
+    problems.into_result(id).map(|(id, _)| id)
+}
+
+/// [`decode_update_in`] the root group.
+///
+/// # Errors
+/// The same.
+pub fn decode_update(body: &Value) -> Result<AppUpdate, AppError> {
+    decode_update_in(body, "/")
+}
+
+/// Decodes a partial definition, and resolves relative ids against `base_group`. Checks only limits and types; rules are
+/// checked after the merge.
+///
+/// # Errors
+/// Exceeded limits, wrong types, a `version` that is not a timestamp, and a `version` together with other fields.
+pub fn decode_update_in(body: &Value, base_group: &str) -> Result<AppUpdate, AppError> {
+    let problems = Problems::default();
+    let read = read_app(body, "", base_group, &problems);
     let version = body.get("version").and_then(Value::as_str).map(parse_version);
     let warnings = problems.into_warnings()?;
-    let body: Map<String, Value> =
-        into_map(body.clone()).into_iter().filter(|(_, value)| !value.is_null()).collect();
+    let fields = body.as_object().into_iter().flatten();
+    let fields = fields.filter(|(name, value)| !value.is_null() && !TASK_LISTS.contains(&name.as_str()));
+    let body: Map<String, Value> = fields.map(|(name, value)| (name.clone(), value.clone())).collect();
     let has_definition_fields = body.keys().any(|name| is_definition_field(name));
     let version = match version {
         Some(Err(message)) => return Err(AppError::NotValid(vec![Violation::new("/version", message)])),
@@ -42,18 +65,11 @@ pub fn decode_update(body: &Value) -> Result<AppUpdate, AppError> {
         None => None,
     };
     let id = read.and_then(|(id, _)| id);
-    let group = id.as_ref().map_or("/", AppId::parent).to_owned();
+    let group = id.as_ref().map_or(base_group, AppId::parent).to_owned();
     Ok(AppUpdate { id, version, warnings, body, group })
 }
 
 impl AppUpdate {
-    /// Resolves relative dependencies against `group`.
-    #[must_use]
-    pub fn within(mut self, group: &str) -> Self {
-        group.clone_into(&mut self.group);
-        self
-    }
-
     /// The definition of a new app.
     ///
     /// # Errors
@@ -91,7 +107,9 @@ impl AppUpdate {
     }
 
     fn decode(&self, definition: Map<String, Value>) -> Result<RunSpec, AppError> {
-        decode_app(&Value::Object(definition), &self.group).map(|decoded| decoded.spec)
+        let problems = Problems::without_limits();
+        let read = read_app(&Value::Object(definition), "", &self.group, &problems);
+        problems.into_result(read).map(|((_, spec), _)| spec)
     }
 }
 

@@ -25,11 +25,7 @@ pub(super) fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     let is_persistent = inner.value("persistent").is_some();
     let persistent = inner.object("persistent").and_then(read_size);
     let host_path = inner.non_empty_text("hostPath");
-    let read_only = inner.choice("mode", |text| match text.to_ascii_uppercase().as_str() {
-        "RO" => Some(true),
-        "RW" => Some(false),
-        _ => None,
-    });
+    let read_only = inner.choice("mode", &[("RO", true), ("RW", false)]);
     let sources = [secret.is_some(), kv.is_some(), is_persistent, host_path.is_some()];
     if sources.into_iter().filter(|is_given| *is_given).count() > 1 {
         problems.violation(inner.path(), "must have only one of hostPath, persistent, secret and kv");
@@ -64,9 +60,7 @@ pub(super) fn read(item: &Item, problems: &Problems) -> Option<Volume> {
 fn read_size(mut inner: Fields) -> Option<Scalar> {
     let size = inner.number("size", 0.0, AMOUNT_MAX);
     let size = inner.required("size", size).and_then(Scalar::from_f64);
-    let kind = inner.choice("type", |text| {
-        ["root", "path", "mount"].into_iter().find(|kind| text.eq_ignore_ascii_case(kind))
-    });
+    let kind = inner.choice("type", &["root", "path", "mount"].map(|kind| (kind, kind)));
     if kind.is_some_and(|kind| kind != "root") {
         inner.violation(
             "type",
@@ -84,12 +78,11 @@ fn read_size(mut inner: Fields) -> Option<Scalar> {
 pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
     let residency = fields.object("residency").map(|mut inner| {
         let default = Residency::default();
-        let on_task_lost =
-            inner.choice("taskLostBehavior", |text| match text.to_ascii_uppercase().as_str() {
-                "WAIT_FOREVER" => Some(TaskLostBehavior::WaitForever),
-                "RELAUNCH_AFTER_TIMEOUT" => Some(TaskLostBehavior::RelaunchAfterTimeout),
-                _ => None,
-            });
+        let behaviors = [
+            ("WAIT_FOREVER", TaskLostBehavior::WaitForever),
+            ("RELAUNCH_AFTER_TIMEOUT", TaskLostBehavior::RelaunchAfterTimeout),
+        ];
+        let on_task_lost = inner.choice("taskLostBehavior", &behaviors);
         let timeout = seconds(&mut inner, "relaunchEscalationTimeoutSeconds");
         inner.finish();
         Residency {

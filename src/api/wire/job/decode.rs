@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::super::decode::AppError;
-use super::super::reader::{Fields, Problems, items_at};
+use super::super::reader::{Fields, Problems};
 use super::run;
-use crate::domain::schedule::normalize_cron;
+use crate::domain::schedule::{EXPRESSION_BYTES_MAX, normalize_cron};
+use crate::domain::validate::{SPEC_BYTES_MAX, too_large};
 use crate::domain::{
     ConcurrencyPolicy, JobDefinition, JobId, RestartPolicy, Schedule, ScheduleError, Timestamp, Violation,
 };
@@ -16,7 +17,6 @@ use crate::state::JobContent;
 
 const INT_MAX: u32 = i32::MAX as u32;
 const STARTING_DEADLINE_DEFAULT: u32 = 900;
-const DEPENDENCIES_MAX: usize = 1024;
 const ID_EXPECTED: &str = "expected lower case letters, digits and inner hyphens, in parts joined by dots";
 
 /// Readable messages for the error codes of [`super::super::reader`].
@@ -49,14 +49,18 @@ pub fn decode_job(body: &Value, now: Timestamp) -> Result<DecodedJob, AppError> 
     problems.into_result(read).map(|(job, warnings)| DecodedJob { warnings, ..job }).map_err(not_valid)
 }
 
-/// `id` overrides the id in the body.
+/// Returns a schedule and warnings. `id` overrides the id in the body.
 ///
 /// # Errors
 /// All problems of the document.
-pub fn decode_schedule(body: &Value, id: Option<&str>, now: Timestamp) -> Result<Arc<Schedule>, AppError> {
+pub fn decode_schedule(
+    body: &Value,
+    id: Option<&str>,
+    now: Timestamp,
+) -> Result<(Arc<Schedule>, Vec<String>), AppError> {
     let problems = Problems::default();
     let read = read_schedule(body, "", id, now, &problems);
-    problems.into_result(read).map(|(schedule, _)| Arc::new(schedule)).map_err(not_valid)
+    problems.into_result(read).map(|(schedule, warnings)| (Arc::new(schedule), warnings)).map_err(not_valid)
 }
 
 /// Converts any error to `NotValid` and replaces error codes with text. Metronome has one top-level message for all
@@ -73,13 +77,17 @@ fn not_valid(error: AppError) -> AppError {
 
 fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<DecodedJob> {
     let mut fields = Fields::open(body, "", problems)?;
+    if !problems.fits("", fields.size(&[])) {
+        return None;
+    }
     let id = read_id(&mut fields);
     let description = fields.text("description");
     let labels = fields.text_map("labels").unwrap_or_default();
     let dependencies = read_dependencies(&mut fields);
-    let schedules = fields.list("schedules").unwrap_or_default();
+    let mut schedules = fields.list("schedules").unwrap_or_default();
     if schedules.len() > 1 {
         fields.violation("schedules", format!("has size {}, expected 1 or less", schedules.len()));
+        schedules.clear();
     }
     let schedules = schedules
         .iter()
@@ -101,6 +109,9 @@ fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<Decoded
     let run::Run { document: run, spec, restart } = run?;
     document.insert("run".to_owned(), Value::Object(run));
     let document = Value::Object(document).to_string();
+    if document.len() > SPEC_BYTES_MAX {
+        problems.exceeds_limit(Violation::new("/", too_large(document.len())));
+    }
     let definition = Arc::new(JobDefinition { document, spec, restart, dependencies });
     Some(DecodedJob { id: id?, content: JobContent { definition, schedules }, warnings: Vec::new() })
 }
@@ -117,14 +128,10 @@ fn read_id(fields: &mut Fields) -> Option<JobId> {
 
 fn read_dependencies(fields: &mut Fields) -> Vec<JobId> {
     let mut dependencies: Vec<JobId> = Vec::new();
-    let items = fields.list("dependencies").unwrap_or_default();
-    if items.len() > DEPENDENCIES_MAX {
-        fields.violation("dependencies", format!("must not have more than {DEPENDENCIES_MAX} items"));
-        return dependencies;
-    }
-    for item in items {
-        let Some(mut inner) = Fields::open(item.value, item.path, fields.problems()) else { continue };
-        let Some(id) = read_id(&mut inner) else { continue };
+    for mut inner in objects(fields, "dependencies") {
+        let id = read_id(&mut inner);
+        inner.finish();
+        let Some(id) = id else { continue };
         if dependencies.contains(&id) {
             fields.violation("dependencies", "has double entries");
         } else {
@@ -134,7 +141,7 @@ fn read_dependencies(fields: &mut Fields) -> Vec<JobId> {
     dependencies
 }
 
-/// Ignores unknown fields, such as `nextRunAt` of a response.
+/// Only warns about unknown fields, since Metronome accepts them.
 fn read_schedule(
     value: &Value,
     path: &str,
@@ -143,26 +150,29 @@ fn read_schedule(
     problems: &Problems,
 ) -> Option<Schedule> {
     let mut fields = Fields::open(value, path, problems)?;
+    fields.skip(&["id", "nextRunAt"]);
     let id = match id {
         Some(id) => Some(id.to_owned()),
         None => read_id(&mut fields).map(|id| id.to_string()),
     };
     let cron = fields.text("cron");
-    let cron = normalize_cron(&fields.required("cron", cron)?);
+    let cron =
+        fields.required("cron", cron).filter(|it| fields.has_bytes_max("cron", it, EXPRESSION_BYTES_MAX))?;
+    let cron = normalize_cron(&cron);
     // One client spells the field `timeZone`.
-    let timezone = fields.text("timezone").or_else(|| fields.text("timeZone"));
+    let other_spelling = fields.text("timeZone");
+    let timezone = fields.text("timezone").or(other_spelling);
     let timezone = timezone.filter(|zone| !zone.is_empty()).unwrap_or_else(|| "UTC".to_owned());
     let deadline = fields.integer("startingDeadlineSeconds", 1, INT_MAX).unwrap_or(STARTING_DEADLINE_DEFAULT);
-    let policy = |text: &str| match text {
-        "" => Some(ConcurrencyPolicy::default()),
-        _ => ConcurrencyPolicy::ALL.into_iter().find(|policy| policy.as_str() == text),
-    };
+    let policies = ConcurrencyPolicy::ALL.map(|policy| (policy.as_str(), policy));
+    let has_policy = fields.value("concurrencyPolicy").is_some_and(|policy| policy != "");
+    let policy = if has_policy { fields.choice("concurrencyPolicy", &policies) } else { None };
     let schedule = Schedule {
         id: id?,
         cron,
         timezone,
         starting_deadline: Duration::from_secs(u64::from(deadline)),
-        concurrency: fields.choice("concurrencyPolicy", policy).unwrap_or_default(),
+        concurrency: policy.unwrap_or_default(),
         enabled: fields.flag("enabled").unwrap_or(true),
     };
     let checked = schedule.parse_schedule().and_then(|parse_schedule| match parse_schedule.next_after(now) {
@@ -173,13 +183,14 @@ fn read_schedule(
         let field = if matches!(error, ScheduleError::TimeZone(_)) { "timezone" } else { "cron" };
         fields.violation(field, error.to_string());
     }
+    fields.finish();
     Some(schedule)
 }
 
 /// `restart` of a run.
 pub(super) fn read_restart(run: &mut Fields) -> RestartPolicy {
     let Some(mut inner) = run.object("restart") else { return RestartPolicy::Never };
-    let policy = inner.choice("policy", |text| ["NEVER", "ON_FAILURE"].into_iter().find(|it| *it == text));
+    let policy = inner.choice("policy", &["NEVER", "ON_FAILURE"].map(|it| (it, it)));
     let policy = inner.required("policy", policy);
     let deadline = inner.integer("activeDeadlineSeconds", 0, INT_MAX);
     inner.finish_strictly();
@@ -193,7 +204,6 @@ pub(super) fn read_restart(run: &mut Fields) -> RestartPolicy {
 
 /// The elements of a list that are objects.
 pub(super) fn objects<'v, 'p>(fields: &mut Fields<'v, 'p>, name: &'static str) -> Vec<Fields<'v, 'p>> {
-    let Some(value) = fields.value(name) else { return Vec::new() };
-    let items = items_at(value, &fields.path_of(name), fields.problems()).unwrap_or_default();
+    let items = fields.list(name).unwrap_or_default();
     items.into_iter().filter_map(|item| Fields::open(item.value, item.path, fields.problems())).collect()
 }

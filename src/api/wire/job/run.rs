@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::super::app::decode_app;
-use super::super::decode::AppError;
-use super::super::reader::Fields;
+use super::super::app::read_app;
+use super::super::reader::{Fields, Problems};
 use super::decode::{objects, read_restart};
 use crate::domain::{AppId, JobId, RestartPolicy, RunId, RunSpec, validate};
 
@@ -94,14 +93,22 @@ fn spec(app: Value, fields: &Fields) -> Option<RunSpec> {
         let path = if path == "/" { "" } else { path };
         fields.problems().violation(&format!("{}{path}", fields.path()), message);
     };
-    let decoded = match decode_app(&app, "/") {
-        Ok(decoded) => decoded.spec,
+    let problems = Problems::default();
+    let read = read_app(&app, fields.path(), "/", &problems);
+    let decoded = match problems.into_result(read) {
+        Ok(((_, spec), warnings)) => {
+            fields.problems().add_warnings(warnings);
+            spec
+        }
         Err(error) => {
-            let (AppError::InvalidJson(violations) | AppError::NotValid(violations)) = error;
-            violations.iter().for_each(|violation| report(&violation.path, &violation.message));
+            error.violations().iter().for_each(|it| fields.problems().violation(&it.path, &it.message));
             return None;
         }
     };
+    if let Some(violation) = validate::costly_pattern(decoded.patterns()) {
+        report(&violation.path, &violation.message);
+        return None;
+    }
     for variable in decoded.env_keys.keys() {
         report(&format!("/env/{variable}/kv"), "is not supported in jobs; read the key in the command");
     }
@@ -165,7 +172,7 @@ fn read_image(fields: &mut Fields, documents: &mut Documents) -> Option<Image> {
         let image = inner.required("image", image).map(|mut image| {
             let id = image.non_empty_text("id");
             let id = image.required("id", id).unwrap_or_default();
-            let kind = image.choice("kind", |text| ["docker", "appc"].into_iter().find(|it| *it == text));
+            let kind = image.choice("kind", &["docker", "appc"].map(|it| (it, it)));
             let force = image.flag("forcePull").unwrap_or_default();
             if kind == Some("appc") {
                 image.violation("kind", "appc images are not supported; use a Docker image");
@@ -235,7 +242,7 @@ fn read_volumes(fields: &mut Fields) -> Vec<Value> {
         }
         let host_path = volume.non_empty_text("hostPath");
         let host_path = volume.required("hostPath", host_path);
-        let mode = volume.choice("mode", |text| ["RO", "RW"].into_iter().find(|it| *it == text));
+        let mode = volume.choice("mode", &["RO", "RW"].map(|it| (it, it)));
         let mode = volume.required("mode", mode);
         volume.finish_strictly();
         json!({ "containerPath": path, "hostPath": host_path, "mode": mode })
@@ -277,12 +284,13 @@ fn read_constraints(fields: &mut Fields, documents: &mut Documents) {
         for mut constraint in objects(&mut placement, "constraints") {
             let attribute = constraint.non_empty_text("attribute");
             let attribute = constraint.required("attribute", attribute);
-            let operator =
-                constraint.choice("operator", |text| OPERATORS.into_iter().find(|it| it.0 == text));
-            let operator = constraint.required("operator", operator).map(|(_, operator)| operator);
+            let operator = constraint.choice("operator", &OPERATORS);
+            let operator = constraint.required("operator", operator);
             let value = constraint.text("value");
+            if value.is_none() {
+                constraint.problems().warn("no effect without a value:", constraint.path());
+            }
             constraint.finish_strictly();
-            // Without a value, a constraint has no effect.
             rules.extend(value.as_ref().map(|value| json!([attribute, operator, value])));
             let mut map = Map::new();
             map.insert("attribute".to_owned(), json!(attribute));

@@ -203,11 +203,7 @@ fn read_health_check(fields: &mut Fields, container: &ContainerSpec) -> Option<H
     let check = match (http, tcp, exec) {
         (Some(mut http), None, None) => {
             let path = http.text("path");
-            let is_https = http.choice("scheme", |scheme| match scheme.to_ascii_uppercase().as_str() {
-                "HTTP" => Some(false),
-                "HTTPS" => Some(true),
-                _ => None,
-            });
+            let is_https = http.choice("scheme", &[("HTTP", false), ("HTTPS", true)]);
             let port_index = read_endpoint_index(&mut http, container);
             http.finish();
             let is_https = is_https.unwrap_or_default();

@@ -8,13 +8,13 @@ use super::super::app::Decoded;
 use super::super::app::definition::{
     FACTOR_MAX, INT_MAX, parse_version, read_id, read_kill_selection, read_options, read_unreachable,
 };
-use super::super::app::{inputs, network};
+use super::super::app::{inputs, network, roles};
 use super::super::decode::AppError;
 use super::super::reader::{Fields, Item, Problems};
 use super::container;
 use crate::domain::{
-    ANY_ROLE, AppId, Backoff, Constraint, Millionths, Network, Operator, PodSpec, PodVolume, PodVolumeSource,
-    RunSpec, Scalar, UpgradeStrategy,
+    AppId, Backoff, Constraint, Millionths, Network, Operator, PodSpec, PodVolume, PodVolumeSource, RunSpec,
+    Scalar, UpgradeStrategy,
 };
 
 /// CPUs, memory and disk that Marathon adds to each pod for its executor by default, and includes in each response.
@@ -39,10 +39,11 @@ fn read_pod(body: &Value, problems: &Problems) -> Option<(Option<AppId>, RunSpec
     }
     let id = read_id(&mut fields, "/");
     let id = fields.required("id", id);
+    let group = id.as_ref().map_or("/", AppId::parent);
     let mut shared = RunSpec {
         user: fields.non_empty_text("user"),
         labels: fields.text_map("labels").unwrap_or_default(),
-        role: fields.text("role").unwrap_or_else(|| ANY_ROLE.to_owned()),
+        role: roles::read_role(&mut fields),
         secrets: inputs::read_secrets(&mut fields),
         ..RunSpec::default()
     };
@@ -54,7 +55,7 @@ fn read_pod(body: &Value, problems: &Problems) -> Option<(Option<AppId>, RunSpec
         shared.networks = networks;
     }
     read_scaling(&mut fields, &mut shared);
-    read_scheduling(&mut fields, &mut shared);
+    read_scheduling(&mut fields, &mut shared, group);
     read_executor_resources(&mut fields);
     fields.unsupported("linuxInfo", "seccomp and IPC settings");
     if fields.flag("legacySharedCgroups") == Some(true) {
@@ -64,6 +65,12 @@ fn read_pod(body: &Value, problems: &Problems) -> Option<(Option<AppId>, RunSpec
     let volumes = volumes.iter().filter_map(|item| read_volume(item, problems)).collect();
     let containers = fields.list("containers");
     let containers = fields.required("containers", containers).unwrap_or_default();
+    // Each container gets a copy of the networks.
+    let mut size = fields.size(&[]);
+    fields.value("networks").into_iter().for_each(|networks| size.add(networks, containers.len()));
+    if !problems.fits("", size) {
+        return None;
+    }
     let containers =
         containers.iter().filter_map(|item| container::read(item, &shared.networks, problems)).collect();
     fields.finish();
@@ -72,13 +79,13 @@ fn read_pod(body: &Value, problems: &Problems) -> Option<(Option<AppId>, RunSpec
 
 fn read_scaling(fields: &mut Fields, spec: &mut RunSpec) {
     let Some(mut inner) = fields.object("scaling") else { return };
-    let kind = inner.choice("kind", |kind| kind.eq_ignore_ascii_case("fixed").then_some(()));
+    let kind = inner.choice("kind", &[("fixed", ())]);
     inner.required("kind", kind);
     spec.instances = inner.integer("instances", 0, INT_MAX).unwrap_or(1);
     inner.finish();
 }
 
-fn read_scheduling(fields: &mut Fields, spec: &mut RunSpec) {
+fn read_scheduling(fields: &mut Fields, spec: &mut RunSpec, group: &str) {
     let Some(mut inner) = fields.object("scheduling") else { return };
     if let Some(mut backoff) = inner.object("backoff") {
         let default = Backoff::default();
@@ -104,7 +111,8 @@ fn read_scheduling(fields: &mut Fields, spec: &mut RunSpec) {
         let constraints = placement.list("constraints").unwrap_or_default();
         let read = |item: &Item| read_constraint(item, placement.problems());
         spec.constraints = constraints.iter().filter_map(read).collect();
-        spec.accepted_resource_roles = placement.texts("acceptedResourceRoles").unwrap_or_default();
+        spec.accepted_resource_roles =
+            roles::read_accepted(&mut placement, &spec.role, group).unwrap_or_default();
         placement.finish();
     }
     spec.kill_selection = read_kill_selection(&mut inner).unwrap_or_default();
@@ -116,7 +124,7 @@ fn read_constraint(item: &Item, problems: &Problems) -> Option<Constraint> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
     let field = inner.non_empty_text("fieldName");
     let field = inner.required("fieldName", field);
-    let operator = inner.choice("operator", Operator::parse);
+    let operator = inner.choice("operator", &Operator::NAMES);
     let operator = inner.required("operator", operator);
     let operand = inner.text("value");
     inner.finish();
@@ -139,9 +147,9 @@ fn read_executor_resources(fields: &mut Fields) {
 
 fn read_volume(item: &Item, problems: &Problems) -> Option<PodVolume> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let name = inner.non_empty_text("name");
+    let name = inner.short_text("name");
     let name = inner.required("name", name);
-    let (host, secret) = (inner.non_empty_text("host"), inner.non_empty_text("secret"));
+    let (host, secret) = (inner.short_text("host"), inner.short_text("secret"));
     inner.unsupported("persistent", "persistent volumes of pods");
     inner.finish();
     let source = match (host, secret) {

@@ -137,7 +137,7 @@ fn checks_types_before_merge_and_semantics_after() {
 
 #[test]
 fn resolves_dependencies_relative_to_app_group() {
-    let update = decode_update(&json!({"dependencies": ["db", "../x"]})).unwrap().within("/shop");
+    let update = decode_update_in(&json!({"dependencies": ["db", "../x"]}), "/shop").unwrap();
     let merged = update.merge(&app(json!({"cmd": "a"}))).unwrap();
     assert_eq!(merged.dependencies.into_iter().collect::<Vec<_>>(), ["/shop/db", "/x"]);
 }

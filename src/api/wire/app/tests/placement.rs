@@ -42,7 +42,7 @@ fn returns_placement_block_only_when_specified() {
 fn replaces_placement_block_as_a_whole() {
     let spec = accept(&app_with(json!({"strategy": "binpack"}))).unwrap();
     let after = |update: Value| {
-        let merged = decode_update(&update).unwrap().within("/shop").merge(&spec).unwrap();
+        let merged = decode_update_in(&update, "/shop").unwrap().merge(&spec).unwrap();
         get_json(&merged).get("placement").cloned()
     };
     assert_eq!(after(json!({"instances": 2})), Some(json!({"strategy": "binpack"})));
