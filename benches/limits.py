@@ -75,6 +75,9 @@ def cases() -> Iterator[Case]:
     # The most memory that the limits of a body allow.
     objects = [{"a": 0}] * 74_000
     yield Case("most objects and values", "PUT /v2/apps/large", {**APP, "x": objects, "y": [[[["a"]]]] * 62_000}, 422)
+    for kind in ("containers", "apps"):
+        definitions = [{"id": "/large", kind: [], "x": objects}]
+        yield Case(f"most objects beside {kind}", "POST /v1/definitions", {"definitions": definitions}, 422)
     yield Case("30 clients with most objects", "PUT /v2/apps/large", {**APP, "x": objects}, 422, clients=30)
 
 

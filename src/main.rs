@@ -44,6 +44,7 @@ fn main() -> ExitCode {
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitError> {
     use platformd::daemon::{self, Stop};
+    platformd::env::process::share_allocator_arena();
     // Handle signals before settings are read, so that an early SIGTERM ends with code 0, too.
     let stop = if platformd::cli::runs_until_stopped(arguments) { Stop::install()? } else { Stop::never() };
     daemon::run(platformd::cli::parse()?, &stop)

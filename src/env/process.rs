@@ -16,6 +16,17 @@ pub fn detach(name: &CStr) {
     close_inherited_files();
 }
 
+/// Keeps glibc from reserving 64 MiB of address space for each thread, with which an idle master nearly reaches a limit of
+/// 1 GiB (`ulimit -v`, `LimitAS`). Our own allocations do not use glibc. Must be called before the process has other threads.
+pub fn share_allocator_arena() {
+    #[cfg(target_env = "gnu")]
+    #[expect(unsafe_code, reason = "mallopt has no safe interface")]
+    // SAFETY: takes no pointers, and no other thread allocates yet.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// Closes all file descriptors except stdin, stdout and stderr.
 #[expect(unsafe_code, reason = "descriptors without an owner can only be closed by number")]
 fn close_inherited_files() {

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::domain::preferences::{AFFINITIES_MAX, PREFERENCES_MAX, SPREADS_MAX, TARGETS_MAX};
 use crate::domain::{Violation, validate};
@@ -74,6 +74,14 @@ pub(super) struct Size {
 }
 
 impl Size {
+    /// The size of an object without the fields `ignored`.
+    pub(super) fn of(fields: &Map<String, Value>, ignored: &[&str]) -> Self {
+        let mut size = Self::default();
+        let counted = fields.iter().filter(|(name, _)| !ignored.contains(&name.as_str()));
+        counted.for_each(|(name, value)| size.add_field(name, value, 1));
+        size
+    }
+
     /// Adds `value`, `times` times.
     pub(super) fn add(&mut self, value: &Value, times: usize) {
         self.values += times;
@@ -85,7 +93,7 @@ impl Size {
         }
     }
 
-    pub(super) fn add_field(&mut self, name: &str, value: &Value, times: usize) {
+    fn add_field(&mut self, name: &str, value: &Value, times: usize) {
         self.text_bytes += times * name.len();
         self.add(value, times);
     }

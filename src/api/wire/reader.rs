@@ -43,6 +43,10 @@ impl Problems {
         Self(RefCell::new(Lists { is_stored: true, ..Lists::default() }))
     }
 
+    pub(super) fn is_stored(&self) -> bool {
+        self.0.borrow().is_stored
+    }
+
     /// Reports an exceeded limit. Returns whether the value may be read nevertheless.
     pub(super) fn exceeds_limit(&self, violation: Violation) -> bool {
         let lists = &mut *self.0.borrow_mut();
@@ -310,10 +314,7 @@ impl<'v, 'p> Fields<'v, 'p> {
 
     /// The size of this object without the fields `ignored`.
     pub(super) fn size(&self, ignored: &[&str]) -> Size {
-        let mut size = Size::default();
-        let counted = self.map.iter().filter(|(name, _)| !ignored.contains(&name.as_str()));
-        counted.for_each(|(name, value)| size.add_field(name, value, 1));
-        size
+        Size::of(self.map, ignored)
     }
 
     /// Warns about a list that has no effect, unless it is empty.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use platformd::domain::{AppId, DeploymentId, PortDefinition};
+use platformd::domain::{AppId, DeploymentId, Network, PortDefinition};
 use platformd::testkit::an_app;
 use serde_json::{Map, Value, json};
 
@@ -201,6 +201,15 @@ async fn stored_definition_beyond_limits_scales_restarts_and_rolls_back() {
     let state = api.state();
     let restored = &state.current(&AppId::parse("/old").unwrap()).unwrap().spec;
     assert_eq!((restored.port_definitions[0].labels.len(), restored.constraints.len()), (1_500, 1));
+}
+
+#[tokio::test]
+async fn stored_app_with_invalid_network_name_scales() {
+    let api = TestApi::default();
+    let network = Network::Named { name: "n".repeat(64), labels: Default::default() };
+    let stored = an_app("/old").bridged("web", &[]).with(|spec| spec.networks = vec![network]);
+    api.record(stored.put(&api.state(), DeploymentId::new("earlier")));
+    api.put("/v2/apps/old?force=true", json!({"instances": 2})).await.expect_status(200);
 }
 
 #[tokio::test]

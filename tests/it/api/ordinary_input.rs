@@ -200,6 +200,18 @@ async fn unnamed_container_network_is_dockers_default() {
 }
 
 #[tokio::test]
+async fn app_scales_with_every_network_name_that_is_accepted() {
+    let app = |name: &str| json!({"id": "/a", "container": {"docker": {"image": "web"}}, "ipAddress": {"networkName": name}});
+    let api = TestApi::default();
+    for name in ["container:other", &"n".repeat(64)] {
+        let refused = api.post("/v2/apps", app(name)).await.expect_status(422).json();
+        assert_eq!(refused["details"][0]["path"], "/ipAddress/networkName");
+    }
+    api.post("/v2/apps", app("Back.End")).await.expect_status(201);
+    api.put("/v2/apps/a?force=true", json!({"instances": 2})).await.expect_status(200);
+}
+
+#[tokio::test]
 async fn accepts_patterns_with_many_word_classes() {
     send(&TestApi::default(), "POST /v2/apps", file("app-word-regex")).await.expect_status(201);
     let matches = |pattern: &str, text: &str| Pattern::parse(pattern).unwrap().matches(text);

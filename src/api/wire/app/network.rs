@@ -82,10 +82,7 @@ pub(in crate::api::wire) fn read_network(item: &Item, problems: &Problems) -> Op
     let mode = inner.choice("mode", &["host", "container/bridge", "container"].map(|mode| (mode, mode)));
     // The default applies only to a missing mode. If the mode is invalid, `choice` has already reported it.
     let mode = mode.unwrap_or(if inner.value("mode").is_some() { "invalid" } else { "container" });
-    let name = inner.text("name");
-    if name.as_ref().is_some_and(|name| !is_network_name(name)) {
-        inner.json_error("name", "error.pattern");
-    }
+    let name = read_network_name(&mut inner, "name");
     let labels = inner.text_map("labels").unwrap_or_default();
     let network = match (mode, name) {
         ("host", None) if labels.is_empty() => Some(Network::Host),
@@ -118,17 +115,25 @@ fn default_network(problems: &Problems, path: &str, labels: BTreeMap<String, Str
     Network::Named { name: DEFAULT_NETWORK.to_owned(), labels }
 }
 
-fn is_network_name(name: &str) -> bool {
-    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    name.len() <= NETWORK_NAME_CHARS_MAX
-        && name.bytes().next().is_some_and(is_alphanumeric)
-        && name.bytes().last().is_some_and(is_alphanumeric)
-        && name.bytes().all(|b| is_alphanumeric(b) || b == b'-' || b == b'_')
+/// Accepts the names that Docker does. A stored definition may have any name, which it got from `ipAddress`.
+fn read_network_name(fields: &mut Fields, field: &'static str) -> Option<String> {
+    let name = fields.text(field)?;
+    let is_valid = name.len() <= NETWORK_NAME_CHARS_MAX
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
+    if !is_valid && !fields.problems().is_stored() {
+        fields.json_error(field, "error.pattern");
+        fields.json_error(
+            field,
+            "expected at most 63 letters, digits, '_', '.' and '-', the first a letter or digit",
+        );
+    }
+    Some(name)
 }
 
 fn read_ip_address(fields: &mut Fields) -> Option<IpAddress> {
     let mut inner = fields.object("ipAddress")?;
-    let network_name = inner.text("networkName");
+    let network_name = read_network_name(&mut inner, "networkName");
     let labels = inner.text_map("labels").unwrap_or_default();
     inner.ignored_list("groups");
     let discovery = inner.object("discovery").and_then(|mut discovery| {

@@ -8,6 +8,7 @@ use super::Warning;
 use crate::api::wire::app::{decode_app, warnings_about};
 use crate::api::wire::decode::AppError;
 use crate::api::wire::group::{GroupUpdateKind, decode_group};
+use crate::api::wire::limits::Size;
 use crate::api::wire::pod::decode_pod;
 use crate::domain::{AppId, ROOT_GROUP, Violation};
 use crate::service::{Definitions, Edit};
@@ -122,6 +123,12 @@ impl Decoder {
         is_within_limits && value.is_object()
     }
 
+    /// Checks the size of a definition before it is copied.
+    fn fits(&mut self, value: &Value, ignored: &[&str], path: &str) -> bool {
+        let excess = value.as_object().and_then(|fields| Size::of(fields, ignored).excess());
+        excess.map(|message| self.refuse(path, message)).is_none()
+    }
+
     fn claim(&mut self, id: &str, path: &str) {
         if !self.ids.insert(id.to_owned()) {
             self.refuse(format!("{path}/id"), format!("'{id}' is defined more than once; keep one"));
@@ -129,7 +136,7 @@ impl Decoder {
     }
 
     fn add_group(&mut self, value: &Value, path: &str, parent: &str, depth: usize) {
-        if !self.admit(value, path) {
+        if !self.admit(value, path) || !self.fits(value, &MEMBER_LISTS, path) {
             return;
         }
         if depth > DEPTH_MAX {
@@ -190,6 +197,9 @@ impl Decoder {
             let message = "this shows a pod as an app, and lacks some of its fields; save the pod with 'platformd \
                            status POD -o yaml' or GET /v2/pods/POD";
             return self.refuse(path, message);
+        }
+        if is_pod && !self.fits(value, &[], path) {
+            return;
         }
         let decoded = match &id {
             Err(message) => Err(AppError::NotValid(vec![Violation::new("/id", message)])),
