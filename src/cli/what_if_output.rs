@@ -84,8 +84,11 @@ pub(super) fn format_what_if(response: &Value, lost: &[String]) -> String {
         if pending > 0 {
             problems.push(format!("{pending} of {} would be pending", instances(desired)));
         }
-        for (key, problem) in [("notRelocated", "could not be moved"), ("notUpdated", "could not be updated")]
-        {
+        for (key, problem) in [
+            ("lost", "would be lost with the agent that has the persistent volumes"),
+            ("notRelocated", "could not be moved"),
+            ("notUpdated", "could not be updated"),
+        ] {
             let affected = count(app, key);
             problems.extend((affected > 0).then(|| format!("{} {problem}", instances(affected))));
         }
@@ -122,6 +125,10 @@ pub(super) fn placement_problem(response: &Value) -> Option<&'static str> {
         Some("the simulation was cut short; simulate a smaller change, or try again")
     } else if is_true("allPlaced") || list(response, "apps").all(is_as_before) {
         None
+    } else if list(response, "apps").any(|app| count(app, "lost") > 0 && !is_as_before(app)) {
+        Some(
+            "the change would cut instances off from their persistent volumes; 'platformd volumes --help' shows how to move them",
+        )
     } else {
         Some("the change would leave instances pending, outdated or on a drained agent; see above")
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Simulation;
 use crate::domain::{AgentId, AppId, DeploymentId, Goal, PortRanges, Resources, TaskId};
 use crate::scheduler::{Explanation, IneligibleAgents, count_pending};
-use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow};
+use crate::state::{AgentAvailability, AgentRow, ClusterState, DeploymentRow, InstanceRow, TaskRow};
 
 /// Maximum number of apps for which the outcome explains why instances are pending. Each reason requires a check of
 /// every agent.
@@ -44,7 +44,9 @@ pub struct AppOutcome {
     pub not_relocated: usize,
     /// Outdated instances without capacity for their replacement.
     pub not_updated: usize,
-    /// How many more instances are pending, not relocated or not updated after the change than before it.
+    /// Instances whose persistent volumes are on an unreachable or drained agent.
+    pub lost: usize,
+    /// How many more instances are pending, lost, not relocated or not updated after the change than before it.
     pub newly_unplaced: usize,
     /// Why instances are pending, for the first [`REASONS_MAX`] apps with pending instances.
     pub reason: Option<String>,
@@ -118,7 +120,8 @@ impl Outcome {
                 (Unplaced::of(before, app, &old), Unplaced::of(after, app, &new));
             let pending_after = pending(after, app);
             let is_unchanged = old.keys().eq(new.keys());
-            if is_unchanged && pending_after + unplaced.not_relocated == 0 {
+            let (lost, newly_lost) = count_lost(before, after, app);
+            if is_unchanged && pending_after + unplaced.not_relocated + lost == 0 {
                 continue;
             }
             let needs_reason = pending_after > 0 && reasons < REASONS_MAX;
@@ -133,7 +136,8 @@ impl Outcome {
                 pending_after,
                 not_relocated: unplaced.not_relocated,
                 not_updated: unplaced.not_updated,
-                newly_unplaced: unplaced.increase_since(unplaced_before),
+                lost,
+                newly_unplaced: unplaced.increase_since(unplaced_before) + newly_lost,
                 reason: explanation.as_ref().and_then(Explanation::why_no_agent_fits),
                 explanation,
             });
@@ -148,9 +152,9 @@ impl Outcome {
         outcome
     }
 
-    /// Whether no instance is pending or still to be relocated.
+    /// Whether no instance is pending, lost or still to be relocated.
     pub fn all_placed(&self) -> bool {
-        self.is_complete && self.apps.iter().all(|app| app.pending_after + app.not_relocated == 0)
+        self.is_complete && self.apps.iter().all(|app| app.pending_after + app.not_relocated + app.lost == 0)
     }
 }
 
@@ -174,6 +178,31 @@ impl Unplaced {
             + self.not_relocated.saturating_sub(before.not_relocated)
             + self.not_updated.saturating_sub(before.not_updated)
     }
+}
+
+/// The task that shows where an instance has its persistent volumes, if its app still needs them.
+pub(super) fn task_with_data<'a>(state: &ClusterState, row: &'a InstanceRow) -> Option<&'a TaskRow> {
+    row.task.as_ref().filter(|_| row.has_volumes && state.apps.contains(&row.app))
+}
+
+/// Counts the instances that are cut off from their data in `after`, and those among them for which that is new. They
+/// count even if an instance with empty volumes replaces them.
+fn count_lost(before: &ClusterState, after: &ClusterState, app: &AppId) -> (usize, usize) {
+    let is_unreachable = |state: &ClusterState, agent: &AgentId| {
+        state.agents.get(agent).is_none_or(|row| row.availability != AgentAvailability::Registered)
+    };
+    let (mut lost, mut newly_lost) = (0, 0);
+    for row in before.app_instances(app) {
+        let Some(TaskRow { agent, .. }) = task_with_data(after, row) else { continue };
+        let is_needed = after.instances.get(&row.id).is_some_and(|row| row.is_counted());
+        let is_new = (is_unreachable(after, agent) && !is_unreachable(before, agent))
+            || (is_needed && after.drains.contains(agent) && !before.drains.contains(agent));
+        lost += usize::from(
+            is_new || (is_needed && (is_unreachable(after, agent) || after.drains.contains(agent))),
+        );
+        newly_lost += usize::from(is_new);
+    }
+    (lost, newly_lost)
 }
 
 /// Instances by task, without stopping and unreachable ones.

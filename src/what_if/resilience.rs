@@ -1,4 +1,4 @@
-//! Finds agents whose loss would leave instances pending.
+//! Finds agents whose loss would leave instances pending, or take their data.
 //!
 //! Each loss is applied to a copy of the state. All copies share one placement index, so the cost of a check
 //! depends on the number of instances on the agent and not on the size of the cluster.
@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::AgentName;
+use super::outcome::task_with_data;
 use super::simulation::simulated_instance_id;
 use crate::domain::{AgentId, AppId, InstanceId, Strategy, Timestamp, UnreachableStrategy};
 use crate::scheduler::{PlacementIndex, count_pending};
@@ -25,18 +26,20 @@ pub struct ResilienceReport {
     pub critical: Vec<CriticalAgent>,
 }
 
-/// An agent whose loss would leave instances pending.
+/// An agent whose loss would leave instances pending, or take their data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CriticalAgent {
     pub agent: AgentName,
     /// Number of instances of each app that would fit on no other agent.
     pub pending: BTreeMap<AppId, usize>,
+    /// Number of instances of each app that have their persistent volumes on the agent, including stopped ones.
+    pub lost: BTreeMap<AppId, usize>,
 }
 
 /// Checks every reachable agent; `excluded` agents get no new tasks. Ends early when `should_continue`,
 /// which is called before each agent, returns false.
 ///
-/// Counts only instances that would be replaced, so not those of apps whose `unreachableStrategy` is disabled.
+/// Only instances that would be replaced count as pending, so not those of apps whose `unreachableStrategy` is disabled.
 /// Ignores backoff.
 pub fn resilience_report(
     state: &ClusterState,
@@ -58,14 +61,19 @@ pub fn resilience_report(
     let pending = pending.filter(|(_, missing)| *missing > 0).collect();
     let mut report =
         ResilienceReport { index: state.index, agents: agents.len(), pending, ..Default::default() };
+    let mut with_data: BTreeMap<&AgentId, BTreeMap<AppId, usize>> = BTreeMap::new();
+    for (row, task) in state.instances.values().filter_map(|row| Some((row, task_with_data(state, row)?))) {
+        *with_data.entry(&task.agent).or_default().entry(row.app.clone()).or_default() += 1;
+    }
     for agent in agents {
         if !should_continue() {
             break;
         }
         report.checked += 1;
         let pending = checker.pending_after_loss(agent);
-        if !pending.is_empty() {
-            report.critical.push(CriticalAgent { agent: AgentName::of(state, agent), pending });
+        let lost = with_data.remove(agent).unwrap_or_default();
+        if !pending.is_empty() || !lost.is_empty() {
+            report.critical.push(CriticalAgent { agent: AgentName::of(state, agent), pending, lost });
         }
     }
     report

@@ -1,4 +1,4 @@
-//! `GET /v1/resilience`: agents whose loss would leave instances pending.
+//! `GET /v1/resilience`: agents whose loss would leave instances pending, or take their data.
 
 use std::collections::BTreeMap;
 
@@ -40,5 +40,6 @@ fn critical_json(critical: &CriticalAgent) -> Value {
         "id": critical.agent.id.as_str(),
         "hostname": critical.agent.hostname,
         "pending": pending_json(&critical.pending),
+        "lost": pending_json(&critical.lost),
     })
 }

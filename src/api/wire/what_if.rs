@@ -86,6 +86,7 @@ fn app_json(app: &AppOutcome) -> Value {
         "pendingAfter": app.pending_after,
         "notRelocated": app.not_relocated,
         "notUpdated": app.not_updated,
+        "lost": app.lost,
         "newlyUnplaced": app.newly_unplaced,
         "reason": app.reason,
     })

@@ -152,7 +152,7 @@ async fn resilience_lists_critical_agents() {
     let api = TestApi::default();
     api.app("/web", 2).await;
     api.run("/web", "a1");
-    let critical = json!([{"id": "a1", "hostname": "a1", "pending": {"/web": 2}}]);
+    let critical = json!([{"id": "a1", "hostname": "a1", "pending": {"/web": 2}, "lost": {}}]);
     let body =
         json!({"index": api.state().index, "agents": 1, "checked": 1, "pending": {}, "critical": critical});
     assert_eq!(resilience(&api).await, body);

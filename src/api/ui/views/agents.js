@@ -18,23 +18,24 @@ export const attributesOf = (agent) => Object.entries(agent.attributes).map((it)
 function describeResilience(resilience) {
   if (!resilience) return '';
   const { critical, checked } = resilience;
-  if (critical.length) return `Losing ${critical.slice(0, 3).map((it) => it.hostname).join(' or ')}${critical.length > 3 ? ` or one of ${critical.length - 3} others` : ''} would leave instances pending.`;
+  if (critical.length) return `Losing ${critical.slice(0, 3).map((it) => it.hostname).join(' or ')}${critical.length > 3 ? ` or one of ${critical.length - 3} others` : ''} would leave instances pending${critical.some((it) => Object.keys(it.lost ?? {}).length) ? ' or lose their data' : ''}.`;
   return checked ? 'Any one of them can be lost: all its instances fit elsewhere.' : '';
 }
 
 const describeLoss = (agent, critical, isChecked) => {
   if (!isAvailable(agent)) return html`<span class="soft">lost now</span>`;
-  const pending = critical.get(agent.id);
+  const { pending, lost = {} } = critical.get(agent.id) ?? {};
   if (!pending && !isChecked) return '';
   if (!pending) return html`<span class="soft">everything fits elsewhere</span>`;
-  return Object.entries(pending).map(([app, count]) => `${count} of ${app} pending`).join(', ');
+  const describe = (counts, what) => Object.entries(counts).map(([app, count]) => `${count} of ${app} ${what}`);
+  return [...describe(lost, 'lost with data'), ...describe(pending, 'pending')].join(', ');
 };
 
 export const agentsView = {
   title: () => 'Agents',
   requests: () => ['/v1/agents', '/v1/resilience'],
   render({ cluster, route }) {
-    const { resilience } = cluster, critical = new Map(resilience?.critical.map((it) => [it.id, it.pending]) ?? []);
+    const { resilience } = cluster, critical = new Map(resilience?.critical.map((it) => [it.id, it]) ?? []);
     const count = new Map();
     for (const { agent } of cluster.placements) count.set(agent, (count.get(agent) ?? 0) + 1);
     const sorts = {

@@ -87,10 +87,17 @@ pub(in crate::api) fn extend_resilience(
         "dispensable": report.checked.saturating_sub(report.critical.len()),
     });
     extend(body, fields);
-    add_list(body, "indispensable", &report.critical, LISTED_MAX, |CriticalAgent { agent, pending }| {
-        let waits: Map<String, Value> = pending.iter().map(|(app, n)| (app.to_string(), json!(n))).collect();
-        json!({ "agent": agent.id.as_str(), "hostname": agent.hostname, "waits": waits })
-    });
+    add_list(
+        body,
+        "indispensable",
+        &report.critical,
+        LISTED_MAX,
+        |CriticalAgent { agent, pending, .. }| {
+            let waits: Map<String, Value> =
+                pending.iter().map(|(app, n)| (app.to_string(), json!(n))).collect();
+            json!({ "agent": agent.id.as_str(), "hostname": agent.hostname, "waits": waits })
+        },
+    );
 }
 
 /// The body of `POST /v1/rebalance`.
