@@ -219,6 +219,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         boot_id: setup.boot_id.to_owned(),
         stop_tasks_on_shutdown: setup.stop_tasks_on_shutdown,
         updates_proxy: false,
+        volume_retention: crate::domain::VOLUME_RETENTION,
     };
     let parts = AgentDependencies {
         driver: Arc::new(machine.driver()),

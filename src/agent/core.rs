@@ -3,6 +3,8 @@
 //! [`on_input`] takes one event and returns the effects to carry out. This file handles the connection to the
 //! leader, assignments and conditions; `task` and `task_start` handle the lifecycle of a single task.
 
+mod volumes;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ use super::record::TaskRecord;
 use super::task::Task;
 use super::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use crate::domain::{
-    AgentConditions, AgentInfo, Evidence, InstanceId, Level, PortRanges, TaskId, TaskLaunch, TaskState,
-    TaskStatus, Timestamp, condition_message,
+    AgentConditions, AgentInfo, Evidence, Level, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
+    Timestamp, condition_message,
 };
 use crate::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask, PROTOCOL_VERSION, Register,
@@ -31,7 +33,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(20);
 const ORPHANS_LIST_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Maximum number of orphaned tasks or unused volumes per message. The rest wait for a later search.
+/// Maximum number of orphaned tasks per message. The rest wait for a later search.
 const ORPHANED_TASKS_MAX: usize = 512;
 
 /// Number of removed tasks whose final status is kept, so that a late assignment does not start them again.
@@ -68,6 +70,8 @@ pub(crate) struct AgentCore {
     /// Tasks that were removed while a listing was in progress. Its result may still contain them.
     removed_while_listing: BTreeSet<TaskId>,
     is_listing: bool,
+    /// Whether the latest report of this registration had no volumes.
+    has_reported_no_volumes: bool,
     is_resend_scheduled: bool,
     is_shutting_down: bool,
 }
@@ -113,6 +117,7 @@ impl AgentCore {
             unsent_evidence: VecDeque::new(),
             removed_while_listing: BTreeSet::new(),
             is_listing: false,
+            has_reported_no_volumes: false,
             is_resend_scheduled: false,
             is_shutting_down: false,
         }
@@ -225,7 +230,8 @@ impl AgentCore {
             }
             Input::EvidenceCollected { task, evidence } => self.send_evidence(task, evidence, batch),
             Input::TaskRemoved { task, result } => self.on_removed(&task, result, batch),
-            Input::VolumesListed(instances) => self.report_volumes(instances, batch),
+            Input::VolumesListed(volumes) => self.report_volumes(volumes, batch),
+            Input::VolumesChanged => batch.act(Effect::ListVolumes),
             Input::ProbeFinished { task, result } => {
                 self.with_task(&task, |task| task.on_probe_finished(&result, batch));
             }
@@ -281,6 +287,7 @@ impl AgentCore {
 
     fn register(&mut self, batch: &mut EffectBatch) {
         self.connection = ConnectionState::Registering;
+        self.has_reported_no_volumes = false;
         let is_reported = |task: &&Task| !(task.record.is_ended() && task.record.unacknowledged.is_empty());
         batch.send(FromAgent::Register(Register {
             protocol: PROTOCOL_VERSION,
@@ -339,12 +346,12 @@ impl AgentCore {
                     batch.act(Effect::UpdateCatalog(changes));
                 }
             }
-            FromMaster::RemoveVolumes { fence, instances } => {
+            FromMaster::ChangeVolumes { fence, actions } => {
                 if self.accept_fence(&fence, batch) {
-                    let unused = instances.into_iter().filter(|instance| !self.has_task_of(instance));
-                    unused.for_each(|instance| batch.act(Effect::RemoveVolumes(instance)));
+                    self.change_volumes(actions, batch);
                 }
             }
+            FromMaster::RemoveVolumes { .. } => {} // An older leader names every volume that its state lacks.
             FromMaster::RemoveImages { fence, images } => {
                 if self.accept_fence(&fence, batch) {
                     batch.act(Effect::RemoveImages(images));
@@ -489,19 +496,6 @@ impl AgentCore {
         if self.is_registered() && !tasks.is_empty() {
             batch.send(FromAgent::OrphanedTasks { tasks });
         }
-    }
-
-    /// Reports volumes that no task uses. The leader answers with those to delete.
-    fn report_volumes(&self, instances: Vec<InstanceId>, batch: &mut EffectBatch) {
-        let unused = instances.into_iter().filter(|instance| !self.has_task_of(instance));
-        let instances: Vec<InstanceId> = unused.take(ORPHANED_TASKS_MAX).collect();
-        if self.is_registered() && !instances.is_empty() {
-            batch.send(FromAgent::UnusedVolumes { instances });
-        }
-    }
-
-    fn has_task_of(&self, instance: &InstanceId) -> bool {
-        self.tasks.keys().any(|task| task.parts().is_some_and(|(other, _)| other == *instance))
     }
 
     fn on_port_conflict(&mut self, task: &TaskId, ports: &[PortInUse], batch: &mut EffectBatch) {

@@ -225,8 +225,9 @@ fn describe(effect: &Effect) -> String {
         Effect::Send(FromAgent::Images(report)) => format!("images {report:?}"),
         Effect::RemoveImages(images) => format!("remove {} images", images.len()),
         Effect::ListVolumes => "list volumes".to_owned(),
-        Effect::RemoveVolumes(instance) => format!("remove volumes of {instance}"),
+        Effect::ChangeVolumes(actions) => format!("change volumes {actions:?}"),
         Effect::Send(FromAgent::UnusedVolumes { instances }) => format!("unused volumes {instances:?}"),
+        Effect::Send(FromAgent::Volumes { volumes }) => format!("volumes {volumes:?}"),
         Effect::StartHealthChecks { task, checks, is_new_task, .. } => {
             format!(
                 "{} {} health checks {}",

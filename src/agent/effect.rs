@@ -10,7 +10,7 @@ use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use crate::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
-    TaskId, TaskLaunch, UnusedImage,
+    StoredVolume, TaskId, TaskLaunch, UnusedImage, VolumeAction,
 };
 use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, ImageReport, Routes, RoutesApplied};
 
@@ -50,8 +50,9 @@ pub(crate) enum Input {
         result: Result<(), DriverError>,
     },
     TasksListed(Result<Vec<TaskHandle>, DriverError>),
-    /// Instances with persistent volumes on this agent.
-    VolumesListed(Vec<InstanceId>),
+    VolumesListed(Vec<StoredVolume>),
+    /// A volume was created, released, renamed or deleted.
+    VolumesChanged,
     ProbeFinished {
         task: TaskId,
         result: ProbeResult,
@@ -145,8 +146,7 @@ pub(crate) enum Effect {
     /// Lists tasks and volumes.
     ListTasks,
     ListVolumes,
-    /// Deletes the persistent volumes of an instance.
-    RemoveVolumes(InstanceId),
+    ChangeVolumes(Vec<(InstanceId, VolumeAction)>),
     /// Deletes unused images while their disk needs space.
     RemoveImages(Vec<UnusedImage>),
     StartHealthChecks {

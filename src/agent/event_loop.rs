@@ -52,6 +52,7 @@ pub(super) struct EventLoop {
     /// Ports that tasks may use on this agent.
     pub(super) port_ranges: PortRanges,
     pub(super) stop_tasks_on_shutdown: bool,
+    pub(super) volume_retention: Duration,
     /// Messages to the connected master.
     pub(super) outbox: Option<mpsc::Sender<FromAgent>>,
     pub(super) unsaved: Unsaved,
@@ -92,6 +93,7 @@ impl EventLoop {
             let report = report.borrow_and_update().clone();
             self.handle(Input::ProxyReported(report)).await;
         }
+        self.operations.manage_volumes(self.data_dir.path(), self.volume_retention);
         self.handle(Input::AgentStarted).await;
         self.operations.watch_pulls();
         self.exclude_task_ports_from_proxy();
@@ -152,6 +154,7 @@ impl EventLoop {
             Some(event) = connection_events.recv() => LoopEvent::Connection(event),
             Some(report) = next_report(&mut self.proxy_report) => LoopEvent::ProxyReported(report),
             () = self.operations.next_ended(), if !self.operations.is_idle() => LoopEvent::OperationEnded,
+            () = self.view.volumes_changed.notified() => LoopEvent::OperationResult(Box::new(Input::VolumesChanged)),
             _ = checks.tick() => LoopEvent::CheckDue,
         }
     }
@@ -164,6 +167,10 @@ impl EventLoop {
         self.operations.check_disk(self.checkpoints.clone());
         self.operations.list_unused_images();
         self.save().await;
+    }
+
+    fn list_volumes(&mut self) {
+        self.operations.list_volumes(self.core.instances_with_tasks());
     }
 
     /// Keeps the proxy from listening on ports that tasks of this agent use.
@@ -181,7 +188,12 @@ impl EventLoop {
             self.operations.check_runtime();
         }
         let previous = self.core.conditions().clone();
+        let has_volumes = |task| self.core.record(task).is_some_and(|it| it.launch.has_persistent_volumes());
+        let may_have_new_volume = matches!(&input, Input::TaskStarted { task, .. } if has_volumes(task));
         self.handle(input).await;
+        if may_have_new_volume {
+            self.list_volumes();
+        }
         log_condition_changes(&previous, self.core.conditions());
     }
 
@@ -191,7 +203,13 @@ impl EventLoop {
                 self.outbox = Some(outbox);
                 self.handle(Input::Connected).await;
             }
-            ConnectionEvent::MessageReceived(message) => self.handle(Input::MessageReceived(message)).await,
+            ConnectionEvent::MessageReceived(message) => {
+                let is_welcome = matches!(message, FromMaster::Welcome { .. });
+                self.handle(Input::MessageReceived(message)).await;
+                if is_welcome {
+                    self.list_volumes();
+                }
+            }
             ConnectionEvent::Disconnected => {
                 self.outbox = None;
                 self.handle(Input::Disconnected).await;
@@ -284,11 +302,11 @@ impl EventLoop {
             Effect::RemoveTask(handle) => self.operations.remove(handle),
             Effect::ListTasks => {
                 self.operations.list();
-                self.operations.list_volumes();
+                self.list_volumes();
             }
             Effect::RemoveImages(images) => self.operations.remove_images(images),
-            Effect::ListVolumes => self.operations.list_volumes(),
-            Effect::RemoveVolumes(instance) => self.operations.remove_volumes(instance),
+            Effect::ListVolumes => self.list_volumes(),
+            Effect::ChangeVolumes(actions) => self.operations.change_volumes(actions),
             Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {
                 self.operations.start_health_checks(&task, checks, readiness_check, &network, is_new_task);
             }

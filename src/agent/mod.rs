@@ -55,10 +55,12 @@ mod task_reload;
 mod task_start;
 mod usage;
 mod view;
+mod volume_manager;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
@@ -85,6 +87,7 @@ pub use self::proxy::{ProxyClient, ProxySettings, RunningProxy, stop_proxy};
 pub use self::record::TaskRecord;
 pub use self::routes::{MetricsPage, router};
 pub use self::view::AgentView;
+pub use self::volume_manager::VolumeManager;
 
 #[derive(Clone, Debug)]
 pub struct AgentSettings {
@@ -115,6 +118,8 @@ pub struct AgentSettings {
     pub stop_tasks_on_shutdown: bool,
     /// Whether this agent relays between the leader and the proxy of its host. True for at most one agent per host.
     pub updates_proxy: bool,
+    /// For how long the volumes of deleted apps are kept.
+    pub volume_retention: Duration,
 }
 
 #[derive(Clone)]
@@ -261,6 +266,7 @@ impl Agent {
             security: settings.security,
             port_ranges,
             stop_tasks_on_shutdown: settings.stop_tasks_on_shutdown,
+            volume_retention: settings.volume_retention,
             outbox: None,
             unsaved: Unsaved::default(),
         };

@@ -2,8 +2,9 @@
 //!
 //! Each operation sends its result to the event loop as an [`Input`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,10 @@ use super::evidence;
 use super::health::{self, HealthProbe, PROBES_MAX};
 use super::readiness;
 use super::readiness_probe::probe_until_ready;
-use super::{HostProxy, PortProbe};
+use super::{HostProxy, PortProbe, VolumeManager};
 use crate::domain::{
     FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, TaskId, TaskLaunch,
-    UnusedImage,
+    UnusedImage, VolumeAction,
 };
 use crate::env;
 use crate::protocol::ImageReport;
@@ -41,9 +42,20 @@ const OUTPUTS_MAX: usize = 4;
 /// Interval at which the progress of pulls is reported.
 const PULLS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Maximum number of waiting requests about volumes. Further ones are dropped: listings repeat, and so do the actions
+/// that answer them.
+const VOLUME_REQUESTS_MAX: usize = 256;
+
+enum VolumeRequest {
+    /// Holds the instances that have tasks.
+    List(BTreeSet<InstanceId>),
+    Change(Vec<(InstanceId, VolumeAction)>),
+}
+
 /// Dropping this value cancels the operations. Tasks keep running.
 pub(super) struct Operations {
     driver: Arc<dyn TaskDriver>,
+    volume_requests: mpsc::Sender<VolumeRequest>,
     port_probe: Option<Arc<dyn PortProbe>>,
     proxy: Option<Arc<dyn HostProxy>>,
     metrics: RuntimeMetrics,
@@ -66,6 +78,7 @@ impl Operations {
     ) -> Self {
         Self {
             driver: dependencies.driver,
+            volume_requests: mpsc::channel(1).0,
             port_probe: dependencies.ports,
             proxy: dependencies.proxy,
             metrics: dependencies.metrics,
@@ -180,21 +193,35 @@ impl Operations {
         self.spawn(async move { Input::TasksListed(driver.list().await) });
     }
 
-    pub(super) fn list_volumes(&mut self) {
-        let driver = self.driver.clone();
-        self.spawn(async move { Input::VolumesListed(driver.list_volumes().await) });
+    /// Handles requests about volumes one at a time and in order, until the agent shuts down.
+    pub(super) fn manage_volumes(&mut self, data_dir: &Path, retention: Duration) {
+        let mut volumes = VolumeManager::open(data_dir, retention, self.driver.clone());
+        let (sender, mut requests) = mpsc::channel(VOLUME_REQUESTS_MAX);
+        self.volume_requests = sender;
+        let results = self.results.clone();
+        self.running.spawn(env::inherit_rng(async move {
+            while let Some(request) = requests.recv().await {
+                let input = match request {
+                    VolumeRequest::List(with_tasks) => {
+                        Some(Input::VolumesListed(volumes.list(&with_tasks).await))
+                    }
+                    VolumeRequest::Change(actions) => {
+                        volumes.perform(actions).await.then_some(Input::VolumesChanged)
+                    }
+                };
+                if let Some(input) = input {
+                    let _ = results.send(input).await;
+                }
+            }
+        }));
     }
 
-    /// Only logs errors: the next `list_volumes` finds the remaining volumes again.
-    pub(super) fn remove_volumes(&mut self, instance: InstanceId) {
-        let (driver, permits) = (self.driver.clone(), self.stop_permits.clone());
-        self.running.spawn(async move {
-            let _permit = permits.acquire().await;
-            match driver.remove_volumes(&instance).await {
-                Ok(()) => tracing::info!(%instance, "deleted persistent volumes"),
-                Err(error) => tracing::warn!(%instance, %error, "failed to delete persistent volumes"),
-            }
-        });
+    pub(super) fn list_volumes(&mut self, with_tasks: BTreeSet<InstanceId>) {
+        let _ = self.volume_requests.try_send(VolumeRequest::List(with_tasks));
+    }
+
+    pub(super) fn change_volumes(&mut self, actions: Vec<(InstanceId, VolumeAction)>) {
+        let _ = self.volume_requests.try_send(VolumeRequest::Change(actions));
     }
 
     fn timed_call(&self, operation: &'static str, is_container: bool) -> TimedCall {

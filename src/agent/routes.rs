@@ -1,5 +1,8 @@
 //! The agent's HTTP API: metrics, tasks and their output.
 
+#[cfg(not(feature = "sim"))]
+mod volumes;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -43,6 +46,8 @@ struct Context {
     driver: Arc<dyn TaskDriver>,
     proxy: Option<Arc<dyn HostProxy>>,
     commands: Option<CommandRunner>,
+    #[cfg(not(feature = "sim"))]
+    transfers: Arc<volumes::Transfers>,
 }
 
 /// `tasks_dir` is the parent directory of the tasks' directories. `exec` authenticates masters that run commands in tasks;
@@ -57,7 +62,10 @@ pub fn router(
 ) -> Router {
     let commands =
         exec.map(|security| CommandRunner { view: view.clone(), driver: driver.clone(), security });
-    Router::new()
+    let router = Router::new();
+    #[cfg(not(feature = "sim"))]
+    let router = router.route("/v1/volumes/{id}", get(volumes::export).put(volumes::import));
+    router
         .route("/ping", get(|| async { "pong" }))
         .route("/metrics", get(show_metrics))
         .route("/v1/exec", post(run_command))
@@ -66,7 +74,16 @@ pub fn router(
         .route("/v1/usage", get(show_usage))
         .route("/v1/tasks/{id}/logs", get(stream_logs))
         .route("/v1/tasks/{id}/{stream}", get(show_output))
-        .with_state(Context { view, metrics, tasks_dir, driver, proxy, commands })
+        .with_state(Context {
+            view,
+            metrics,
+            tasks_dir,
+            driver,
+            proxy,
+            commands,
+            #[cfg(not(feature = "sim"))]
+            transfers: Arc::default(),
+        })
 }
 
 async fn show_metrics(State(context): State<Context>, headers: HeaderMap) -> Response {

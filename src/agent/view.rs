@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::core::AgentCore;
 use super::driver::TaskHandle;
 use super::record::TaskRecord;
-use crate::domain::{TaskId, TaskState};
+use crate::domain::{InstanceId, TaskId, TaskState};
 use crate::protocol::Fence;
 use crate::telemetry::{Samples, metrics};
 
@@ -18,6 +18,8 @@ pub struct AgentView {
     /// Notified when a task is added or its record changes, but not when it is removed.
     changes: watch::Sender<()>,
     summary: RwLock<Summary>,
+    /// Notified after an import.
+    pub(super) volumes_changed: Notify,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -52,6 +54,13 @@ impl AgentView {
     pub fn task(&self, task: &TaskId) -> Option<TaskRecord> {
         let tasks = self.read_tasks();
         tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
+    }
+
+    pub fn has_live_task(&self, instance: &InstanceId) -> bool {
+        let tasks = self.read_tasks();
+        let from_instance = tasks.range(TaskId::new(instance.as_str())..);
+        let mut own = from_instance.take_while(|(task, _)| task.as_str().starts_with(instance.as_str()));
+        own.any(|(_, record)| !record.is_ended())
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {

@@ -17,7 +17,7 @@ use super::images::Images;
 use super::logs::{self, Source};
 use super::screen::confirm;
 use super::table::{count_of, number_at, rows, str_at};
-use super::{ExitError, FollowFlags, exit_code};
+use super::{ExitError, FollowFlags, exit_code, volumes};
 use crate::api::wire::definitions::VersionList;
 use crate::domain::AppId;
 
@@ -35,9 +35,12 @@ pub(super) async fn scale(
     names: &[String],
     instances: u32,
     force: bool,
+    is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let apps = find_each(master, names).await?;
+    let has_data = volumes::announce_scaling(master, &apps, instances).await;
+    confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, names, has_data, is_confirmed)?;
     let body = json!({ "instances": instances });
     let changes = apps.into_iter().map(|(app, _)| (app, Some(body.clone()))).collect();
     change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
@@ -120,6 +123,7 @@ async fn restart_instance(master: &MasterClient, name: &str, task: &str) -> Resu
 pub(super) async fn delete(
     master: &MasterClient,
     names: &[String],
+    is_purge: bool,
     is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
@@ -127,18 +131,28 @@ pub(super) async fn delete(
         let text = "'/' is the group of all apps; name those to delete: platformd delete APP... ('platformd ps' lists them)";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    confirm_several("Delete", names, is_confirmed)?;
     let apps = find_each(master, names).await?;
-    let changes = apps.into_iter().map(|(app, _)| (app, None)).collect();
-    change_each(master, changes, ChangeKind::Deletion, true, follow_flags).await
+    let (has_data, to_purge) = volumes::announce_deletion(master, &apps, is_purge).await?;
+    confirm_change("Delete", names, has_data, is_confirmed)?;
+    let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
+    let changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
+    volumes::purge_all(master, &to_purge).await?;
+    follow(master, &changes, follow_flags).await
 }
 
-/// Asks once on a terminal before an action that takes several apps out of service.
-pub(super) fn confirm_several(action: &str, names: &[String], is_confirmed: bool) -> Result<(), ExitError> {
-    if names.len() < 2 || is_confirmed {
-        return Ok(());
+/// Asks once on a terminal before an action that takes several apps, or data, out of service.
+fn confirm_change(
+    action: &str,
+    names: &[String],
+    has_data: bool,
+    is_confirmed: bool,
+) -> Result<(), ExitError> {
+    match names {
+        _ if is_confirmed => Ok(()),
+        [name] if has_data => confirm(&format!("{action} {name}?")),
+        [] | [_] => Ok(()),
+        _ => confirm(&format!("{action} {} apps: {}?", names.len(), names.join(", "))),
     }
-    confirm(&format!("{action} {} apps: {}?", names.len(), names.join(", ")))
 }
 
 /// Looks up all named apps. Call it before changing any of them, so that nothing changes if a name is misspelled.
@@ -160,6 +174,15 @@ async fn change_each(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
+    follow(master, &send_each(master, requests, kind, force).await?, follow_flags).await
+}
+
+async fn send_each(
+    master: &MasterClient,
+    requests: Vec<(AppId, Option<Value>)>,
+    kind: ChangeKind,
+    force: bool,
+) -> Result<Vec<Change>, ExitError> {
     let (method, sub_path) = match kind {
         ChangeKind::Scale => (Method::PATCH, ""),
         ChangeKind::Definition => (Method::POST, "/restart"),
@@ -171,7 +194,7 @@ async fn change_each(
         let response = send_change(master, method.clone(), &path, body).await?;
         changes.push(accepted(master, app, response, kind).await?);
     }
-    follow(master, &changes, follow_flags).await
+    Ok(changes)
 }
 
 /// The change that a response reports.

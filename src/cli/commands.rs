@@ -7,7 +7,7 @@ use super::http::MasterClient;
 use super::task_flags::{parse_cpus, parse_mem};
 use super::{
     ExitError, MasterAddress, OutputFormat, changes, deploy, events, exec, files, import, kv, lock, logs, ps,
-    status, top, update,
+    status, top, update, volumes,
 };
 use crate::settings::parse_duration;
 
@@ -166,6 +166,9 @@ pub enum AppCommand {
         app: String,
         /// Desired number of instances
         instances: u32,
+        /// Do not ask before stopping instances with persistent volumes
+        #[arg(short, long)]
+        yes: bool,
         #[command(flatten)]
         force: Force,
         #[command(flatten)]
@@ -177,7 +180,7 @@ pub enum AppCommand {
     Stop {
         #[command(flatten)]
         flags: AppsFlags,
-        /// Do not ask before stopping several apps
+        /// Do not ask before stopping several apps, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
     },
@@ -235,6 +238,9 @@ pub enum AppCommand {
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
         timeout: Duration,
     },
+    /// List, restore, purge, export and import persistent volumes
+    #[command(subcommand)]
+    Volumes(volumes::VolumesCommand),
     /// Read and write the key/value store
     #[command(subcommand, after_help = KV_EXAMPLE)]
     Kv(kv::KvCommand),
@@ -255,7 +261,10 @@ pub enum AppCommand {
         /// Paths of the apps
         #[arg(required = true, value_name = "APP")]
         apps: Vec<String>,
-        /// Do not ask before deleting several apps
+        /// Delete their persistent volumes at once, instead of after the agents' --volume-retention
+        #[arg(long)]
+        purge: bool,
+        /// Do not ask before deleting several apps, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -487,15 +496,14 @@ pub async fn run(
         }
         AppCommand::Events { master, flags } => events::events(&connect(master)?, &flags).await,
         AppCommand::Exec { master, flags } => exec::exec(&connect(master)?, &flags).await,
-        AppCommand::Scale { master, app, instances, force, follow } => {
-            changes::scale(&connect(master)?, &[app], instances, force.force, &follow).await
+        AppCommand::Scale { master, app, instances, yes, force, follow } => {
+            changes::scale(&connect(master)?, &[app], instances, force.force, yes, &follow).await
         }
         AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
             changes::restart(&connect(master)?, &apps, force.force, &follow).await
         }
         AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
-            changes::confirm_several("Stop", &apps, yes)?;
-            changes::scale(&connect(master)?, &apps, 0, force.force, &follow).await
+            changes::scale(&connect(master)?, &apps, 0, force.force, yes, &follow).await
         }
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {
             changes::start(&connect(master)?, &apps, force.force, &follow).await
@@ -511,10 +519,11 @@ pub async fn run(
         AppCommand::Wait { master, app, timeout } => {
             changes::wait(&connect(master)?, &app, &FollowFlags { detach: false, timeout }).await
         }
+        AppCommand::Volumes(command) => volumes::run(command, connect).await,
         AppCommand::Kv(command) => kv::run(command, connect).await,
         AppCommand::Lock { master, flags } => lock::lock(&connect(master)?, &flags).await,
-        AppCommand::Delete { master, apps, yes, follow } => {
-            changes::delete(&connect(master)?, &apps, yes, &follow).await
+        AppCommand::Delete { master, apps, purge, yes, follow } => {
+            changes::delete(&connect(master)?, &apps, purge, yes, &follow).await
         }
     }
 }

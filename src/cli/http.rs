@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::http::request;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper::{HeaderMap, Method, Request, StatusCode, header};
@@ -196,6 +196,18 @@ pub(super) async fn get_stream(master: &MasterClient, path: &str) -> Result<Resp
     get_as(master, path, "application/json").await
 }
 
+/// Sends a POST request with a body of any size, and returns the JSON of a successful response. The master limits the time.
+pub(super) async fn upload(
+    master: &MasterClient,
+    path: &str,
+    content_type: &str,
+    body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static,
+) -> Result<Value, ExitError> {
+    let request = Request::builder().method(Method::POST).header(header::CONTENT_TYPE, content_type);
+    let response = open_with_body(&address(master)?, master, request, path, body).await;
+    response.map_err(|error| no_response(master, &format!("{error:#}")))?.into_result(master).await
+}
+
 /// Requests server-sent events.
 pub(super) async fn get_events(master: &MasterClient, path: &str) -> Result<ResponseStream, ExitError> {
     get_as(master, path, "text/event-stream").await
@@ -315,20 +327,27 @@ async fn read_body(body: &mut Incoming) -> anyhow::Result<Bytes> {
 async fn open(
     address: &Address,
     master: &MasterClient,
-    mut request: request::Builder,
+    request: request::Builder,
     path: &str,
     body: Bytes,
+) -> anyhow::Result<ResponseStream> {
+    let request = request.header(header::CONTENT_TYPE, "application/json");
+    open_with_body(address, master, request, path, Full::new(body)).await
+}
+
+async fn open_with_body(
+    address: &Address,
+    master: &MasterClient,
+    mut request: request::Builder,
+    path: &str,
+    body: impl Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Send + 'static,
 ) -> anyhow::Result<ResponseStream> {
     let stream = connect(master, address).await?;
     if let Some(authorization) = &master.authorization {
         request = request.header(header::AUTHORIZATION, authorization);
     }
     let (_, prefix) = split_url(&master.url);
-    let request = request
-        .uri(format!("{prefix}{path}"))
-        .header(header::HOST, address.as_str())
-        .header(header::CONTENT_TYPE, "application/json")
-        .body(Full::new(body))?;
+    let request = request.uri(format!("{prefix}{path}")).header(header::HOST, address.as_str()).body(body)?;
     let mut response = send_http(stream, request, std::future::pending()).await?;
     let upgrade = hyper::upgrade::on(&mut response);
     let (parts, body) = response.into_parts();

@@ -40,6 +40,7 @@ pub mod terminal;
 mod top;
 mod update;
 mod versions;
+mod volumes;
 mod what_if_output;
 
 use std::ffi::OsString;

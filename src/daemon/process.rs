@@ -339,6 +339,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         has_docker: runtimes.has_docker,
         refuses_processes: settings.runtime == settings::Runtime::Docker,
         probe_host: probe_host.to_string(),
+        volume_retention: settings.volume_retention,
         ..runtimes::settings(masters, hostname, resources, runtimes::boot_id()?)
     };
     let _dns = dns.zip(agent_dns.as_ref()).map(|(dns, agent_dns)| dns.start(agent_dns.catalog()));

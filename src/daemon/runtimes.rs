@@ -228,6 +228,7 @@ pub(super) fn settings(
         boot_id,
         stop_tasks_on_shutdown: false,
         updates_proxy: true,
+        volume_retention: crate::domain::VOLUME_RETENTION,
     }
 }
 

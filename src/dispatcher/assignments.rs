@@ -174,12 +174,6 @@ impl UnneededTasks<'_> {
         own.filter_map(|orphan| self.stop(&orphan.task)).collect()
     }
 
-    /// Returns those of `instances` that no longer exist, so that their volumes can be deleted.
-    pub(super) fn removed_instances(&self, mut instances: Vec<InstanceId>) -> Vec<InstanceId> {
-        instances.retain(|instance| !self.is_outdated && !self.state.instances.contains(instance));
-        instances
-    }
-
     fn stop(&self, task: &TaskId) -> Option<Assignment> {
         if self.state.is_braked_after_restore() {
             return None;

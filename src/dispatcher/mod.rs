@@ -19,6 +19,7 @@ mod routes;
 mod session;
 pub mod sessions;
 mod task_env;
+mod volumes;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -134,6 +135,10 @@ impl Dispatcher {
                 self.sessions.end_all();
             }
             for change in current.instances.changes_since(&previous.instances) {
+                let lost_volumes = change.before.filter(|row| row.has_volumes && change.after.is_none());
+                if let Some(task) = lost_volumes.and_then(|row| row.task.as_ref()) {
+                    self.sessions.notify(&task.agent, change.key);
+                }
                 let before = change.before.and_then(|row| desired_assignment(row));
                 let after = change.after.and_then(|row| desired_assignment(row));
                 if before == after {
@@ -145,6 +150,9 @@ impl Dispatcher {
                 {
                     self.sessions.notify(agent, change.key);
                 }
+            }
+            for (agent, instance) in current.volumes.keys_changed_since(&previous.volumes) {
+                self.sessions.notify(&agent, &instance);
             }
             previous = current;
         }

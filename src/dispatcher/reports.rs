@@ -1,6 +1,8 @@
 //! Reports of an agent that wait to be recorded.
 
-use crate::domain::{AgentConditions, AgentId, AppId, Evidence, ImageDigests, PortRanges, TaskId, UpdateId};
+use crate::domain::{
+    AgentConditions, AgentId, AppId, Evidence, ImageDigests, PortRanges, StoredVolume, TaskId, UpdateId,
+};
 use crate::protocol::StatusUpdate;
 use crate::state::{ClusterState, Command};
 
@@ -14,6 +16,7 @@ pub(super) enum PendingReport {
     Digests(TaskId, ImageDigests),
     /// The upgrade of this app waits for a pull that advances.
     SlowPull(AppId),
+    Volumes(Vec<StoredVolume>),
 }
 
 impl PendingReport {
@@ -21,6 +24,7 @@ impl PendingReport {
     pub(super) fn is_needed(&self, agent: &AgentId, state: &ClusterState) -> bool {
         match self {
             Self::Statuses(_) | Self::HeldPorts(_) | Self::SlowPull(_) => true,
+            Self::Volumes(volumes) => super::volumes::is_unrecorded(agent, volumes, state),
             Self::Digests(task, digests) => state.compare_images(agent, task, digests).is_some(),
             // Sent after each registration, usually unchanged.
             Self::Conditions(conditions) => {
@@ -44,6 +48,7 @@ impl PendingReport {
             Self::Evidence(task, evidence) => Command::RecordEvidence { agent, task, evidence },
             Self::Digests(task, digests) => Command::PinImages { agent, task, digests },
             Self::SlowPull(app) => Command::ExtendDeadline { app },
+            Self::Volumes(volumes) => Command::RecordVolumes { agent, volumes },
         };
         (command, Vec::new())
     }

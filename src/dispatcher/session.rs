@@ -21,6 +21,7 @@ use super::reports::PendingReport;
 use super::restored::{is_allowed_while_braked, registration_commands};
 use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
+use super::volumes::{self, AgentVolumes};
 use super::{Dispatcher, Proxies, Pulls, fence, images};
 use crate::domain::{AgentId, Incarnation, Level, Timestamp, UpdateId, agent_limits};
 use crate::env::{Clock as _, SystemClock};
@@ -90,6 +91,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 ),
                 proxies: Arc::clone(proxies),
                 pulls: dispatcher.pulls(),
+                volumes: AgentVolumes::default(),
                 pending: VecDeque::new(),
                 is_suspended: false,
                 unsent_acks: Vec::new(),
@@ -130,6 +132,7 @@ struct Session {
     sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
+    volumes: AgentVolumes,
     /// Reports of the agent that are not yet recorded.
     pending: VecDeque<PendingReport>,
     /// The leader has lost contact with its quorum, and sends nothing to agents until contact is restored. It keeps
@@ -373,7 +376,23 @@ impl Session {
             }
             ChangedInstances::All => changed_assignments(&self.agent, &view, &mut self.sent_assignments),
         };
-        self.assign(&view, assignments, false).await
+        self.assign(&view, assignments, false).await?;
+        self.reconcile_volumes(&view).await
+    }
+
+    /// Queues the latest report of volumes, and sends the actions that follow from what is recorded.
+    async fn reconcile_volumes(&mut self, view: &View) -> Result<(), ClosedBy> {
+        if let Some(reported) = self.volumes.report() {
+            self.pending.retain(|report| !matches!(report, PendingReport::Volumes(_)));
+            self.pending.push_back(PendingReport::Volumes(reported.to_vec()));
+        }
+        let actions =
+            if self.is_suspended { Vec::new() } else { self.volumes.next_actions(&self.agent, view) };
+        if actions.is_empty() {
+            return Ok(());
+        }
+        let fence = self.fence(view)?;
+        self.send(&FromMaster::ChangeVolumes { fence, actions }).await
     }
 
     /// Sends the agent's proxy what changed in the routing table.
@@ -462,9 +481,14 @@ impl Session {
             FromAgent::UnusedVolumes { .. } if self.is_suspended => Ok(()),
             FromAgent::UnusedVolumes { instances } => {
                 let view = self.store.snapshot();
-                let instances = self.unneeded_tasks(&view).removed_instances(instances);
+                let (instances, kept) = volumes::split_unused(&self.agent, instances, &view);
+                self.pending.push_back(PendingReport::Volumes(kept));
                 let fence = self.fence(&view)?;
                 self.send(&FromMaster::RemoveVolumes { fence, instances }).await
+            }
+            FromAgent::Volumes { volumes } => {
+                self.volumes.set_report(volumes);
+                self.reconcile_volumes(&self.store.snapshot()).await
             }
             FromAgent::Images(ImageReport::Digests { task, digests }) => {
                 self.pending.push_back(PendingReport::Digests(task, digests));

@@ -264,10 +264,23 @@ const INSTANCE_MARK: &str = ".instance-";
 /// Length of a UUID with hyphens.
 const UUID_CHARS: usize = 36;
 
+const SHORT_ID_CHARS: usize = 8;
+
 /// Separates the instance from the attempt in a task id.
 const ATTEMPT_MARK: &str = "._app.";
 
 impl InstanceId {
+    /// The app of an id from outside, such as the name of a directory. `None` unless it is a valid id of an app's instance.
+    pub fn parse_app(&self) -> Option<AppId> {
+        let (name, _) = self.0.rsplit_once(INSTANCE_MARK).filter(|_| !self.0.contains('/'))?;
+        AppId::parse(&name.replace('_', "/")).ok()
+    }
+
+    /// The end of the UUID, which is its random part.
+    pub fn short(&self) -> &str {
+        self.0.get(self.0.len().saturating_sub(SHORT_ID_CHARS)..).unwrap_or(&self.0)
+    }
+
     pub fn new_id(app: &AppId, uuid: uuid::Uuid) -> Self {
         let mut id = app.joined_with_underscores();
         id.reserve_exact(INSTANCE_MARK.len() + UUID_CHARS);

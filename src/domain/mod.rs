@@ -37,6 +37,7 @@ pub mod routed_port;
 pub mod run_spec;
 pub mod schedule;
 pub mod service_name;
+pub mod stored_volume;
 pub mod task;
 pub mod time;
 pub mod validate;
@@ -84,6 +85,10 @@ pub use routed_port::RoutedPort;
 pub use run_spec::{AppVersion, EnvKey, PortDemand, RunSpec, SpecChange};
 pub use schedule::{ParsedSchedule, Schedule, ScheduleError};
 pub use service_name::{NamedPort, ServiceName, dns_label};
+pub use stored_volume::{
+    AGENT_VOLUMES_MAX, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION, VolumeAction, VolumeContent,
+    VolumeStatus, format_size,
+};
 pub use task::{Exit, HealthResult, MIN_READY, TaskState, TaskStatus, UpdateId};
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp};
 pub use violation::Violation;

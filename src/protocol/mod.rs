@@ -5,7 +5,7 @@
 //! * An agent connects to any master. The leader responds with [`FromMaster::Welcome`], others with
 //!   [`FromMaster::Redirect`].
 //! * Every message of the leader carries a [`Fence`]. Agents ignore leaders of older terms.
-//! * An agent stops a task only if a message names it, never because a message omits it.
+//! * An agent stops a task or gives up a volume only if a message names it, never because a message omits it.
 //! * An agent repeats a status update until the leader acknowledges it. The leader does so after the update is
 //!   committed.
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, ImageDigests, InstanceId, Level, PortRanges,
-    PullProgress, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId,
+    PullProgress, StoredVolume, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId, VolumeAction,
 };
 
 pub use catalog::{
@@ -103,6 +103,9 @@ pub enum FromAgent {
     UnusedVolumes { instances: Vec<InstanceId> },
     /// From [`Level::V0_2`] on.
     Images(ImageReport),
+    /// All persistent volumes. Sent after each registration, and repeatedly while there are any. Replaces
+    /// `UnusedVolumes` from [`Level::RECOVERY`] on.
+    Volumes { volumes: Vec<StoredVolume> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,10 +229,12 @@ pub enum FromMaster {
     SendCatalog,
     /// Sent only while the leader is in contact with its quorum.
     HeartbeatAck { fence: Fence, seq: u64 },
-    /// Delete the persistent volumes of these instances, which do not exist any more.
+    /// The response to [`FromAgent::UnusedVolumes`]: those to delete at once.
     RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
     /// The response to [`ImageReport::Unused`]: the images that no app or job needs.
     RemoveImages { fence: Fence, images: Vec<UnusedImage> },
+    /// What to do with volumes of the latest [`FromAgent::Volumes`]. All others stay as they are.
+    ChangeVolumes { fence: Fence, actions: Vec<(InstanceId, VolumeAction)> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
-use crate::domain::{AgentId, AgentInfo, AppId, Goal, Strategy, TaskState, TaskStatus, Timestamp, Violation};
+use crate::domain::{
+    AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
+};
 use crate::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
 use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow};
 
@@ -135,9 +137,12 @@ impl ClusterService {
         let removal = [
             Command::SetGoal { instances: wiped, goal: Goal::Decommissioned, reason },
             Command::RecordStatuses { agent: agent.clone(), statuses },
-            Command::RemoveAgent { agent },
         ];
-        let applied = self.propose(caller, lost.into_iter().chain(removal).collect()).await?;
+        // If the agent returns, its volumes are unclaimed.
+        let forget = (view.level() >= Level::RECOVERY)
+            .then(|| Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() });
+        let commands = lost.into_iter().chain(removal).chain(forget).chain([Command::RemoveAgent { agent }]);
+        let applied = self.propose(caller, commands.collect()).await?;
         match applied
             .refusals
             .iter()

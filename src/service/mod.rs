@@ -20,6 +20,7 @@ mod rebalance;
 mod rollouts;
 mod service_ports;
 mod tasks;
+mod volumes;
 mod what_if;
 
 use std::collections::BTreeSet;
@@ -45,6 +46,9 @@ pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version};
 pub use tasks::KillMode;
+pub use volumes::{
+    PURGED_VOLUMES_MAX, RestoreMode, check_restore, find_volume, is_volume_name, volume_agent,
+};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 
 /// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.

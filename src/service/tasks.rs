@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
-use crate::domain::{AppId, Goal, InstanceId, TaskId};
+use crate::domain::{AppId, Goal, InstanceId, Level, TaskId};
 use crate::state::{ClusterState, Command};
 
 /// What happens to the instances of killed tasks.
@@ -11,7 +11,7 @@ use crate::state::{ClusterState, Command};
 pub enum KillMode {
     /// They are launched again.
     Relaunch,
-    /// New instances replace them, with empty persistent volumes.
+    /// New instances replace them, with empty persistent volumes. The old volumes are purged.
     Wipe,
     /// They are removed, and their apps scale down.
     Scale,
@@ -39,13 +39,11 @@ impl ClusterService {
                 Ok(None)
             }
             KillMode::Wipe => {
-                let instances = instances_by_app(&state, &tasks).into_values().flatten().collect();
+                let instances: Vec<_> = instances_by_app(&state, &tasks).into_values().flatten().collect();
+                let purge = purge_command(&state, &instances);
                 let reason = "killed and wiped by request".to_owned();
-                self.propose(
-                    &options.caller,
-                    vec![Command::SetGoal { instances, goal: Goal::Decommissioned, reason }],
-                )
-                .await?;
+                let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
+                self.propose(&options.caller, purge.into_iter().chain([stop]).collect()).await?;
                 Ok(None)
             }
             KillMode::Scale => {
@@ -57,6 +55,15 @@ impl ClusterService {
             }
         }
     }
+}
+
+/// Below [`Level::RECOVERY`] nothing can record the wish, so the volumes stay, and are unclaimed after the upgrade.
+fn purge_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Command> {
+    let rows = instances.iter().filter_map(|id| state.instances.get(id)).filter(|row| state.is_resident(row));
+    let volumes: Vec<_> =
+        rows.filter_map(|row| Some((row.task.as_ref()?.agent.clone(), row.id.clone()))).collect();
+    (state.level() >= Level::RECOVERY && !volumes.is_empty())
+        .then_some(Command::PurgeVolumes { volumes, stop_tasks: true })
 }
 
 fn instances_by_app(state: &ClusterState, tasks: &[TaskId]) -> BTreeMap<AppId, Vec<InstanceId>> {

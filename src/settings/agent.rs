@@ -2,13 +2,16 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
 use super::{Address, AgentFlags, BadSetting, DnsSettings, LogSettings, ResourceSettings, dns, machine};
 use crate::agent::driver::image_store::IMAGE_GC_PERCENT;
 use crate::agent::{KEPT_OUTPUT_BYTES, LogTarget};
-use crate::domain::Attributes;
+use crate::domain::{Attributes, VOLUME_RETENTION};
+
+const VOLUME_RETENTION_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentSettings {
@@ -30,6 +33,8 @@ pub struct AgentSettings {
     pub docker_socket: Option<PathBuf>,
     /// Unused images are deleted while this percentage of Docker's disk is in use.
     pub image_gc_percent: u8,
+    /// For how long the volumes of deleted apps are kept.
+    pub volume_retention: Duration,
     /// Disk space in bytes for the output of tasks that have ended.
     pub log_budget: u64,
     /// Server that gets the output of all tasks.
@@ -104,6 +109,12 @@ impl AgentSettings {
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket,
             image_gc_percent: image_gc_percent(flags.image_gc_threshold)?,
+            volume_retention: values::duration(
+                "--volume-retention",
+                flags.volume_retention,
+                VOLUME_RETENTION,
+                (Duration::ZERO, VOLUME_RETENTION_MAX),
+            )?,
             log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
             log_sink: flags.log_sink.map(log_sink).transpose()?,
             runtime: runtime(flags.runtime.as_deref())?,

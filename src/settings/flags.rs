@@ -136,6 +136,9 @@ pub struct AgentFlags {
     /// Delete unused images that the agent has pulled while Docker's disk is this full; 100 keeps all [default: 85]
     #[arg(long, env = "PLATFORMD_IMAGE_GC_THRESHOLD", value_name = "PERCENT")]
     pub image_gc_threshold: Option<u32>,
+    /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
+    #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
+    pub volume_retention: Option<String>,
     /// Disk space in MiB for the output of tasks that have ended [default: 256]
     #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
     pub log_budget: Option<u32>,
@@ -186,7 +189,7 @@ impl AgentFlags {
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, secrets_dir, docker_config,
             image_gc_threshold,
-              docker_socket, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, http_hosts, insecure, log, log_format);
+              docker_socket, volume_retention, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, http_hosts, insecure, log, log_format);
         self
     }
 }

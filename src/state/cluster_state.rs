@@ -19,6 +19,7 @@ use super::rows::{
     RequestRow, TaskRow,
 };
 use super::table::Table;
+use super::volumes::VolumeRow;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
     Level, PinnedImages, PortRanges, RolloutPhase, SpecVersion, Step, TaskId, TaskState, Timestamp,
@@ -69,6 +70,9 @@ pub struct ClusterState {
     pub group_versions: Table<SpecVersion, GroupVersionRow>,
     /// Includes expunged instances.
     pub instances: Table<InstanceId, InstanceRow>,
+    /// The persistent volumes that agents have reported.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub volumes: Table<(AgentId, InstanceId), VolumeRow>,
     /// Running deployments.
     pub deployments: Table<DeploymentId, DeploymentRow>,
     /// The latest deployments that have ended, by the log index of their end.

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Evidence, Goal,
     GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level, PinnedImages, Plan, PortRanges,
-    Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, TaskId, TaskStatus, Timestamp,
-    Traffic,
+    Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
+    TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{KvOperation, Origin, ReleaseReason, Session};
 
@@ -181,6 +181,16 @@ pub enum Command {
     /// Restarts the progress deadline of an upgrade, because a new instance waits for a pull that advances. Proposed by
     /// `dispatcher`, from [`Level::V0_2`] on. Ignored when the app is not being upgraded.
     ExtendDeadline { app: AppId },
+    /// Records all persistent volumes of an agent. Those without an instance count as used disk. Proposed by `dispatcher`
+    /// and `service`, from [`Level::RECOVERY`] on, like the next three.
+    RecordVolumes { agent: AgentId, volumes: Vec<StoredVolume> },
+    /// Lets agents delete volumes at once, and removes their instances. Refused when one is in use, unless `stop_tasks`.
+    PurgeVolumes { volumes: Vec<(AgentId, InstanceId)>, stop_tasks: bool },
+    /// Lets an agent give a volume a new id. Refused unless it is deleted or unclaimed.
+    RenameVolume { agent: AgentId, volume: InstanceId, to: InstanceId },
+    /// Creates the instance after which an unclaimed volume is named. It takes the place of `replace`, or waits for a
+    /// scale-up. Refused unless its app has persistent volumes.
+    AttachVolume { agent: AgentId, volume: InstanceId, replace: Option<InstanceId> },
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
     MarkInactive { instances: Vec<InstanceId> },
@@ -419,6 +429,10 @@ impl Command {
             Self::RecordEvidence { .. } => "record_evidence",
             Self::PinImages { .. } => "pin_images",
             Self::ExtendDeadline { .. } => "extend_deadline",
+            Self::RecordVolumes { .. } => "record_volumes",
+            Self::PurgeVolumes { .. } => "purge_volumes",
+            Self::RenameVolume { .. } => "rename_volume",
+            Self::AttachVolume { .. } => "attach_volume",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

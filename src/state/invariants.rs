@@ -17,7 +17,7 @@ pub fn broken_invariants(state: &ClusterState) -> Vec<String> {
     broken
 }
 
-/// Used resources of an agent are the sum of its live tasks and of instances with volumes, and no two tasks share a port.
+/// Used resources of an agent are the sum of its live tasks and its volumes, and no two tasks share a port.
 fn check_usage(state: &ClusterState, broken: &mut Vec<String>) {
     let mut sums: BTreeMap<&AgentId, (Resources, Reserved)> = BTreeMap::new();
     for row in state.instances.values() {
@@ -29,6 +29,10 @@ fn check_usage(state: &ClusterState, broken: &mut Vec<String>) {
         if sum.ports.count() != ports_before + task.resources.ports.count() {
             broken.push(format!("task {} shares a port on agent {}", task.id, task.agent));
         }
+    }
+    for row in state.volumes.values() {
+        let (sum, _) = sums.entry(&row.agent).or_default();
+        sum.disk = sum.disk.plus(row.disk);
     }
     for (id, agent) in state.agents.iter() {
         let (sum, reserved_part) = sums.remove(id).unwrap_or_default();

@@ -24,6 +24,7 @@ pub mod refusal;
 pub mod rows;
 mod started_times;
 pub mod table;
+mod volumes;
 
 pub use apply::{Applied, apply};
 pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};
@@ -50,3 +51,4 @@ pub use rows::{
 };
 pub use started_times::StartedTimes;
 pub use table::Table;
+pub use volumes::{PersistentVolume, VolumeRow};

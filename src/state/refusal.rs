@@ -57,6 +57,9 @@ pub enum Refusal {
     /// Without the instance, fewer instances would serve than the command allows.
     #[error("instance {0} must keep serving")]
     TooFewServing(InstanceId),
+    /// The volume is in use, gone or being purged, or its app has changed.
+    #[error("volume {0} has changed")]
+    VolumeChanged(InstanceId),
     #[error("task {0} not found")]
     UnknownTask(TaskId),
     #[error("task {task} does not belong to agent {agent}")]

@@ -265,6 +265,7 @@ impl Agent {
                                     FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
                                     FromMaster::Redirect { leader } => return Ok(leader),
                                     FromMaster::Welcome { .. }
+                                    | FromMaster::ChangeVolumes { .. }
                                     | FromMaster::HeartbeatAck { .. }
                                     | FromMaster::Routes(_)
                                     | FromMaster::Catalog(_)

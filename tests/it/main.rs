@@ -43,3 +43,5 @@ mod schedules;
 #[cfg(not(feature = "sim"))]
 mod spawned;
 mod tidy;
+#[cfg(not(feature = "sim"))]
+mod volumes;

@@ -108,7 +108,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
     ("openraft", &["src/raft/", "src/env/"]),
     ("turmoil", &["src/env/", "src/agent/driver/fake.rs", "src/raft/sim_tests.rs"]),
     ("bollard", &["src/agent/driver/"]),
-    ("axum", &["src/api/", "src/agent/routes.rs", "src/daemon", "src/testkit/"]),
+    ("axum", &["src/api/", "src/agent/routes", "src/daemon", "src/testkit/"]),
     ("hickory_proto", &["src/dns/"]),
     ("prometheus_client", &["src/telemetry/"]),
     ("pulldown_cmark", &["src/api/docs/"]),

@@ -22,7 +22,7 @@ use super::task_inputs::TaskInputs;
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
 use crate::domain::TaskLaunch;
 #[cfg(not(feature = "sim"))]
-use crate::domain::{InstanceId, TaskId};
+use crate::domain::{InstanceId, TaskId, VolumeContent};
 use crate::protocol::ExecRequest;
 
 /// A task is considered still running if `wait` does not return within this time.
@@ -319,10 +319,35 @@ impl TaskDriver for CombinedDriver {
     }
 
     #[cfg(not(feature = "sim"))]
+    fn volumes_dir(&self) -> Option<&Path> {
+        Some(&self.inputs.as_ref()?.volumes.persistent)
+    }
+
+    #[cfg(not(feature = "sim"))]
     fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
         let Some(inputs) = &self.inputs else { return std::future::ready(Vec::new()).boxed() };
         let volumes = inputs.volumes.clone();
         crate::env::blocking(move || volumes.list()).boxed()
+    }
+
+    #[cfg(not(feature = "sim"))]
+    fn measure_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
+        let Some(inputs) = &self.inputs else { return std::future::ready(VolumeContent::default()).boxed() };
+        let (volumes, instance) = (inputs.volumes.clone(), instance.clone());
+        crate::env::blocking(move || volumes.measure(&instance)).boxed()
+    }
+
+    #[cfg(not(feature = "sim"))]
+    fn rename_volumes<'a>(
+        &'a self,
+        from: &'a InstanceId,
+        to: &'a InstanceId,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        let Some(inputs) = &self.inputs else { return std::future::ready(Err(DriverError::Missing)).boxed() };
+        let (volumes, from, to) = (inputs.volumes.clone(), from.clone(), to.clone());
+        let rename =
+            move || volumes.rename(&from, &to).map_err(|error| DriverError::Failed(error.to_string()));
+        crate::env::blocking(rename).boxed()
     }
 
     #[cfg(not(feature = "sim"))]

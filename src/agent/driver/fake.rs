@@ -13,12 +13,13 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{DriverError, Ended, Started, TaskDriver, TaskHandle};
-use crate::domain::{Exit, Process, TaskId, TaskLaunch};
+use crate::domain::{Exit, InstanceId, Process, TaskId, TaskLaunch, VolumeContent, VolumeSource};
 use crate::env::{Clock, SystemClock};
 
 const FIRST_PID: i32 = 1000;
 const SIGTERM: i32 = 15;
 const SIGKILL: i32 = 9;
+const VOLUME_BYTES: u64 = 10 << 20;
 
 /// Shared by all runs of an agent on this machine.
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub struct FakeMachine {
 #[derive(Debug, Default)]
 struct Inner {
     tasks: BTreeMap<TaskId, FakeTask>,
+    /// Persistent volumes. Each has [`VOLUME_BYTES`] of data.
+    volumes: BTreeMap<InstanceId, VolumeContent>,
     /// Number of starts per task.
     starts: BTreeMap<TaskId, u32>,
     /// See [`FakeMachine::take_stopped`].
@@ -119,6 +122,11 @@ impl FakeMachine {
         inner.tasks.values().filter(|task| task.ended.is_none()).map(|task| task.launch.clone()).collect()
     }
 
+    /// Instances with persistent volumes, in the order of their ids. Volumes survive a reboot.
+    pub fn volumes(&self) -> Vec<InstanceId> {
+        self.lock().volumes.keys().cloned().collect()
+    }
+
     /// Number of starts. More than one is a bug in the agent.
     pub fn starts(&self, task: &TaskId) -> u32 {
         self.lock().starts.get(task).copied().unwrap_or(0)
@@ -170,6 +178,11 @@ impl FakeMachine {
         }
         if let Some(missing) = launch.container.as_ref().filter(|c| inner.missing_images.contains(&c.image)) {
             return Err(DriverError::Refused(format!("image '{}' does not exist", missing.image)));
+        }
+        if let Some((instance, _)) = launch.task.parts().filter(|_| launch.has_persistent_volumes()) {
+            let persistent = launch.agent_volumes.iter().filter(|it| it.source == VolumeSource::Persistent);
+            let paths = persistent.map(|volume| volume.container_path.clone()).collect();
+            inner.volumes.insert(instance, VolumeContent { paths, bytes: VOLUME_BYTES });
         }
         inner.last_pid += 1;
         *inner.starts.entry(launch.task.clone()).or_default() += 1;
@@ -359,6 +372,36 @@ impl TaskDriver for FakeDriver {
             let task = inner.tasks.get(&handle.task).filter(|task| task.ended.is_none());
             let task = task.ok_or(DriverError::Missing)?;
             Ok(inner.check_results.get(&task.launch.app).copied().unwrap_or(0))
+        }
+        .boxed()
+    }
+
+    fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
+        async move { self.machine.volumes() }.boxed()
+    }
+
+    fn measure_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
+        async move { self.machine.lock().volumes.get(instance).cloned().unwrap_or_default() }.boxed()
+    }
+
+    fn rename_volumes<'a>(
+        &'a self,
+        from: &'a InstanceId,
+        to: &'a InstanceId,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        async move {
+            let volumes = &mut self.machine.lock().volumes;
+            let content = volumes.remove(from).ok_or(DriverError::Missing)?;
+            volumes.insert(to.clone(), content);
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {
+        async move {
+            self.machine.lock().volumes.remove(instance);
+            Ok(())
         }
         .boxed()
     }

@@ -40,6 +40,8 @@ pub(crate) mod task_dir;
 #[cfg(not(feature = "sim"))]
 pub mod task_inputs;
 #[cfg(not(feature = "sim"))]
+pub mod volume_archive;
+#[cfg(not(feature = "sim"))]
 pub mod volumes;
 
 use std::io;
@@ -57,7 +59,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::command::RunningCommand;
 use self::image_store::ImageStore;
-use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp};
+use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp, VolumeContent};
 use crate::protocol::ExecRequest;
 
 /// Disk space for the output of all ended tasks, unless `--log-budget` overrides it.
@@ -153,9 +155,28 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// tasks that this agent started under an earlier id, before it lost its data.
     fn list(&self) -> BoxFuture<'_, Result<Vec<TaskHandle>, DriverError>>;
 
+    /// The parent of all persistent volumes, if they are on a disk.
+    fn volumes_dir(&self) -> Option<&Path> {
+        None
+    }
+
     /// Instances that have persistent volumes here, whether or not they still exist.
     fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
         std::future::ready(Vec::new()).boxed()
+    }
+
+    /// Reads the metadata of all files in the persistent volumes of an instance.
+    fn measure_volumes<'a>(&'a self, _instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
+        std::future::ready(VolumeContent::default()).boxed()
+    }
+
+    /// Gives the persistent volumes of an instance to another one, which has none.
+    fn rename_volumes<'a>(
+        &'a self,
+        _from: &'a InstanceId,
+        _to: &'a InstanceId,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        std::future::ready(Err(DriverError::Missing)).boxed()
     }
 
     /// Deletes the persistent volumes of an instance.

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::agent::exit_text::describe_exit;
 use crate::agent::record::DEFAULT_KILL_GRACE;
-use crate::domain::{InstanceId, PodContainer, TaskLaunch};
+use crate::domain::{InstanceId, PodContainer, TaskLaunch, VolumeContent};
 use crate::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
@@ -308,8 +308,24 @@ impl TaskDriver for PodDriver {
         .boxed()
     }
 
+    fn volumes_dir(&self) -> Option<&std::path::Path> {
+        self.driver.volumes_dir()
+    }
+
     fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
         self.driver.list_volumes()
+    }
+
+    fn measure_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
+        self.driver.measure_volumes(instance)
+    }
+
+    fn rename_volumes<'a>(
+        &'a self,
+        from: &'a InstanceId,
+        to: &'a InstanceId,
+    ) -> BoxFuture<'a, Result<(), DriverError>> {
+        self.driver.rename_volumes(from, to)
     }
 
     fn remove_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, Result<(), DriverError>> {

@@ -2,14 +2,17 @@
 //!
 //! Persistent volumes are directories `INSTANCE/NAME` that outlive the tasks of the instance.
 
+use std::cell::Cell;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use super::task_dir::{create_parents, create_task_dir};
+use super::task_dir::{create_parents, create_task_dir, walk};
 use crate::agent::shim::user::User;
-use crate::domain::{HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VolumeSource};
+use crate::domain::{
+    HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
+};
 
 /// Other users can access files by path but not list the directory.
 const TRAVERSABLE: u32 = 0o711;
@@ -55,6 +58,11 @@ impl VolumeDirs {
             };
             let source = source.and_then(|source| {
                 if let Some((user, group)) = owner {
+                    // An imported volume may come from a host on which the user has another id.
+                    if volume.source == VolumeSource::Persistent && source.metadata()?.uid() != user {
+                        let give = |path: &Path| lchown(path, Some(user), Some(group));
+                        walk(&source, |path, _| if path == source { Ok(()) } else { give(path) })?;
+                    }
                     chown(&source, Some(user), Some(group))?;
                     if is_secret {
                         chown(task_dir.join(SECRETS), Some(user), Some(group))?;
@@ -90,15 +98,52 @@ impl VolumeDirs {
         }
     }
 
-    /// Instances with persistent volumes.
+    /// Instances with persistent volumes. Ignores other entries, such as `lost+found`.
     pub(super) fn list(&self) -> Vec<InstanceId> {
         let entries = fs::read_dir(&self.persistent).into_iter().flatten().flatten();
-        entries.filter_map(|entry| Some(InstanceId::new(entry.file_name().to_str()?))).collect()
+        let names = entries.filter_map(|entry| Some(InstanceId::new(entry.file_name().to_str()?)));
+        names.filter(|instance| instance.parse_app().is_some()).collect()
+    }
+
+    /// Where the instance's persistent volumes belong. `None` for an invalid id.
+    fn parent(&self, instance: &InstanceId) -> Option<PathBuf> {
+        instance.parse_app().map(|_| self.persistent.join(instance.as_str()))
     }
 
     /// The parent of the instance's persistent volumes, if it has any.
     pub(super) fn find(&self, instance: &InstanceId) -> Option<PathBuf> {
-        self.list().contains(instance).then(|| self.persistent.join(instance.as_str()))
+        self.parent(instance).filter(|parent| parent.symlink_metadata().is_ok())
+    }
+
+    /// Counts at least one byte for each file, and for anything that cannot be read.
+    pub(super) fn measure(&self, instance: &InstanceId) -> VolumeContent {
+        let (mut paths, bytes) = (Vec::new(), Cell::new(0_u64));
+        let mut visit_all = || {
+            for entry in fs::read_dir(self.parent(instance).ok_or_else(invalid)?)? {
+                let entry = entry?;
+                paths.extend(entry.file_name().into_string());
+                let dir = entry.path();
+                let walked = walk(&dir, |path, metadata| {
+                    if path != dir || !metadata.is_dir() {
+                        bytes.set(bytes.get().saturating_add(metadata.blocks().saturating_mul(512).max(1)));
+                    }
+                    Ok(())
+                });
+                bytes.set(bytes.get().max(walked.is_err().into()));
+            }
+            io::Result::Ok(())
+        };
+        let is_incomplete = visit_all().is_err();
+        paths.sort();
+        paths.truncate(VOLUME_PATHS_MAX);
+        VolumeContent { paths, bytes: bytes.get().max(is_incomplete.into()) }
+    }
+
+    /// Fails if `to` has data.
+    pub(super) fn rename(&self, from: &InstanceId, to: &InstanceId) -> io::Result<()> {
+        let (from, to) = self.parent(from).zip(self.parent(to)).ok_or_else(invalid)?;
+        fs::rename(from, to)?;
+        crate::env::fs::sync_dir(&self.persistent)
     }
 }
 

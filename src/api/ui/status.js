@@ -121,7 +121,7 @@ const FAILED_UPGRADE_SECONDS = 24 * 3600;
 const LISTED_AGENTS = 3;
 
 /** Everything that needs a person, most urgent first. Causes, not symptoms: a lost agent is one item, not ten apps. */
-export function findProblems({ apps, agents, placements, reasons, notices = [] }) {
+export function findProblems({ apps, agents, placements, reasons, agentProblems, notices = [] }) {
   const problems = [...apps.values()].map((app) => problemOf(app, reasons.get(app.id))).filter(Boolean);
   const lost = [...agents.values()].filter((agent) => agentState(agent).rank === 0);
   const countOn = (agent) => placements.filter((it) => it.agent === agent.id).length;
@@ -133,8 +133,8 @@ export function findProblems({ apps, agents, placements, reasons, notices = [] }
     problems.push({ rank: 2, shape: 'unreachable', name: agent.hostname, link: linkToAgent(agent.id), title: `is ${agent.status}`, since: agent.unreachableSince,
       text: count ? `Its ${plural(count, 'instance')} may still run.` : 'Its instances were replaced on other agents.' });
   }
-  for (const agent of agents.values()) if (isAvailable(agent) && agent.conditions.length) {
-    problems.push({ rank: 4, shape: 'warning', name: agent.hostname, link: linkToAgent(agent.id), title: 'needs attention', text: agent.conditions.join('; ') });
+  for (const agent of agents.values()) if (isAvailable(agent) && (agent.conditions.length || agentProblems.has(agent.hostname))) {
+    problems.push({ rank: 4, shape: 'warning', name: agent.hostname, link: linkToAgent(agent.id), title: 'needs attention', text: agentProblems.get(agent.hostname) ?? agent.conditions.join('; ') });
   }
   for (const { master, job, message } of notices) {
     problems.push({ rank: 4, shape: 'warning', name: master ?? job, link: job ? linkTo('jobs', job) : linkTo('cluster'), title: 'needs attention', text: message });

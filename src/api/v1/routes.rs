@@ -6,8 +6,10 @@ use super::{
 };
 use crate::api::route::Permission::{Admin, Deploy, View};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
-use crate::api::route::{BYTES, Route, STRING, TEXT, route};
+use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
+use crate::api::v1::volumes;
+use crate::api::wire::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
 
@@ -138,6 +140,28 @@ pub(in crate::api) fn all() -> Vec<Route> {
         )
         .query("app stale")
         .ok("VersionOutcomes"),
+        route("GET /v1/volumes", View, volumes::list, "List persistent volumes")
+            .query("app stale")
+            .ok("VolumeList"),
+        route("POST /v1/volumes", Admin, volumes::import, "Create an unclaimed volume from a tar archive")
+            .parameter("app", STRING, "The app that is to get the volume")
+            .parameter("agent", STRING, "Id or host name of the agent that stores it")
+            .parameter("replace", STRING, "The volume that it is to replace")
+            .parameter("add", FLAG, "It is to wait for a scale-up")
+            .parameter("dryRun", FLAG, "Only check that the app could get the volume")
+            .body(TAR)
+            .ok("VolumeList")
+            .served_by(AnyMaster)
+            .uploads(),
+        route("POST /v1/volumes/purge", Admin, volumes::purge, "Delete volumes at once")
+            .body("PurgeRequest")
+            .ok("VolumeList"),
+        route("GET /v1/volumes/{volume}/archive", Admin, volumes::export, "Export a volume as a tar archive")
+            .ok(TAR)
+            .served_by(AnyMaster),
+        route("POST /v1/volumes/{volume}/restore", Admin, volumes::restore, "Give a volume to an app")
+            .body("RestoreRequest")
+            .ok("StoredVolume"),
         route("POST /v1/what-if", View, what_if::simulate, "Simulate changes")
             .query("force stale")
             .body("WhatIf")

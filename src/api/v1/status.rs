@@ -71,8 +71,13 @@ fn status(
         // A drained agent may be switched off.
         let is_missing = !is_ready && drain != Some("drained");
         let absence = is_missing.then(|| format!("is {connection}"));
-        let messages: Vec<String> =
+        let mut messages: Vec<String> =
             absence.into_iter().chain(row.conditions.messages().map(Into::into)).collect();
+        messages.extend(super::volumes::problems(
+            state,
+            &row.info.id,
+            row.conditions.disk_pressure.is_some(),
+        ));
         if !messages.is_empty() && problems.len() < AGENT_PROBLEMS_MAX {
             problems.push(json!({ "agent": row.info.hostname, "message": messages.join("; ") }));
         }

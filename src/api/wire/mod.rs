@@ -26,4 +26,5 @@ mod reader;
 pub mod rollout;
 pub mod selector;
 pub mod task;
+pub mod volumes;
 pub mod what_if;

@@ -97,7 +97,7 @@ pub(super) fn set_goal(
 /// Removes an instance. If it has volumes and its app still exists, only detaches it; see [`detach`]. The caller checks
 /// that the instance is not desired and has no live task.
 pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
-    if state.instances.get(id).is_some_and(|row| row.has_volumes && has_app(state, row)) {
+    if state.instances.get(id).is_some_and(|row| row.has_volumes && state.has_app(row)) {
         return detach(state, id, record);
     }
     forget_volumes(state, id);
@@ -110,11 +110,6 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
             jobs::clean_up(state, &row, record);
         }
     }
-}
-
-/// Whether the app of an instance still exists. An app that was created later with the same id does not count.
-fn has_app(state: &ClusterState, row: &InstanceRow) -> bool {
-    state.apps.get(&row.app).is_some_and(|app| row.version >= app.created.unwrap_or_default())
 }
 
 /// Hides an ended instance but keeps its volumes, so that a later scale-up can use them.
@@ -144,7 +139,7 @@ pub(super) fn wipe(state: &mut ClusterState, ids: &[InstanceId], record: &mut Re
     }
 }
 
-/// Stops tracking the volumes of an instance. The agent deletes them once the instance is removed.
+/// Stops tracking the volumes of an instance. They count as deleted once the instance is removed.
 fn forget_volumes(state: &mut ClusterState, id: &InstanceId) {
     if !state.instances.get(id).is_some_and(|row| row.has_volumes) {
         return;
@@ -173,7 +168,7 @@ pub(super) fn upgrade_pending(state: &mut ClusterState, app: &AppId) -> bool {
     if !state.current(app).is_some_and(|app_version| app_version.spec.is_resident()) {
         return false;
     }
-    let is_outdated = |row: &&InstanceRow| row.is_pending() && row.version != version && has_app(state, row);
+    let is_outdated = |row: &&InstanceRow| row.is_pending() && row.version != version && state.has_app(row);
     let outdated = state.app_instances(app).filter(is_outdated);
     let outdated: Vec<InstanceId> = outdated.map(|row| row.id.clone()).collect();
     for id in &outdated {

@@ -13,6 +13,7 @@ mod instances;
 mod jobs;
 mod rollouts;
 mod tasks;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -182,6 +183,12 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::PinImages { agent, task, digests } => images::pin(state, agent, task, digests, record),
         Command::ExtendDeadline { app } => rollouts::record_progress(state, app),
+        Command::RecordVolumes { agent, volumes } => volumes::record_report(state, agent, volumes, record),
+        Command::PurgeVolumes { volumes, stop_tasks } => volumes::purge(state, volumes, *stop_tasks, record),
+        Command::RenameVolume { agent, volume, to } => volumes::rename(state, agent, volume, to, record),
+        Command::AttachVolume { agent, volume, replace } => {
+            volumes::attach(state, agent, volume, replace.as_ref(), record);
+        }
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),
         Command::Expunge { instances } => instances::expunge(state, instances, record),

@@ -20,7 +20,7 @@ use crate::spawned::{free_addresses, platformd};
 const ANY_LINES: &str = "...";
 
 /// What differs between runs, and its replacement before the comparison.
-const VARIABLE: [(&str, &str); 16] = [
+const VARIABLE: [(&str, &str); 17] = [
     (r"^\d+ +leader\b", "MEMBER leader"),
     (r"was (created|changed) by [^ :]+", "was $1 by USER"),
     (r"\b\d{14}[A-Z][A-Za-z0-9]{4}\b", "RUN"),
@@ -31,6 +31,7 @@ const VARIABLE: [(&str, &str); 16] = [
     (r"\b(localhost|127\.0\.0\.\d+):\d+", "ADDRESS"),
     (r"\b\d+(s|m| s)\b", "DURATION"),
     (r"\d+(\.\d+)? of \d+(\.\d+)? (GiB )?in use", "USED"),
+    (r"\S+ \(\d+ (KiB|MiB|MiB reserved)\)", "HOST (SIZE)"),
     (r"\d+ MiB free", "FREE"),
     (r"\b0(\.\d+)?/", "USED/"),
     (r"\d+Mi/", "USED/"),
@@ -106,6 +107,11 @@ fn documented_key_value_commands_print_documented_output() {
 #[test]
 fn documented_job_commands_print_documented_output() {
     run_transcripts(include_str!("../../../docs/guides/jobs.md"));
+}
+
+#[test]
+fn documented_volume_commands_print_documented_output() {
+    run_transcripts(include_str!("../../../docs/guides/volumes.md"));
 }
 
 /// Runs the commands of a document against one `platformd dev`, except those of programs that are not installed.

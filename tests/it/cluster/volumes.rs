@@ -1,4 +1,4 @@
-//! A real database keeps its data through upgrades and restarts, until its app is deleted.
+//! Persistent volumes keep their data through upgrades, restarts, moves and mistakes, until they are purged.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,6 +8,30 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, apply, eventually, get, http, put};
+use crate::spawned::platformd;
+
+/// Runs a command, checks its exit code, and returns what it printed.
+#[track_caller]
+fn run(cluster: &Cluster, line: &str, code: i32) -> String {
+    let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
+    let output =
+        command.env("PLATFORMD_URL", &cluster.http[0]).current_dir(cluster.dir.path()).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "platformd {line}\n{text}");
+    text
+}
+
+/// Waits until a volume has this status and no task, and returns its id.
+fn unused_volume(cluster: &Cluster, status: &str) -> String {
+    eventually(status, || {
+        let listed = cluster.ask("/v1/volumes")?.json();
+        let found = listed["volumes"]
+            .as_array()?
+            .iter()
+            .find(|it| it["status"] == status && it["usedBytes"].is_u64());
+        Some(found?["id"].as_str()?.to_owned())
+    })
+}
 
 /// Runs a statement as soon as the database of a new task answers. Returns the task's id and the result.
 fn query(cluster: &Cluster, previous: &str, statement: &str) -> (String, String) {
@@ -24,7 +48,7 @@ fn query(cluster: &Cluster, previous: &str, statement: &str) -> (String, String)
 }
 
 #[test]
-fn database_keeps_its_data_until_app_is_deleted() {
+fn database_keeps_its_data_until_it_is_purged() {
     if Command::new("psql").arg("--version").output().is_err() {
         return platformd::testkit::not_run(
             "persistent volumes with a database",
@@ -58,7 +82,7 @@ fn database_keeps_its_data_until_app_is_deleted() {
     }
     let killed = http(&master, "DELETE", &format!("/v2/apps/postgres/tasks/{second}"), &[], "").unwrap();
     assert_eq!(killed.status, 200, "{}", killed.body);
-    let (_, rows) = query(&cluster, &second, "SELECT x FROM t");
+    let (third, rows) = query(&cluster, &second, "SELECT x FROM t");
     assert_eq!(rows, "42", "after a restart of agents and task");
 
     let volumes = || {
@@ -66,6 +90,87 @@ fn database_keeps_its_data_until_app_is_deleted() {
         dirs.iter().filter_map(|dir| Some(fs::read_dir(dir).ok()?.count())).sum::<usize>()
     };
     assert_eq!(volumes(), 1);
-    assert_eq!(http(&master, "DELETE", "/v2/apps/postgres", &[], "").unwrap().status, 200);
+    let agent = after["slaveId"].as_str().unwrap();
+    assert!(run(&cluster, &format!("what-if --lose {agent}"), 5).contains("1 instance would be lost"));
+    let id = third.split("._app").next().unwrap();
+    assert!(run(&cluster, &format!("volumes export {id} db.tar"), 1).contains("is in use"));
+    assert!(run(&cluster, &format!("volumes purge {id}"), 1).contains("is in use"));
+
+    assert!(run(&cluster, "stop postgres", 0).contains("the data stays"));
+    run(&cluster, &format!("volumes export {} db.tar", unused_volume(&cluster, "stopped")), 0);
+    let agents = cluster.ask("/v1/agents").unwrap().json();
+    let other =
+        agents["agents"].as_array().unwrap().iter().find(|it| it["id"] != agent).unwrap()["id"].clone();
+    let import =
+        |file: &str| format!("volumes import {file} --app postgres --agent {}", other.as_str().unwrap());
+    assert!(run(&cluster, &import("db.tar"), 1).contains("--replace"));
+    let archive = fs::read(cluster.data_dir("db.tar")).unwrap();
+    fs::write(cluster.data_dir("cut.tar"), &archive[..archive.len() / 2]).unwrap();
+    assert!(run(&cluster, &format!("{} --add", import("cut.tar")), 1).contains("the archive is incomplete"));
+    run(&cluster, &format!("{} --replace {id}", import("db.tar")), 0);
+    run(&cluster, "start postgres --detach", 0);
+    let (moved, rows) = query(&cluster, &third, "SELECT x FROM t");
+    assert_eq!(
+        (rows.as_str(), &cluster.running("/postgres", 1)[0]["slaveId"]),
+        ("42", &other),
+        "after a move"
+    );
+
+    assert_eq!((unused_volume(&cluster, "deleted").as_str(), volumes()), (id, 2));
+    run(&cluster, &format!("volumes purge {id}"), 0);
+    let wiped =
+        http(&master, "DELETE", &format!("/v2/apps/postgres/tasks/{moved}?wipe=true"), &[], "").unwrap();
+    assert_eq!(wiped.status, 200, "{}", wiped.body);
+    eventually("the app has a new instance", || {
+        let listed = cluster.ask("/v1/volumes")?.json()["volumes"].as_array()?.clone();
+        (listed.len() == 1 && listed[0]["status"] == "inUse" && !moved.starts_with(listed[0]["id"].as_str()?))
+            .then_some(())
+    });
+    run(&cluster, "delete postgres --purge", 0);
     eventually("the data is deleted", || (volumes() == 0).then_some(()));
+}
+
+#[test]
+fn keeps_volume_that_an_older_copy_of_the_master_does_not_know() {
+    let mut cluster = Cluster::start(1, 0, "process");
+    cluster.agent_flags = vec!["--volume-retention=0s".to_owned()];
+    cluster.add_agent();
+    cluster.masters[0] = None;
+    cluster.copy_data_dir("master0", "copy");
+    cluster.start_master(0);
+    cluster.wait_for_agents(1);
+    let mut app: Value = serde_json::from_str(include_str!("../../../examples/notes.json")).unwrap();
+    let wait_for_start = |cluster: &Cluster, number: u32| {
+        cluster.running("/notes", 1);
+        eventually("the task writes", || {
+            (run(cluster, "logs notes", 0) == format!("start number {number}\n")).then_some(())
+        });
+    };
+    apply(&cluster.http[0], "/notes", &app);
+    wait_for_start(&cluster, 1);
+    run(&cluster, "stop notes", 0);
+    unused_volume(&cluster, "stopped");
+
+    cluster.wipe_master(0);
+    cluster.copy_data_dir("copy", "master0");
+    // Agents follow the copy only in a later term than they have seen.
+    for _ in 0..2 {
+        cluster.masters[0] = None;
+        cluster.start_master(0);
+        cluster.leader();
+    }
+    let id = unused_volume(&cluster, "unclaimed");
+    assert!(
+        run(&cluster, "status", 0).contains(&format!("unclaimed volumes: {} of /notes", &id[id.len() - 8..]))
+    );
+    assert!(run(&cluster, &format!("volumes restore {id}"), 1).contains("deploy it first"));
+    app["instances"] = json!(0);
+    apply(&cluster.http[0], "/notes", &app);
+    run(&cluster, &format!("volumes restore {id}"), 0);
+    run(&cluster, "start notes", 0);
+    wait_for_start(&cluster, 2);
+
+    run(&cluster, "delete notes", 0);
+    let dir = cluster.data_dir("agent0/volumes");
+    eventually("the retention has passed", || (fs::read_dir(&dir).unwrap().count() == 0).then_some(()));
 }

@@ -5,3 +5,4 @@ mod fake;
 mod pod;
 mod process;
 mod suite;
+mod volume_archive;

@@ -1,0 +1,44 @@
+//! Reports persistent volumes to the leader, and guards those that a task may use against its actions.
+
+use std::collections::BTreeSet;
+
+use super::AgentCore;
+use crate::agent::effect::Effect;
+use crate::agent::effect_batch::EffectBatch;
+use crate::domain::{InstanceId, Level, StoredVolume, VolumeAction};
+use crate::protocol::FromAgent;
+
+impl AgentCore {
+    /// Instances with a task here, with or without a record.
+    pub(crate) fn instances_with_tasks(&self) -> BTreeSet<InstanceId> {
+        let orphans = self.orphaned_tasks.iter().flat_map(|orphans| orphans.keys());
+        let tasks = self.tasks.keys().chain(orphans);
+        tasks.filter_map(|task| Some(task.without_container().parts()?.0)).collect()
+    }
+
+    /// A leader of an older level gets no report, since it would ask to delete every volume that it does not know.
+    pub(super) fn report_volumes(&mut self, volumes: Vec<StoredVolume>, batch: &mut EffectBatch) {
+        let is_repeated = volumes.is_empty() && self.has_reported_no_volumes;
+        if self.can_send(Level::RECOVERY) && !is_repeated {
+            self.has_reported_no_volumes = volumes.is_empty();
+            // Unlike `send`, `act` puts the message after the status updates of this batch.
+            batch.act(Effect::Send(FromAgent::Volumes { volumes }));
+        }
+    }
+
+    /// The leader repeats its actions after the next report.
+    pub(super) fn change_volumes(
+        &self,
+        mut actions: Vec<(InstanceId, VolumeAction)>,
+        batch: &mut EffectBatch,
+    ) {
+        let with_tasks = self.instances_with_tasks();
+        // Until the drivers have listed their tasks, any task may exist.
+        let is_unused =
+            |instance: &InstanceId| self.orphaned_tasks.is_some() && !with_tasks.contains(instance);
+        actions.retain(|(instance, action)| *action == VolumeAction::Keep || is_unused(instance));
+        if !actions.is_empty() {
+            batch.act(Effect::ChangeVolumes(actions));
+        }
+    }
+}

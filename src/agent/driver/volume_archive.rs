@@ -1,0 +1,212 @@
+//! Writes the persistent volumes of an instance as a tar archive, and creates them from one. All functions block.
+//!
+//! An archive has one directory per volume, named like its `containerPath`. Owners are numbers.
+
+use std::cell::{Cell, RefCell};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown};
+use std::path::{Component, Path, PathBuf};
+
+use tar::{Archive, Builder, Entry, EntryType};
+
+use super::task_dir::{self, PRIVATE, walk};
+use crate::domain::VOLUME_PATHS_MAX;
+use crate::env::fs::{free_bytes, sync_dir};
+
+/// Beside the volumes, the directory of an unfinished import.
+const STAGING: &str = ".import";
+
+/// Maximum size of the headers of one entry, which are read into memory.
+const HEADER_BYTES_MAX: u64 = 4 << 20;
+
+/// Maximum memory for the directories of an archive, whose modes are set at the end.
+const DIRECTORY_BYTES_MAX: usize = 256 << 20;
+
+/// An import leaves this much of the disk free.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// An archive must not bring programs that run as their owner.
+const SET_ID_BITS: u32 = 0o6000;
+
+/// Writes all that is below `dir`, except for sockets, pipes and devices. Fails as soon as `is_unused` returns false.
+///
+/// # Errors
+/// After an error the output lacks the end of an archive, so that [`import`] refuses it.
+pub fn export(dir: &Path, output: impl Write, is_unused: impl Fn() -> bool) -> io::Result<()> {
+    let mut builder = Builder::new(Closable { output, is_closed: false });
+    builder.follow_symlinks(false);
+    let builder = RefCell::new(builder);
+    let check =
+        || if is_unused() { Ok(()) } else { Err(io::Error::other("a task has started to use the volume")) };
+    let written = walk(dir, |path, metadata| {
+        check()?;
+        let name = path.strip_prefix(dir).map_err(io::Error::other)?;
+        if path == dir || !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
+            return Ok(());
+        }
+        builder.borrow_mut().append_path_with_name(path, name).map_err(|error| at(name, &error))
+    });
+    let (written, mut builder) = (written.and_then(|()| check()), builder.into_inner());
+    // A builder writes the end of the archive also when it is dropped.
+    builder.get_mut().is_closed = written.is_err();
+    written?;
+    builder.into_inner()?.flush()
+}
+
+struct Closable<W> {
+    output: W,
+    is_closed: bool,
+}
+
+impl<W: Write> Write for Closable<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { self.output.write(bytes) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+/// Creates `dir` with the content of an archive, completely or not at all. Only one import may run per parent directory.
+/// Owners are kept if this process runs as root.
+///
+/// # Errors
+/// `StorageFull` if the disk is too small. Any other kind may be caused by the archive.
+pub fn import(dir: &Path, input: impl Read) -> io::Result<()> {
+    let parent = dir.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let staging = parent.join(STAGING);
+    task_dir::remove(&staging).map_err(io::Error::other)?;
+    fs::DirBuilder::new().recursive(true).mode(0o711).create(parent)?;
+    fs::DirBuilder::new().mode(PRIVATE).create(&staging)?;
+    let imported = unpack(&staging, input).and_then(|()| {
+        rustix::fs::syncfs(File::open(&staging)?)?;
+        fs::rename(&staging, dir)?;
+        sync_dir(parent)
+    });
+    if imported.is_err() {
+        let _ = task_dir::remove(&staging);
+    }
+    imported
+}
+
+/// Fails at the end of the input, which a reader of a complete archive never reaches.
+struct Input<'a, R> {
+    input: R,
+    bytes_left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Input<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.input.read(buffer)?;
+        if count == 0 && !buffer.is_empty() {
+            return Err(invalid("the archive is incomplete"));
+        }
+        let left = self.bytes_left.get().checked_sub(count as u64);
+        self.bytes_left.set(left.ok_or_else(|| invalid("an entry has more than 4 MiB of headers"))?);
+        Ok(count)
+    }
+}
+
+struct Directory {
+    path: PathBuf,
+    mode: u32,
+    owner: (u32, u32),
+}
+
+fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
+    let is_root = rustix::process::geteuid().is_root();
+    let bytes_left = Cell::new(HEADER_BYTES_MAX);
+    let mut archive = Archive::new(Input { input, bytes_left: &bytes_left });
+    archive.set_preserve_permissions(true);
+    archive.set_preserve_ownerships(is_root);
+    archive.set_mask(SET_ID_BITS);
+    archive.set_overwrite(false);
+    let (mut directories, mut directory_bytes) = (Vec::new(), 0);
+    for entry in archive.entries()? {
+        let mut entry = entry.map_err(|error| {
+            invalid(&format!("expected an uncompressed tar archive: {:.200}", error.to_string()))
+        })?;
+        bytes_left.set(u64::MAX);
+        let name = entry.path()?.into_owned();
+        if let Some(directory) = unpack_entry(root, &name, &mut entry).map_err(|error| at(&name, &error))? {
+            directory_bytes += size_of::<Directory>() + directory.path.as_os_str().len();
+            if directory_bytes > DIRECTORY_BYTES_MAX {
+                return Err(invalid("the archive has too many directories"));
+            }
+            directories.push(directory);
+        }
+        bytes_left.set(HEADER_BYTES_MAX);
+    }
+    if !(1..=VOLUME_PATHS_MAX).contains(&fs::read_dir(root)?.count()) {
+        return Err(invalid(&format!(
+            "expected 1 to {VOLUME_PATHS_MAX} directories at the top of the archive"
+        )));
+    }
+    // Children first, since a mode may forbid access to them.
+    directories.sort_by(|a, b| b.path.cmp(&a.path));
+    for Directory { path, mode, owner: (user, group) } in directories {
+        if is_root {
+            lchown(&path, Some(user), Some(group))?;
+        }
+        fs::set_permissions(&path, Permissions::from_mode(mode))?;
+    }
+    Ok(())
+}
+
+/// Returns a directory whose mode and owner are still to be set.
+fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Directory>> {
+    let (kind, path) = (entry.header().entry_type(), resolve(root, name)?);
+    match kind {
+        EntryType::XGlobalHeader => return Ok(None),
+        EntryType::Directory if path == root => return Ok(None),
+        EntryType::Directory => {
+            fs::create_dir_all(&path)?;
+            let header = entry.header();
+            let id = |id: u64| u32::try_from(id).map_err(|_| invalid("the id of its owner is too large"));
+            let owner = (id(header.uid()?)?, id(header.gid()?)?);
+            return Ok(Some(Directory { path, mode: header.mode()? & 0o7777, owner }));
+        }
+        // Tasks get what is at the top, so a link there would give them a directory of the host.
+        _ if path == root || path.parent() == Some(root) => {
+            return Err(invalid("expected only directories at the top, one for each containerPath"));
+        }
+        EntryType::Link => drop(resolve(root, &entry.link_name()?.unwrap_or_default())?),
+        EntryType::Symlink | EntryType::GNUSparse | EntryType::Regular | EntryType::Continuous => {}
+        _ => return Err(invalid("expected a file, a directory or a link")),
+    }
+    // The size of a sparse file includes its holes.
+    let bytes = if kind == EntryType::GNUSparse { entry.header().entry_size()? } else { entry.size() };
+    if bytes.saturating_add(FREE_BYTES_MIN) > free_bytes(root)? {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little free space"));
+    }
+    entry.unpack_in(root).map(|_| None)
+}
+
+/// The path of an entry below `root`. Refuses names that leave it or pass through a link.
+fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
+    let mut path = root.to_owned();
+    for component in name.components() {
+        match component {
+            Component::CurDir => {}
+            Component::Normal(part) => path.push(part),
+            _ => return Err(invalid("expected a relative path without '..'")),
+        }
+        if path.is_symlink() {
+            return Err(invalid("its path contains a symbolic link"));
+        }
+    }
+    Ok(path)
+}
+
+fn invalid(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// Names the entry, and the first cause of the error.
+fn at(name: &Path, error: &io::Error) -> io::Error {
+    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    io::Error::new(error.kind(), format!("{:.200}: {cause:.200}", format!("{name:?}")))
+}

@@ -1,0 +1,147 @@
+//! Streams persistent volumes to and from masters, as tar archives.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::{Context, not_found};
+use crate::agent::driver::volume_archive;
+use crate::domain::InstanceId;
+use crate::env;
+use crate::transport::MasterPeer;
+
+const EXPORTS_MAX: usize = 4;
+
+const CHUNK_BYTES: usize = 256 << 10;
+const BUFFERED_CHUNKS: usize = 4;
+
+/// An import fails if no data arrives for this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Limits concurrent exports and imports, each of which occupies a thread.
+pub(super) struct Transfers {
+    exports: Arc<Semaphore>,
+    imports: Arc<Semaphore>,
+}
+
+impl Default for Transfers {
+    fn default() -> Self {
+        Self { exports: Arc::new(Semaphore::new(EXPORTS_MAX)), imports: Arc::new(Semaphore::new(1)) }
+    }
+}
+
+fn volume_dir(context: &Context, instance: &InstanceId) -> Option<PathBuf> {
+    instance.parse_app().and(context.driver.volumes_dir()).map(|dir| dir.join(instance.as_str()))
+}
+
+fn refuse(status: StatusCode, text: &str) -> Response {
+    (status, format!("{text}\n")).into_response()
+}
+
+/// A failure after the start of the response aborts its body.
+pub(super) async fn export(
+    _: MasterPeer,
+    State(context): State<Context>,
+    Path(id): Path<String>,
+) -> Response {
+    let instance = InstanceId::new(id);
+    let Some(dir) = volume_dir(&context, &instance).filter(|dir| dir.is_dir()) else {
+        return not_found(format!("volume {instance} is not on this agent"));
+    };
+    if context.view.has_live_task(&instance) {
+        return refuse(StatusCode::CONFLICT, "a task uses the volume; stop it first");
+    }
+    let Ok(permit) = context.transfers.exports.clone().try_acquire_owned() else {
+        return refuse(StatusCode::CONFLICT, &format!("{EXPORTS_MAX} exports are running; try again later"));
+    };
+    let (sender, mut chunks) = mpsc::channel(BUFFERED_CHUNKS);
+    env::spawn(env::blocking(move || {
+        let output = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
+        if let Err(error) = volume_archive::export(&dir, output, || !context.view.has_live_task(&instance)) {
+            tracing::warn!(%instance, %error, "failed to export persistent volumes");
+            let _ = sender.blocking_send(Err(error));
+        }
+        drop(permit);
+    }));
+    Body::from_stream(stream::poll_fn(move |task| chunks.poll_recv(task))).into_response()
+}
+
+/// Creates a volume that no instance has yet.
+pub(super) async fn import(
+    _: MasterPeer,
+    State(context): State<Context>,
+    Path(id): Path<String>,
+    body: Body,
+) -> Response {
+    let instance = InstanceId::new(id);
+    let Some(dir) = volume_dir(&context, &instance).filter(|dir| !dir.exists()) else {
+        return refuse(StatusCode::CONFLICT, &format!("cannot create volume {instance}"));
+    };
+    let Ok(permit) = context.transfers.imports.clone().try_acquire_owned() else {
+        return refuse(StatusCode::CONFLICT, "another import is running; try again later");
+    };
+    let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS);
+    // Reads to the end even after an error, since a client that is still sending would miss the response.
+    let receive = async move {
+        let mut body = body.into_data_stream();
+        while let Ok(Some(Ok(chunk))) = timeout(IDLE_TIMEOUT, body.next()).await {
+            let _ = sender.send(chunk).await;
+        }
+    };
+    let unpack = env::blocking(move || {
+        let imported = volume_archive::import(&dir, ChunkReader { chunks, current: Bytes::new() });
+        context.view.volumes_changed.notify_one();
+        drop(permit);
+        imported
+    });
+    match tokio::join!(unpack, receive).0 {
+        Ok(()) => {
+            tracing::info!(%instance, "imported persistent volumes");
+            StatusCode::OK.into_response()
+        }
+        Err(error) => {
+            let is_full = error.kind() == io::ErrorKind::StorageFull;
+            let status =
+                if is_full { StatusCode::INSUFFICIENT_STORAGE } else { StatusCode::UNPROCESSABLE_ENTITY };
+            refuse(status, &format!("nothing was imported: {error}"))
+        }
+    }
+}
+
+struct ChunkWriter(mpsc::Sender<io::Result<Bytes>>);
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct ChunkReader {
+    chunks: mpsc::Receiver<Bytes>,
+    current: Bytes,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.current = chunk;
+        }
+        (&mut self.current).reader().read(buffer)
+    }
+}

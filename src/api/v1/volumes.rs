@@ -1,0 +1,166 @@
+//! `/v1/volumes`: lists, purges, restores, exports and imports persistent volumes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+
+use super::{agent_client, invalid, logs};
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::{JsonBytes, Query};
+use crate::api::wire::decode::parse_body;
+use crate::api::wire::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
+use crate::domain::{AgentId, AppId, InstanceId, VolumeStatus, format_size};
+use crate::env::{blocking, random_uuid};
+use crate::service::{Caller, RestoreMode, check_restore, find_agent, find_volume, volume_agent};
+use crate::state::{ClusterState, VolumeRow};
+
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// Maximum number of unclaimed volumes that the status names per agent.
+const NAMED_MAX: usize = 3;
+
+fn bad_request(message: impl Into<String>) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, message)
+}
+
+fn parse_app(id: &str) -> Result<AppId, ApiError> {
+    AppId::parse(id).map_err(|error| bad_request(format!("invalid app '{id}': {error}")))
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_value(parse_body(bytes)?).map_err(invalid)
+}
+
+fn restore_mode(replace: Option<&str>, add: bool) -> Result<RestoreMode, ApiError> {
+    match (replace, add) {
+        (None, false) => Ok(RestoreMode::IfMissing),
+        (None, true) => Ok(RestoreMode::Add),
+        (Some(name), false) => Ok(RestoreMode::Replace(name.to_owned())),
+        (Some(_), true) => Err(bad_request("Use either 'replace' or 'add'")),
+    }
+}
+
+fn agent_path(instance: &InstanceId) -> String {
+    format!("/v1/volumes/{}", utf8_percent_encode(instance.as_str(), NON_ALPHANUMERIC))
+}
+
+/// The parameter `app` may name a deleted app.
+pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+    let app = query.get("app").map(parse_app).transpose()?;
+    let view = context.read(query.is_stale()).await?;
+    let work = move || VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
+    Ok(Json(blocking(work).await).into_response())
+}
+
+pub(in crate::api) async fn purge(
+    State(context): State<Context>,
+    caller: Caller,
+    JsonBytes(bytes): JsonBytes,
+) -> Result<Response, ApiError> {
+    let request: PurgeRequest = decode(&bytes)?;
+    let purged = context.service.purge_volumes(&caller, &request.volumes).await?;
+    Ok(Json(VolumeList::of(&context.store().snapshot(), &purged)).into_response())
+}
+
+pub(in crate::api) async fn restore(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    caller: Caller,
+    JsonBytes(bytes): JsonBytes,
+) -> Result<Response, ApiError> {
+    let request: RestoreRequest = if bytes.is_empty() { RestoreRequest::default() } else { decode(&bytes)? };
+    let app = request.app.as_deref().map(parse_app).transpose()?;
+    let mode = restore_mode(request.replace.as_deref(), request.add)?;
+    let volume = context.service.restore_volume(&caller, &name, app, &mode).await?;
+    Ok(Json(VolumeInfo::of(&context.store().snapshot(), &volume)).into_response())
+}
+
+pub(in crate::api) async fn export(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+) -> Result<Response, ApiError> {
+    let permit = logs::permit()?;
+    let view = context.read(/* stale */ true).await?;
+    let volume = find_volume(&view, &name)?;
+    if volume.has_task {
+        let message =
+            format!("Volume '{name}' is in use; stop it first with 'platformd stop {}'", volume.app);
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    let agent = Arc::clone(&volume_agent(&view, &volume.agent)?.info);
+    drop(view);
+    let path = agent_path(&volume.instance);
+    let archive =
+        agent_client::request(&context, &agent, Method::GET, &path, &HeaderMap::new(), None).await?;
+    let mut response = logs::continuing(Body::new(archive.into_body()).into_data_stream(), permit);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(TAR));
+    Ok(response)
+}
+
+/// Creates an unclaimed volume, if `app` could then get it. With `dryRun`, only checks that.
+pub(in crate::api) async fn import(
+    State(context): State<Context>,
+    query: Query,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let required =
+        |name: &str| query.get(name).ok_or_else(|| bad_request(format!("The parameter '{name}' is missing")));
+    let app = parse_app(required("app")?)?;
+    let view = context.read(/* stale */ true).await?;
+    let agent = find_agent(&view, required("agent")?)?;
+    check_restore(&view, &agent, &app, &restore_mode(query.get("replace"), query.flag("add", false))?)?;
+    let agent = Arc::clone(&volume_agent(&view, &agent)?.info);
+    drop(view);
+    if query.flag("dryRun", false) {
+        return Ok(Json(VolumeList::default()).into_response());
+    }
+    if request.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != TAR) {
+        return Err(ApiError::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            format!("Expected Content-Type: {TAR}"),
+        ));
+    }
+    let _permit = logs::permit()?;
+    let instance = InstanceId::new_id(&app, random_uuid());
+    let upload = Request::put(agent_path(&instance)).body(request.into_body());
+    agent_client::send(
+        &context,
+        &agent,
+        upload.map_err(|error| bad_request(error.to_string()))?,
+        IMPORT_TIMEOUT,
+    )
+    .await?;
+    let volume = context.service.wait_for_volume(&agent.id, &instance).await?;
+    Ok(Json(VolumeList::of(&context.store().snapshot(), &[volume])).into_response())
+}
+
+/// What `/v1/status` says about the volumes of an agent.
+pub(super) fn problems(state: &ClusterState, agent: &AgentId, has_disk_pressure: bool) -> Vec<String> {
+    let status = |row: &VolumeRow| state.volume_status(agent, &row.instance);
+    let mut problems = Vec::new();
+    let unused = state.volumes_on(agent).filter(|row| has_disk_pressure && status(row).is_restorable());
+    let bytes = unused.fold(0_u64, |sum, row| sum.saturating_add(row.bytes()));
+    problems.extend((bytes > 0).then(|| {
+        format!(
+            "purging deleted and unclaimed volumes would free {} (platformd volumes list)",
+            format_size(bytes)
+        )
+    }));
+    let unclaimed: Vec<_> =
+        state.volumes_on(agent).filter(|row| status(row) == VolumeStatus::Unclaimed).collect();
+    let name = |row: &&VolumeRow| Some(format!("{} of {}", row.instance.short(), row.instance.parse_app()?));
+    let mut names: Vec<String> = unclaimed.iter().take(NAMED_MAX).filter_map(name).collect();
+    names.extend((unclaimed.len() > NAMED_MAX).then(|| format!("{} more", unclaimed.len() - NAMED_MAX)));
+    problems.extend((!names.is_empty()).then(|| {
+        format!("has unclaimed volumes: {}; use 'platformd volumes restore' or 'purge'", names.join(", "))
+    }));
+    problems
+}

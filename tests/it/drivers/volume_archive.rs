@@ -1,0 +1,111 @@
+//! Archives of persistent volumes keep what a database needs, and an archive cannot write outside its volume.
+
+use std::cell::Cell;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+
+use platformd::agent::driver::volume_archive::{export, import};
+use tar::{Builder, EntryType, Header};
+
+fn archive_of(dir: &Path) -> Vec<u8> {
+    let mut archive = Vec::new();
+    export(dir, &mut archive, || true).unwrap();
+    archive
+}
+
+#[test]
+fn keeps_content_modes_owners_and_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("from"), dir.path().join("volumes/to"));
+    let long_name = format!("data/db/{}", "n".repeat(200));
+    fs::create_dir_all(from.join("data/db/empty")).unwrap();
+    fs::write(from.join(&long_name), "rows").unwrap();
+    fs::write(from.join("data/program"), "").unwrap();
+    File::create(from.join("data/sparse")).unwrap().set_len(1 << 20).unwrap();
+    symlink("/nowhere", from.join("data/link")).unwrap();
+    let _socket = UnixListener::bind(from.join("data/socket")).unwrap();
+    let kept = [("data", 0o2750), ("data/db", 0o700), ("data/db/empty", 0o500), (&long_name, 0o600)];
+    for (name, mode) in kept.into_iter().chain([("data/program", 0o4755)]) {
+        if rustix::process::geteuid().is_root() {
+            chown(from.join(name), Some(1234), Some(5678)).unwrap();
+        }
+        fs::set_permissions(from.join(name), Permissions::from_mode(mode)).unwrap();
+    }
+    import(&to, archive_of(&from).as_slice()).unwrap();
+    let describe = |path: &Path| path.metadata().map(|it| (it.mode(), it.uid(), it.gid())).unwrap();
+    for (name, _) in kept {
+        assert_eq!(describe(&to.join(name)), describe(&from.join(name)), "{name}");
+    }
+    assert_eq!(fs::read_to_string(to.join(&long_name)).unwrap(), "rows");
+    assert_eq!(fs::read(to.join("data/sparse")).unwrap(), vec![0; 1 << 20]);
+    assert_eq!(to.join("data/link").read_link().unwrap(), Path::new("/nowhere"));
+    assert_eq!(describe(&to.join("data/program")).0 & 0o7777, 0o755);
+    assert!(!to.join("data/socket").exists());
+}
+
+/// Writes names as they are, which the builder's own functions refuse.
+fn archive_with(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+    let mut builder = Builder::new(Vec::new());
+    for (kind, name, target) in entries {
+        let mut header = Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_link_name_literal(target).unwrap();
+        header.set_entry_type(*kind);
+        header.set_mode(0o777);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(0);
+        header.set_cksum();
+        builder.append(&header, std::io::empty()).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+#[test]
+fn refuses_bad_archive_and_leaves_nothing() {
+    use EntryType::{Char, Directory, Link, Regular, Symlink};
+    let dir = tempfile::tempdir().unwrap();
+    let (outside, volumes) = (dir.path().join("outside"), dir.path().join("volumes"));
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("file"), "kept").unwrap();
+    let mode = outside.metadata().unwrap().mode();
+    let (out, absolute) = (outside.to_str().unwrap(), format!("{}/new", outside.display()));
+    let link = (Symlink, "data/link", out);
+    let good = archive_with(&[(Regular, "data/a", ""), (Regular, "data/b", "")]);
+    for (archive, expected) in [
+        (archive_with(&[(Regular, "data/../../../outside/new", "")]), "without '..'"),
+        (archive_with(&[(Regular, &absolute, "")]), "relative path"),
+        (archive_with(&[link, (Regular, "data/link/new", "")]), "symbolic link"),
+        (archive_with(&[link, (Directory, "data/link", "")]), "symbolic link"),
+        (archive_with(&[link, (Link, "data/hard", "data/link/file")]), "symbolic link"),
+        (archive_with(&[(Link, "data/hard", "../../outside/file")]), "without '..'"),
+        (archive_with(&[(Directory, "data/link", ""), link]), "data/link"),
+        (archive_with(&[(Symlink, "data", out)]), "only directories at the top"),
+        (archive_with(&[(Char, "data/device", "")]), "expected a file"),
+        (archive_with(&[]), "expected 1 to"),
+        (good[..512].to_vec(), "incomplete"),
+        (good[..700].to_vec(), "incomplete"),
+        (vec![b'x'; 2000], "expected an uncompressed tar archive"),
+    ] {
+        let error = import(&volumes.join("new"), archive.as_slice()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error} instead of {expected}");
+        assert_eq!(fs::read_dir(&volumes).unwrap().count(), 0, "{error}");
+        assert_eq!((fs::read_dir(&outside).unwrap().count(), outside.metadata().unwrap().mode()), (1, mode));
+    }
+    import(&volumes.join("new"), good.as_slice()).unwrap();
+}
+
+#[test]
+fn interrupted_export_cannot_be_imported() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir_all(dir.path().join("from/data/db")).unwrap();
+    let (checks, mut archive) = (Cell::new(0), Vec::new());
+    let error =
+        export(&dir.path().join("from"), &mut archive, || checks.replace(checks.get() + 1) < 3).unwrap_err();
+    assert_eq!((error.to_string().as_str(), archive.len()), ("a task has started to use the volume", 1024));
+    assert!(
+        import(&dir.path().join("to"), archive.as_slice()).unwrap_err().to_string().contains("incomplete")
+    );
+}
