@@ -20,7 +20,7 @@ const FILES: &[(&str, &[u8])] = embed! {
     "actions.js" "api.js" "boot.js" "controls.js" "deployment.js" "dialog.js" "format.js" "html.js" "main.js" "palette.js"
     "router.js" "status.js" "store.js" "topology.js"
     "views/agent.js" "views/agents.js" "views/app.js" "views/apps.js" "views/cluster.js" "views/edit.js"
-    "views/events.js" "views/jobs.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/reference.js"
+    "views/events.js" "views/form.js" "views/jobs.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/reference.js"
     "views/versions.js"
 };
 

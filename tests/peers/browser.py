@@ -11,6 +11,8 @@ import time
 import urllib.error
 import urllib.request
 
+from browser_edit import edit_only_what_changed, name_volumes_before_deletion
+
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 SECONDS_MAX = 60
 # The state beside the name of the app, and a table of three healthy instances.
@@ -241,6 +243,8 @@ def main():
         deploy_and_roll_back(browser, master)
         explain_pending(browser, master)
         show_hostile_text(browser, master)
+        edit_only_what_changed(browser, master, send)
+        name_volumes_before_deletion(browser, master, send)
         read_reference(browser, master)
         read_documentation(browser, master)
         take_screenshots(browser, master)

@@ -43,5 +43,5 @@ wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
 wait_for 30 "master with credentials" curl -fsS "http://127.0.0.1:$protected/ready"
 wait_for 30 "chromedriver" curl -fsS "http://127.0.0.1:$driver/status"
 
-python3 tests/peers/browser.py "http://127.0.0.1:$driver" "http://127.0.0.1:$http" \
+python3 -B tests/peers/browser.py "http://127.0.0.1:$driver" "http://127.0.0.1:$http" \
     "http://ann:pass%20word@127.0.0.1:$protected" "$screenshots"

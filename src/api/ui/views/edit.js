@@ -8,6 +8,7 @@ import { confirmAction, describeError, showToast } from '../dialog.js';
 import { plural } from '../format.js';
 import { html } from '../html.js';
 import { goTo, linkToApp } from '../router.js';
+import { applyForm, FIELDS, isContainer, textOf } from './form.js';
 import { diffView, toText } from './versions.js';
 
 const COMMON = { id: '/hello', instances: 2, cpus: 0.1, mem: 64, healthChecks: [{ protocol: 'MESOS_HTTP', path: '/', portIndex: 0 }], env: {} };
@@ -16,30 +17,18 @@ const NEW_APPS = {
   command: { ...COMMON, cmd: 'python3 -m http.server $PORT0', portDefinitions: [{ port: 0, name: 'http' }] },
 };
 
-const toLines = (map) => Object.entries(map ?? {}).map(([name, value]) => `${name}=${typeof value === 'string' ? value : JSON.stringify(value)}`).join('\n');
-const fromLines = (text) => Object.fromEntries(text.split('\n').filter((line) => line.includes('=')).map((line) => [line.slice(0, line.indexOf('=')).trim(), line.slice(line.indexOf('=') + 1)]));
-const isContainer = (app) => Boolean(app.container?.docker);
+const currentDefinition = (data, app) => app && JSON.parse(toText({ ...data.versions[0], instances: app.instances }));
+const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
-// label, JSON path of its errors, how to read and write it, input type, hint, for which apps
-const FIELDS = {
-  id: { label: 'Name', path: '/id', hint: 'A path such as /team/service', read: (app) => app.id, write: (app, value) => { app.id = value; }, isWide: true, isFor: (_, isNew) => isNew },
-  image: { label: 'Image', path: '/container/docker/image', read: (app) => app.container?.docker?.image, write: (app, value) => { app.container.docker.image = value; }, isWide: true, isFor: isContainer },
-  cmd: { label: 'Command', path: '/cmd', hint: 'For a shell. It should listen on $PORT0.', read: (app) => app.cmd, write: (app, value) => { app.cmd = value; }, isWide: true, isFor: (app) => !isContainer(app) && !app.args?.length },
-  instances: { label: 'Instances', path: '/instances', type: 'number', read: (app) => app.instances, write: (app, value) => { app.instances = Number(value); } },
-  cpus: { label: 'CPUs', path: '/cpus', type: 'number', step: 0.1, hint: 'For each', read: (app) => app.cpus, write: (app, value) => { app.cpus = Number(value); } },
-  mem: { label: 'Memory', path: '/mem', type: 'number', hint: 'MB for each', read: (app) => app.mem, write: (app, value) => { app.mem = Number(value); } },
-  port: { label: 'Port', path: '/container/portMappings/0/containerPort', type: 'number', hint: 'In the container', read: (app) => app.container?.portMappings?.[0]?.containerPort, isFor: isContainer,
-    write: (app, value) => { app.container.portMappings = value ? [{ ...app.container.portMappings?.[0], containerPort: Number(value) }] : []; } },
-  health: { label: 'Health check', path: '/healthChecks/0/path', hint: 'An HTTP path. Without one, a broken version can replace a working one.', isWide: true, read: (app) => app.healthChecks?.[0]?.path,
-    write: (app, value) => { app.healthChecks = value ? [{ protocol: 'MESOS_HTTP', portIndex: 0, ...app.healthChecks?.[0], path: value }] : []; } },
-  env: { label: 'Environment', path: '/env', isLong: true, isWide: true, hint: 'NAME=value, one a line', read: (app) => toLines(app.env), write: (app, value) => { app.env = fromLines(value); } },
-};
-
-/** The request that saves a draft: the changed fields, or everything if a field was removed. */
-function toRequest({ before, draft }) {
-  const path = `/v2/apps${(before ?? draft).id}`, changed = Object.entries(draft).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(before?.[name]));
-  const isReduced = Object.keys(before ?? {}).some((name) => !(name in draft));
-  return { method: 'PUT', path: isReduced ? `${path}?partialUpdate=false` : path, body: isReduced ? draft : Object.fromEntries(changed), isChanged: isReduced || changed.length > 0 };
+/**
+ * The request that saves a draft: the changed fields, or the current definition with them if a field was removed.
+ * `conflicts` are those of them that somebody else has changed since the form was opened.
+ */
+function toRequest({ before, draft }, current) {
+  const path = `/v2/apps${(before ?? draft).id}`, names = Object.keys({ ...before, ...draft }).filter((name) => !isSame(draft[name], before?.[name]));
+  const changed = Object.fromEntries(names.map((name) => [name, draft[name]])), isReduced = names.some((name) => !(name in draft));
+  const conflicts = names.filter((name) => current && !isSame(current[name], before[name]) && !isSame(current[name], draft[name]));
+  return { method: 'PUT', path: isReduced ? `${path}?partialUpdate=false` : path, body: isReduced ? { ...current, ...changed } : changed, isChanged: names.length > 0, conflicts };
 }
 
 /** Line of a JSON path in pretty-printed JSON, counted from 0. */
@@ -64,11 +53,11 @@ let timer;
 
 function begin(context, app) {
   const { data, route, cluster } = context, hasDocker = [...cluster.agents.values()].some((agent) => agent.hasDocker);
-  data.before = app && JSON.parse(toText({ ...data.versions[0], instances: app.instances }));
+  data.before = currentDefinition(data, app);
   data.draft = structuredClone(data.before ?? NEW_APPS[data.kind ?? (hasDocker ? 'container' : 'command')]);
   // A suggestion from "Why is it pending" comes in the address.
   try { Object.assign(data.draft, JSON.parse(route.query.get('set') ?? '{}')); } catch { /* a broken link opens the plain form */ }
-  Object.assign(data, { text: toText(data.draft), errors: [], outlook: '', problem: '', revision: (data.revision ?? 0) + 1 });
+  Object.assign(data, { base: data.draft, typed: {}, text: toText(data.draft), errors: [], outlook: '', problem: '', revision: (data.revision ?? 0) + 1 });
   check(context);
 }
 
@@ -82,6 +71,7 @@ function check(context) {
       if (draft === data.draft) Object.assign(data, { errors: [], problem: '', outlook: describePlacements(outcome, draft.id) });
     } catch (error) {
       // Masters run few simulations at a time.
+      if (draft !== data.draft) return undefined;
       if (error.status === 503) return check(context);
       Object.assign(data, { errors: error.details ?? [], problem: error.details?.length ? '' : error.message, outlook: '' });
     }
@@ -92,11 +82,13 @@ function check(context) {
 const errorsAt = (errors, path) => errors.filter((error) => error.path === path).flatMap((error) => error.errors);
 
 function fieldView(name, data) {
-  const { label, path, type = 'text', step, hint, read, isLong, isWide } = FIELDS[name], errors = errorsAt(data.errors, path);
+  const { label, path, type = 'text', step, hint, isLong, isWide } = FIELDS[name], errors = errorsAt(data.errors, path(data.base));
+  const text = data.typed[name] ?? textOf(name, data.base);
+  // HTML drops a line break at the start of a textarea.
   const state = html`data-field="${name}" aria-describedby="${name}-hint" ${errors.length > 0 && html`aria-invalid="true"`}`;
   return html`<div class="field ${isWide && 'long'}" key="${name}"><label for="field-${name}">${label}</label>
-    ${isLong ? html`<textarea id="field-${name}" class="mono" rows="5" spellcheck="false" ${state}>${read(data.draft)}</textarea>` : html`<input id="field-${name}" type="${type}" step="${step ?? 1}" value="${read(data.draft) ?? ''}" autocomplete="off" ${state}>`}
-    <p id="${name}-hint" class="${errors.length ? 'problem' : ''}">${errors.length ? `${label} ${errors.join(', ')}` : hint ?? ''}</p></div>`;
+    ${isLong?.(data.base) ? html`<textarea id="field-${name}" class="mono" rows="5" spellcheck="false" ${state}>\n${text}</textarea>` : html`<input id="field-${name}" type="${type}" step="${step ?? 1}" value="${text}" autocomplete="off" ${state}>`}
+    <p id="${name}-hint" class="${errors.length ? 'problem' : ''}">${errors.length ? `${label} ${errors.join(', ')}` : hint?.(data.base) ?? ''}</p></div>`;
 }
 
 const linesOf = (data) => new Map(data.errors.map((error) => [data.broken ? error.line : lineOf(data.text, error.path), error]).sort(([a], [b]) => a - b));
@@ -111,16 +103,17 @@ export const editTab = {
   render(context, app) {
     const { data, route } = context;
     if (!data.draft) begin(context, app);
-    const isJson = route.query.get('as') === 'json', { method, path, body, isChanged } = toRequest(data), id = app?.id ?? data.draft.id;
-    const canSave = !data.errors.length && !data.problem && isChanged, shown = Object.keys(FIELDS).filter((name) => FIELDS[name].isFor?.(data.draft, !app) ?? true);
+    const isJson = route.query.get('as') === 'json', { method, path, body, isChanged, conflicts } = toRequest(data, currentDefinition(data, app)), id = app?.id ?? data.draft.id;
+    const problem = conflicts.length ? `Somebody else has changed ${conflicts.join(', ')} meanwhile. Reset, and edit again.` : data.problem;
+    const canSave = !data.errors.length && !problem && isChanged, shown = Object.keys(FIELDS).filter((name) => FIELDS[name].isFor?.(data.base, !app) ?? true);
     // A new key after a reset: typed text would outlive new values.
     return html`<div class="edit" key="edit-${data.revision}">
       <section><div class="choice" role="group" aria-label="Edit as">${queryButton('as', '', 'Form', !isJson)}${queryButton('as', 'json', 'JSON', isJson)}</div>
         ${!app && html`<div class="choice" role="group" aria-label="What to run">${Object.keys(NEW_APPS).map((kind) => html`<button data-do="chooseKind" data-kind="${kind}" aria-pressed="${String(isContainer(data.draft) === (kind === 'container'))}">${kind === 'container' ? 'Container' : 'Command'}</button>`)}</div>`}
         ${isJson ? jsonView(data) : html`<div class="form">${shown.map((name) => fieldView(name, data))}</div>
-          ${data.errors.filter((error) => !shown.some((name) => FIELDS[name].path === error.path)).map((error) => html`<p class="problem">${error.path} ${error.errors.join(', ')}</p>`)}`}</section>
+          ${data.errors.filter((error) => !shown.some((name) => FIELDS[name].path(data.base) === error.path)).map((error) => html`<p class="problem">${error.path} ${error.errors.join(', ')}</p>`)}`}</section>
       <aside><h2>${app ? 'Your changes' : 'What will happen'}</h2>
-        <div class="outlook" role="status">${data.errors.length ? `${plural(data.errors.length, 'problem')} to fix first` : data.problem || data.outlook}
+        <div class="outlook" role="status">${data.errors.length ? `${plural(data.errors.length, 'problem')} to fix first` : problem || data.outlook}
           ${isJson && html`<ul class="errors">${[...linesOf(data)].map(([line, error]) => html`<li><button data-do="showLine" data-line="${line}">Line ${line + 1}</button><span>${error.path && html`<b>${error.path}</b> `}${error.errors.join(', ')}</span></li>`)}</ul>`}</div>
         <div class="buttons"><button class="primary" data-do="saveApp" data-id="${id}" ${!canSave && html`disabled`}>${app ? 'Deploy' : 'Create app'}</button>${app && html`<button data-do="resetDraft">Reset</button>`}
         ${app && html`<button class="quiet" data-do="deleteApp" data-app="${id}">Delete app</button>`}</div>
@@ -131,11 +124,19 @@ export const editTab = {
   input(element, context) {
     const { data } = context, { field } = element.dataset;
     if (field) {
-      FIELDS[field].write(data.draft, element.value);
-      data.text = toText(data.draft);
+      data.typed[field] = element.value;
+      const { draft, errors } = applyForm(data.base, data.typed);
+      Object.assign(data, { draft, errors, text: toText(draft), broken: false });
+      if (errors.length) {
+        clearTimeout(timer);
+        return context.refresh();
+      }
     } else if ('json' in element.dataset) {
       data.text = element.value;
-      try { data.draft = JSON.parse(data.text); data.broken = false; } catch (error) {
+      try {
+        const draft = { ...JSON.parse(data.text) };
+        Object.assign(data, { draft, base: draft, typed: {}, broken: false });
+      } catch (error) {
         const position = Number(/position (\d+)/.exec(error.message)?.[1] ?? data.text.length);
         Object.assign(data, { broken: true, errors: [{ path: '', errors: ['is not valid JSON here'], line: data.text.slice(0, position).split('\n').length - 1 }] });
         clearTimeout(timer);
@@ -155,7 +156,7 @@ export const editTab = {
     chooseKind({ kind }, _, context) { context.data.kind = kind; delete context.data.draft; context.refresh(); },
     resetDraft(_, element, context) { delete context.data.draft; context.refresh(); },
     async saveApp({ id }, _, context) {
-      const { data } = context, change = toRequest(data), done = () => { delete data.draft; showToast(`Deploying ${id}`); goTo(linkToApp(id)); };
+      const { data } = context, change = toRequest(data, data.before && currentDefinition(data, context.cluster.apps.get(id))), done = () => { delete data.draft; showToast(`Deploying ${id}`); goTo(linkToApp(id)); };
       try {
         await request(change.method, change.path, change.body);
         done();
