@@ -6,11 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use platformd::domain::{ClusterId, Level, Timestamp};
+use platformd::domain::{ClusterId, Level, TaskId, Timestamp};
 use platformd::planner::scheduled_backups::{file_name, newest_first, time_until_due};
 use platformd::raft::backup::{self, Backup, FormatError, RestoreError, Survivor};
 use platformd::state::{ClusterState, Command};
 use platformd::testkit::{TestCluster, an_app};
+use serde_json::Value;
 
 use crate::spawned::{Process, platformd};
 
@@ -101,6 +102,26 @@ fn restores_over_damaged_directory_and_keeps_it() {
     let kept = restore(&state, dir.path(), NOW).unwrap().kept.unwrap();
     assert_eq!(files(&kept.join("snapshots")).pop_first().unwrap().1, b"damaged");
     assert_eq!(Survivor::open(dir.path()).unwrap().contents.state.apps.len(), 1);
+}
+
+#[test]
+fn recovers_and_backs_up_data_of_earlier_releases() {
+    for release in ["fcb3dba", "a0f98b4"] {
+        let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release);
+        let dir = tempfile::tempdir().unwrap();
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["--no-same-owner", "-xJf"]).arg(recording.join("data.tar.xz")).current_dir(dir.path());
+        assert!(tar.status().unwrap().success(), "{tar:?}");
+        let data = dir.path().join("master");
+        Survivor::open(&data).unwrap().recover(NOW).unwrap();
+        let state = Survivor::open(&data).unwrap().contents.state;
+        assert_eq!(Backup::decode(&encode(&state)).unwrap().state, state, "{release}");
+        let answers: Value =
+            serde_json::from_slice(&fs::read(recording.join("answers.json")).unwrap()).unwrap();
+        let tasks = answers["/v2/tasks"]["tasks"].as_array().unwrap();
+        let is_known = |task: &Value| state.task(&TaskId::new(task["id"].as_str().unwrap())).is_some();
+        assert!(!tasks.is_empty() && tasks.iter().all(is_known), "{release}");
+    }
 }
 
 #[test]

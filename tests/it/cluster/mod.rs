@@ -24,6 +24,7 @@ mod masters;
 mod members;
 mod placement;
 mod recovery;
+mod recovery_page;
 mod secured;
 mod service_ports;
 mod signals;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use platformd::raft::backup::Backup;
+use platformd::raft::backup::{Backup, Survivor};
 use rustix::process::Signal;
 
 use super::harness::{Cluster, Process, eventually, get, http};
@@ -72,7 +72,13 @@ fn old_masters_stop_when_they_meet_recovered_cluster() {
     let old_index = eventually("the first master has it", || {
         get(&api, "/v1/kv/before?stale").filter(|it| it.status == 200)?.json()[0]["ModifyIndex"].as_u64()
     });
-    cluster.masters[1..].fill_with(|| None);
+    for n in 1..3 {
+        // A master knows its cluster only from committed entries. SIGKILL could end it before it has recorded any as such.
+        eventually("it has the key", || {
+            get(&cluster.http[n], "/v1/kv/before?stale").filter(|it| it.status == 200)
+        });
+        cluster.masters[n].take().unwrap().stop(Signal::TERM);
+    }
     let file = cluster.data_dir("stale.backup");
     expect(&api, &["backup", "save", &file, "--stale"], 0, "Saved");
     expect(&api, &["backup", "verify", &file], 0, "Keys:         1");
@@ -95,6 +101,8 @@ fn old_masters_stop_when_they_meet_recovered_cluster() {
     (1..3).for_each(|n| expect_refusal(&mut cluster, n));
     assert_eq!(index("before"), old_index);
     cluster.masters[0] = None;
+    let recovered = Survivor::open(cluster.data_dir("master0").as_ref()).unwrap();
+    assert_eq!(recovered.contents.state.kv.entries.len(), 2, "one key is in the snapshot, one in the log");
     cluster.start_master(1);
     expect_refusal(&mut cluster, 1);
     expect(&api, &["recover", "--data-dir", &cluster.data_dir("master1")], 1, "without this master");
