@@ -82,6 +82,11 @@ impl Documents {
                 return Err(invalid(&name_of(file.as_ref()), "the file defines nothing"));
             }
         }
+        for File { name, text, .. } in &documents.files {
+            let found = text::lines(text).find(|(_, line)| line.contains(text::is_invisible));
+            let warning = "has an invisible character, such as a no-break space, which is kept";
+            documents.warnings.extend(found.map(|(line, _)| format!("{name}:{line}: {warning}")));
+        }
         documents.refuse(other_formats::problem)?;
         Ok(documents)
     }
@@ -102,6 +107,10 @@ impl Documents {
     pub(super) fn read(&mut self, file: &Path, bytes_max: u64) -> Result<(), ExitError> {
         let name = name_of(file);
         let bytes = read_bytes(file, bytes_max).map_err(|error| invalid(&name, &error.to_string()))?;
+        // A failed export leaves an empty file.
+        if bytes.trim_ascii().is_empty() {
+            return Err(invalid(&name, "the file is empty"));
+        }
         self.add(&name, &bytes)
     }
 
@@ -170,23 +179,22 @@ impl Documents {
         warnings.iter().map(describe).collect()
     }
 
-    /// One line for each error in the body of a response with status 422.
+    /// One line for each invalid field in the body of a response with status 422.
     pub fn refusal(&self, code: u8, body: &Value, scope: Scope) -> ExitError {
         let details = Refusal::deserialize(body).map(|refusal| refusal.details).unwrap_or_default();
-        let errors = details.iter().flat_map(|it| it.errors.iter().map(|error| (it.path.as_str(), error)));
-        let describe = |(path, error): (&str, &String)| {
+        let describe = |Detail { path, errors }: &Detail| {
             let resolved = self.resolve(path, scope);
-            let path = resolved.map_or(path, |(_, path)| path);
+            let path = resolved.map_or(path.as_str(), |(_, path)| path);
             let place = resolved.map(|(index, path)| self.place(index, path));
             let id = resolved.and_then(|(index, _)| self.values.get(index)?.get("id")?.as_str());
             let id = id.filter(|_| self.values.len() > 1 && path != "/id").map(str::to_owned);
             let field = (path.len() > 1).then(|| path.to_owned());
-            let parts: Vec<String> =
-                [place, id, field, Some(explain_code(path, error))].into_iter().flatten().collect();
+            let errors = errors.iter().map(|error| explain_code(path, error)).collect::<Vec<_>>().join("; ");
+            let parts: Vec<String> = [place, id, field, Some(errors)].into_iter().flatten().collect();
             format!("error: {}", escape_line(&parts.join(": ")))
         };
-        let mut lines: Vec<String> = errors.clone().take(ERRORS_MAX).map(describe).collect();
-        match errors.count() {
+        let mut lines: Vec<String> = details.iter().take(ERRORS_MAX).map(describe).collect();
+        match details.len() {
             0 => return ExitError::new(code, error_message(body)),
             count if count > ERRORS_MAX => lines.push(format!("error: and {} more", count - ERRORS_MAX)),
             _ => {}

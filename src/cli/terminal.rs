@@ -1,6 +1,6 @@
 //! Keeps text from tasks, definitions and masters from controlling the terminal.
 //!
-//! [`super::client::print`], notes and errors escape what they print. Only `logs`, `files`, `exec` and `kv get` print
+//! [`super::client::print`], notes, errors and the log escape what they print. Only `logs`, `files`, `exec` and `kv get` print
 //! bytes as they are.
 
 use std::fmt::Write as _;

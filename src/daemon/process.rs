@@ -100,7 +100,8 @@ fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitEr
 
 fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
     open_files::raise_limit();
-    telemetry::start_tracing(&log.filter, log.format).map_err(|why| ExitError::new(exit_code::USAGE, why))
+    telemetry::start_tracing(&log.filter, log.format, cli::terminal::escape)
+        .map_err(|why| ExitError::new(exit_code::USAGE, why))
 }
 
 fn main_runtime() -> Result<Runtime, ExitError> {

@@ -8,6 +8,8 @@ use std::path::Path;
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
+const FENCE: &str = "remove the lines with ```, which belong to Markdown";
+
 /// Callers add the name of the file before the message.
 #[derive(Debug, thiserror::Error)]
 pub enum TextError {
@@ -92,6 +94,25 @@ pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(trimmed).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
+/// No-break spaces and the like, which come with text that is copied from web pages.
+pub fn is_invisible(character: char) -> bool {
+    matches!(character, '\u{a0}' | '\u{202f}' | '\u{200b}' | '\u{feff}')
+}
+
+/// Advice to append to a syntax error of YAML or TOML in this line of `text`. Empty unless it has a usual cause.
+pub fn syntax_advice(text: &str, line: usize) -> String {
+    // A name with an invisible character after it fails only in the next line.
+    let mut nearby = (1..).zip(text.lines()).skip(line.saturating_sub(2)).take_while(|(at, _)| *at <= line);
+    match (text.lines().nth(line.saturating_sub(1)), nearby.find(|(_, it)| it.contains(is_invisible))) {
+        (Some(it), _) if it.starts_with("```") => format!("; {FENCE}"),
+        (_, Some((at, _))) => format!("; line {at} has an invisible character; use plain spaces"),
+        (Some(it), _) if it.trim_start_matches(' ').starts_with('\t') => {
+            "; indent with plain spaces".to_owned()
+        }
+        _ => String::new(),
+    }
+}
+
 /// Describes a syntax error of `serde_json` in `text`. Adds the cause if it is a usual one.
 pub fn json_error(text: &str, error: &serde_json::Error) -> String {
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
@@ -100,9 +121,8 @@ pub fn json_error(text: &str, error: &serde_json::Error) -> String {
     let cause = match found {
         Some('/' | '#') => "JSON has no comments",
         Some('\'' | '‘' | '’' | '“' | '”' | '„') => "JSON needs straight double quotes",
-        Some('\u{a0}' | '\u{202f}' | '\u{200b}' | '\u{feff}') => {
-            "this is an invisible character, not a space"
-        }
+        Some(found) if is_invisible(found) => "this is an invisible character, not a space",
+        Some('`') => FENCE,
         _ => return error.to_string(),
     };
     format!("{error}: {cause}")

@@ -38,7 +38,9 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    format!("line {line}, column {column}: {message}")
+    let has_cause = |it: &str| it.starts_with("```") || it.contains(text::is_invisible);
+    let advice = text.lines().nth(line - 1).is_some_and(has_cause).then(|| text::syntax_advice(text, line));
+    format!("line {line}, column {column}: {message}{}", advice.unwrap_or_default())
 }
 
 fn invalid_file(path: &Path, reason: &str) -> BadSetting {

@@ -8,6 +8,7 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{MessageFormatter as _, Spanned, UserMessageFormatter};
 
 use crate::cli::terminal::escape;
+use crate::env::text::{is_invisible, syntax_advice};
 
 /// Limits of a file, with its aliases expanded.
 const VALUES_MAX: usize = 1_000_000;
@@ -64,9 +65,7 @@ fn describe(error: &serde_saphyr::Error, text: &str) -> String {
         None => UserMessageFormatter.format_message(error.original_error()).into_owned(),
     };
     let Some(at) = error.location() else { return format!("invalid YAML: {problem}") };
-    let line = usize::try_from(at.line()).ok().and_then(|line| text.lines().nth(line.checked_sub(1)?));
-    let indentation = line.unwrap_or_default().chars().take_while(|it| it.is_whitespace());
-    let advice = if indentation.into_iter().any(|it| it != ' ') { "; indent with plain spaces" } else { "" };
+    let advice = syntax_advice(text, usize::try_from(at.line()).unwrap_or_default());
     format!("invalid YAML at line {} column {}: {problem}{advice}", at.line(), at.column())
 }
 
@@ -87,10 +86,10 @@ fn to_json(node: Located, text: &str, is_text: bool) -> Result<Value, String> {
             let mut fields = Map::new();
             for (name, value) in entries {
                 // Web pages indent with no-break spaces, which YAML takes for the start of a name.
-                if name.value.starts_with('\u{a0}') {
+                if name.value.starts_with(is_invisible) {
                     let line = name.defined.line();
                     return Err(format!(
-                        "line {line} is indented with no-break spaces; indent with plain spaces"
+                        "line {line} is indented with invisible characters; indent with plain spaces"
                     ));
                 }
                 let is_text = is_text || TEXT_FIELDS.contains(&name.value.as_str());

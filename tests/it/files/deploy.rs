@@ -99,7 +99,7 @@ async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
     let expected = [
         "Warning: bad.yaml:7: unknown field '/instance'; did you mean 'instances'?",
         "error: bad.yaml:3: /a: /mem: error.expected.jsnumber (expected a number of MiB",
-        "error: bad.yaml:9: /b: /healthChecks(0)/protocol",
+        "error: bad.yaml:9: /b: /healthChecks(0)/protocol: error.unknown.enum.literal; expected one of",
     ];
     master.run("deploy good.json bad.yaml", "").await.expect(2, &expected);
     let broken_rule =
@@ -118,6 +118,8 @@ async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
     assert!(master.ids().is_empty());
     let job = "id: tidy\nrun:\n  cmd: true\n  cpus: 0.1\n  disk: 0\n  mem: 32\n";
     master.run("job deploy -", job).await.expect(0, &["tidy: created"]);
+    let typos = format!("{job}schedules: [{{id: nightly, cron: 0 3 * * *, time_zone: Asia/Tokyo}}]\n");
+    master.run("job deploy -", &typos).await.expect(0, &["did you mean 'timezone'?", "tidy: updated"]);
     master.run("job deploy -", &job.replace("32", "much")).await.expect(1, &["<stdin>:6: /run/mem"]);
 }
 

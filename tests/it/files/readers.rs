@@ -52,12 +52,21 @@ fn names_cause_and_line_of_unreadable_text() {
     check_refused("a.json", "{\"id\": \"a\",\n}", &["line 2", "trailing comma"]);
     check_refused("a.yaml", "env:\n\tA: b\n", &["line 2", "plain spaces"]);
     check_refused("a.yaml", "env:\n\u{a0}\u{a0}A: b\n", &["line 2", "plain spaces"]);
+    check_refused("a.yaml", "id:\u{a0}a\nmem: 1\n", &["line 1 has an invisible character"]);
+    for name in ["a.json", "a.yaml"] {
+        check_refused(name, "```\n{}\n```\n", &["line 1", "Markdown"]);
+    }
     check_refused("a.yaml", "id: a\nmem: 1\nmem: 2\n", &["line 3", "mem"]);
     check_refused("a.yaml", "id: a\ncmd: !Ref other\n", &["line 2"]);
     let warnings = read("a.json", "{\"mem\": 1,\n\"mem\": 2}").unwrap().warnings;
     assert!(warnings[0].contains("'mem' is given a second time at line 2"), "{warnings:?}");
-    let large = Files::new();
-    let file = large.write("large.json", vec![b' '; (16 << 20) + 1]);
+    let files = Files::new();
+    let copied = Documents::of_apps(&[files.write("a.yaml", "id: a\ncmd: sleep\u{a0}1\n")]).unwrap();
+    assert!(copied.warnings[0].contains("a.yaml:2: has an invisible character"), "{:?}", copied.warnings);
+    let settings = files.write("a.toml", "[agent]\nhostname =\u{a0}\"a\"\n");
+    let error = SettingsFile::load(Some(Path::new(&settings))).unwrap_err().to_string();
+    assert!(error.contains("line 2 has an invisible character"), "{error}");
+    let file = files.write("large.json", vec![b' '; (16 << 20) + 1]);
     let error = Documents::of_apps(&[file]).map(drop).unwrap_err().message;
     assert!(error.ends_with("the file is larger than 16 MiB"), "{error}");
 }
@@ -129,6 +138,7 @@ async fn imports_keys_as_meant_or_writes_none() {
         .await
         .expect(2, &["<stdin>:6", "did you mean 'value'?"]);
     import(json!([first, {"key": "b", "value": "not base64"}])).await.expect(2, &["key 'b'", "base64"]);
+    master.run("kv import -", "\n").await.expect(2, &["the file is empty"]);
     assert_eq!(value().await, "notes");
     master.run("kv put raw -", "\u{feff}a \r\n\x1b").await.expect(0, &[]);
     assert_eq!(master.run("kv get raw", "").await.expect(0, &[]), "\u{feff}a \r\n\x1b");

@@ -68,7 +68,7 @@ fn refuses_secret_of_only_comments_unless_the_master_has_run_before() {
     let data_dir = files.0.path().join("master");
     let credentials = files.write("credentials", "\u{feff}demo:not-a-real-password \n");
     let start = |secret: &str| {
-        let secret = files.write("secret", secret);
+        let secret = files.write("secret\x1b[2J", secret);
         let listen = ["master", "--http", &addresses[0], "--cluster", &addresses[1], "--dns", "off"];
         let paths = ["--data-dir", data_dir.to_str().unwrap(), "--cluster-secret-file", &secret];
         Process::start(&[&listen[..], &paths, &["--http-credentials", &credentials]].concat())
@@ -86,6 +86,7 @@ fn refuses_secret_of_only_comments_unless_the_master_has_run_before() {
     let again = start(COMMENT);
     again.wait_for_text("line 1 looks like a comment");
     again.wait_for_text("master listening");
+    assert!(again.text().contains("secret\\u001b[2J"), "the log is escaped: {}", again.text());
 }
 
 #[test]

@@ -14,6 +14,7 @@ use platformd::api::wire::group::{GroupUpdateKind, decode_group};
 use platformd::api::wire::job::decode_job;
 use platformd::api::wire::pod::{decode_pod, pod_json};
 use platformd::api::wire::selector::Selector;
+use platformd::cli::documents::Documents;
 use platformd::domain::container::parameter::DockerParameter;
 use platformd::domain::{
     AppId, AppVersion, AttributeValue, ImageName, JobId, ParsedSchedule, Pattern, PortRanges, RunSpec,
@@ -116,6 +117,15 @@ pub fn all() -> Vec<Target> {
             "schedules",
             &["UTC 0/5 1-3 * JAN,7 ?", "Europe/Vienna 30 2 L * * 2030", "Pacific/Apia 0 9 * * 5#2"],
             schedule,
+        ),
+        line(
+            "yaml",
+            &["- &a {id: a, env: {A: 1.10}}\n- <<: *a # b\n  args:\n  - 'c'\n  - |\n    d\n---\nmem: 1e3\n"],
+            |text| {
+                let mut documents = Documents::default();
+                documents.add("a.yaml", text.as_bytes()).map_err(message)?;
+                Ok(documents.place(1, "/args(1)"))
+            },
         ),
         line("durations", &["1h30m", "500ms", "2d"], |text| Ok(format!("{:?}", parse_duration(text)?))),
         line("ids", &["/shop/web-1", "../a.b//c", "a.b-c"], id),
