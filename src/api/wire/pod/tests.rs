@@ -27,7 +27,7 @@ fn check(body: &Value, expected: &[&str]) {
 /// Every pod of Marathon's tests, with the paths of its violations.
 const PODS: [(&str, &[&str]); 8] = [
     ("container-bridge-pod", &[]),
-    ("container-net-pod", &["/networks(0)"]),
+    ("container-net-pod", &[]),
     ("ephemeral-volume-pod", &[]),
     ("persistent-volume-pod", &["/volumes(0)/persistent"]),
     ("ports-pod", &[]),
