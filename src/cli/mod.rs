@@ -1,8 +1,7 @@
 //! Command line: [`parse`] turns arguments, environment and settings file into a [`Command`], which
 //! `daemon` runs. Commands that only send requests to a master are in [`commands`] and [`client`].
-pub mod backup;
-
 mod apps;
+pub mod backup;
 pub mod brake;
 mod changes;
 pub mod client;
