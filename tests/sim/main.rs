@@ -16,6 +16,7 @@ mod linearizability;
 mod locks;
 mod nights;
 mod oracle;
+mod recovery;
 mod register;
 mod simulation;
 

@@ -37,6 +37,8 @@ struct Inner {
     /// Digest of the state at each log index, and the first master that had it.
     digests: BTreeMap<u64, (u64, String)>,
     leader: Option<Leader>,
+    /// The state with the highest index that a master has had.
+    state: ClusterState,
     /// Epoch and term of the latest leader that each agent has accepted.
     last_fence: BTreeMap<String, (u64, u64)>,
     failures: Vec<String>,
@@ -170,6 +172,9 @@ impl Oracle {
             let mut inner = self.lock();
             let now = turmoil::sim_elapsed().unwrap_or(inner.now);
             inner.stops.record(state, now);
+            if state.index > inner.state.index {
+                inner.state = state.clone();
+            }
         }
         let digest = digest(state);
         let (first, by) = {
@@ -179,6 +184,11 @@ impl Oracle {
         if first != digest {
             self.fail(format!("{master} and {by} have different states at index {}", state.index));
         }
+    }
+
+    /// The latest state of any master.
+    pub fn state(&self) -> ClusterState {
+        self.lock().state.clone()
     }
 
     pub fn record_leader(&self, host: &str, term: u64) {

@@ -1,7 +1,9 @@
 //! Runs one seed: three masters, three agents, a client and random faults.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -27,6 +29,7 @@ use crate::linearizability::History;
 use crate::locks::{self, Lock};
 use crate::nights;
 use crate::oracle::Oracle;
+use crate::recovery;
 use crate::register::{self, Register};
 
 const AGENTS: usize = 3;
@@ -66,7 +69,7 @@ pub fn enable_mutant(mutant: Option<&str>) {
 pub struct Machine {
     name: String,
     pub tasks: Arc<FakeMachine>,
-    proxy: Arc<SimulatedProxy>,
+    pub proxy: Arc<SimulatedProxy>,
     /// View of the current agent process.
     view: Mutex<Option<Arc<AgentView>>>,
 }
@@ -81,7 +84,7 @@ impl Machine {
         *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(view));
     }
 
-    fn check_accepted_leader(&self, oracle: &Oracle) {
+    pub fn check_accepted_leader(&self, oracle: &Oracle) {
         let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(fence) = view.and_then(|view| view.last_fence()) {
             oracle.check_accepted_leader(&self.name, &fence);
@@ -96,8 +99,11 @@ pub fn names(prefix: &str, count: usize) -> Vec<String> {
 /// Returns a summary, or the first violation.
 pub fn run(seed: u64) -> Result<String, String> {
     let summary = with_oracle(|oracle| run_with(seed, oracle))?;
-    with_oracle(|oracle| {
+    let summary = with_oracle(|oracle| {
         nights::run(seed, oracle).map(|()| format!("{summary}; nights: {}", oracle.summary()))
+    })?;
+    with_oracle(|oracle| {
+        recovery::run(seed, oracle).map(|()| format!("{summary}; recovery: {}", oracle.summary()))
     })
 }
 
@@ -218,6 +224,29 @@ fn host_seed(seed: u64, host: u64, boot: &AtomicU64) -> u64 {
     seed.wrapping_mul(1_000_003).wrapping_add(host * 1_000).wrapping_add(boot.fetch_add(1, Ordering::Relaxed))
 }
 
+type Preparation = Box<dyn FnOnce(&Path) -> turmoil::Result>;
+
+/// The data directory of a master, and what an operator does to it before the master starts again.
+#[derive(Clone)]
+pub struct MasterDisk(Rc<RefCell<(&'static str, Option<Preparation>)>>);
+
+impl MasterDisk {
+    pub fn before_next_start(
+        &self,
+        dir: &'static str,
+        prepare: impl FnOnce(&Path) -> turmoil::Result + 'static,
+    ) {
+        self.0.replace((dir, Some(Box::new(prepare))));
+    }
+
+    /// Must run on the master's host.
+    fn prepare(&self) -> turmoil::Result<&'static str> {
+        let (dir, preparation) = &mut *self.0.borrow_mut();
+        preparation.take().map_or(Ok(()), |prepare| prepare(Path::new(*dir)))?;
+        Ok(*dir)
+    }
+}
+
 pub fn add_master(
     sim: &mut turmoil::Sim<'_>,
     seed: u64,
@@ -226,18 +255,22 @@ pub fn add_master(
     masters: &[String],
     oracle: &Oracle,
     clock: Arc<dyn Clock>,
-) {
+) -> MasterDisk {
     let boots = AtomicU64::new(0);
+    let disk = MasterDisk(Rc::new(RefCell::new(("/data", None))));
+    let handle = disk.clone();
     let (name, oracle) = (name.to_owned(), oracle.clone());
     let listed: Vec<String> = masters.iter().map(|master| format!("{master}:5050")).collect();
     sim.host(name.clone(), move || {
         let (name, oracle, listed, clock) = (name.clone(), oracle.clone(), listed.clone(), Arc::clone(&clock));
+        let disk = disk.clone();
         SeededRng::scope(host_seed(seed, n as u64, &boots), async move {
+            let dir = disk.prepare()?;
             let raft = RaftSettings {
                 snapshot_every: 100,
                 trailing_log_entries: 20,
                 segment_bytes: 64 << 10,
-                ..RaftSettings::new("/data".into(), listed, format!("{name}:5050"), format!("{name}:8080"))
+                ..RaftSettings::new(dir.into(), listed, format!("{name}:5050"), format!("{name}:8080"))
             };
             let config = MasterConfig {
                 raft,
@@ -277,6 +310,7 @@ pub fn add_master(
             }
         })
     });
+    handle
 }
 
 struct AlwaysReady;
@@ -312,6 +346,7 @@ pub fn add_agent(
                 totals: Resources {
                     cpus: Scalar::from_thousandths(8_000),
                     mem: Scalar::from_thousandths(8_000_000),
+                    disk: Scalar::from_thousandths(1_000_000),
                     ports: PortRanges::new([(31_000, 31_200)]),
                     ..Resources::default()
                 },
@@ -389,7 +424,7 @@ fn add_contender(
     sim.client(format!("contender{n}"), SeededRng::scope(rng, client));
 }
 
-fn check_running(oracle: &Oracle, machines: &[Arc<Machine>]) {
+pub fn check_running(oracle: &Oracle, machines: &[Arc<Machine>]) {
     let tasks =
         |machine: &Machine| machine.tasks.running().into_iter().map(|launch| launch.task).collect::<Vec<_>>();
     let running: Vec<(String, Vec<TaskId>)> =
