@@ -24,6 +24,7 @@ mod listen;
 pub mod master;
 #[cfg(not(feature = "sim"))]
 mod process;
+#[cfg(not(feature = "sim"))]
 mod reload;
 mod resilience_metrics;
 #[cfg(not(feature = "sim"))]
