@@ -114,7 +114,7 @@ fn main() {
     );
     let mut times = Vec::new();
     let latencies = latencies_during(&api, || {
-        times.extend((0..saves).map(|_| time(&["backup", "save", &file, "--url", &api])))
+        times.extend((0..saves).map(|_| time(&["backup", "save", &file, "--url", &api])));
     });
     println!("API during saves:    {}", describe(latencies));
     println!("backup save:         {}", describe(times));

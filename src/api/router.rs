@@ -235,7 +235,7 @@ pub(super) fn is_public(path: &str) -> bool {
 pub(super) fn is_reserved(path: &str) -> bool {
     static PATHS: LazyLock<Vec<&str>> =
         LazyLock::new(|| routes().iter().filter(|route| route.is_reserved).map(|route| route.path).collect());
-    PATHS.iter().any(|reserved| *reserved == path)
+    PATHS.contains(&path)
 }
 
 /// The leader responds, since it may run a later release that has the route.

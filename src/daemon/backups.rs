@@ -187,7 +187,7 @@ fn write_and_check(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
 fn delete_oldest(settings: &BackupSettings, cluster: &ClusterId, now: Timestamp) -> io::Result<()> {
     let delete = || {
         let mut expired = list(&settings.dir, cluster, now)?.into_iter().skip(settings.keep);
-        expired.try_for_each(|(_, name)| fs::remove_file(&settings.dir.join(name)))
+        expired.try_for_each(|(_, name)| fs::remove_file(settings.dir.join(name)))
     };
     delete().map_err(|error| {
         io::Error::other(format!("cannot delete old backups in '{}': {error}", settings.dir.display()))

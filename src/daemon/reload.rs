@@ -55,7 +55,7 @@ impl ReloadedFiles {
                     tracing::info!(file = %path.display(), users, "credentials reloaded");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "failed to reload credentials; the earlier ones still apply")
+                    tracing::error!(%error, "failed to reload credentials; the earlier ones still apply");
                 }
             }
         }

@@ -74,7 +74,7 @@ pub(super) fn open(dir: &Path) -> Result<DataDir, StartError> {
     let io_error = |source| StartError::DataDir { dir: dir.to_owned(), source };
     let locked = LockedDir::open(dir)?;
     if is_superseded(dir) {
-        let by = fs::read(&dir.join(SUPERSEDED)).map_err(io_error)?;
+        let by = fs::read(dir.join(SUPERSEDED)).map_err(io_error)?;
         let by = String::from_utf8_lossy(&by).trim().to_owned();
         return Err(StartError::Superseded(Superseded { dir: dir.to_owned(), by }));
     }
@@ -115,7 +115,7 @@ impl LockedDir {
 
     /// `None` if the identity file is missing or unreadable.
     pub(super) fn node(&self) -> Option<u64> {
-        let bytes = fs::read(&self.path.join(IDENTITY)).ok()?;
+        let bytes = fs::read(self.path.join(IDENTITY)).ok()?;
         serde_json::from_slice::<IdentityFile>(&bytes).ok().map(|content| content.node)
     }
 }

@@ -31,7 +31,7 @@ impl LockedDir {
                 self.copy_to(copy)?;
             }
             snapshots::write_file(&temporary, meta, state)?;
-            fs::rename(&temporary, &self.snapshots().join(STAGED))
+            fs::rename(&temporary, self.snapshots().join(STAGED))
         };
         if let Err(error) = stage() {
             let _ = fs::remove_file(&temporary);
@@ -80,10 +80,10 @@ impl LockedDir {
         }
         wal::create_after_snapshot(&self.log(), meta.last, meta.last.map_or(0, |last| last.term) + 1)?;
         if super::is_superseded(&self.path) {
-            fs::remove_file(&self.path.join(SUPERSEDED))?;
+            fs::remove_file(self.path.join(SUPERSEDED))?;
         }
         Identity { path: self.path.join(IDENTITY), content: IdentityFile { node, has_log: true } }.write()?;
-        fs::rename(staged, &self.snapshots().join(snapshots::file_name(&meta)))?;
+        fs::rename(staged, self.snapshots().join(snapshots::file_name(&meta)))?;
         fs::sync_dir(&self.snapshots())
     }
 }

@@ -146,7 +146,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::EngageBrake { agents, until } => brake::engage(state, agents, *until, record),
         Command::ReleaseBrake { since, reason } => brake::release(state, *since, *reason, record),
         Command::RecordUnknownTasks { agent, tasks } => {
-            brake::record_unknown_tasks(state, agent, tasks, record)
+            brake::record_unknown_tasks(state, agent, tasks, record);
         }
         Command::DrainAgent { agent, deadline } => agents::drain(state, agent, *deadline, record),
         Command::ActivateAgent { agent } => agents::activate(state, agent, record),

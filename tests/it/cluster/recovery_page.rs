@@ -26,7 +26,7 @@ fn follow(cluster: &mut Cluster, heading: &str) {
     for line in block.lines() {
         match line.split_once("$ platformd ") {
             Some((machine, command)) => {
-                steps.push((machine[1..].parse::<usize>().unwrap() - 1, command, Vec::new()))
+                steps.push((machine[1..].parse::<usize>().unwrap() - 1, command, Vec::new()));
             }
             None => steps.last_mut().unwrap().2.push(line),
         }
