@@ -21,6 +21,7 @@ API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
+LEVEL = 2
 # Needs level 1: agents of 0.1.0 do not know this parameter.
 NEW_FEATURE = {
     "instances": 0,
@@ -132,13 +133,13 @@ def upgrade_masters():
 
     stop("master2")
     start_master(2, NEW)
-    wait_for("the level rises", lambda: read("/v1/members").get("level") == 1)
+    wait_for("the level rises", lambda: read("/v1/members").get("level") == LEVEL)
     wait_for("the feature is accepted", lambda: request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)[0] in (200, 201))
     print("after the last master, the level rises and the feature is accepted")
 
 
 def upgrade_agents():
-    for n, levels in enumerate([[0, 1], [1, 1]]):
+    for n, levels in enumerate([[0, LEVEL], [LEVEL, LEVEL]]):
         stop(f"agent{n}")
         start_agent(n, NEW)
         wait_for(f"agent {n} is new", lambda levels=levels: agents_have(level=levels))
@@ -154,7 +155,7 @@ def go_back():
     print("an old master does not start on data of the new level")
     for n in (1, 2):
         stop(f"master{n}")
-    kept = max(DIR.glob("master*/before-level-1"), key=lambda path: path.stat().st_mtime)
+    kept = max(DIR.glob(f"master*/before-level-{LEVEL}"), key=lambda path: path.stat().st_mtime)
     for n in range(3):
         for name in ("log", "snapshots"):
             shutil.rmtree(DIR / f"master{n}" / name)
