@@ -26,7 +26,7 @@ fn refusal(needed: Level, members: &[Member]) -> ApiError {
     };
     let steps: Vec<String> = members.iter().filter_map(obstacle).collect();
     let problem =
-        format!("The definition uses a feature of level {needed}, which the cluster does not have yet");
+        format!("The request uses a feature of level {needed}, which the cluster does not have yet");
     if steps.is_empty() {
         let message =
             format!("{problem}. All masters have it; try again in a few seconds, or see the leader's log.");

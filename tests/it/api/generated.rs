@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use platformd::domain::Level;
+use platformd::state::Command;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Map, Value, json};
@@ -206,6 +208,7 @@ async fn survives_generated_requests() {
     let needs_agent = |path: &str| path.starts_with("/v1/tasks/") || path.ends_with("/logs");
     let operations: Vec<_> = operations().filter(|(path, ..)| !needs_agent(path)).collect();
     let api = TestApi::default();
+    api.record(Command::RaiseLevel { level: Level::LATEST });
     api.app("/a", 1).await;
     api.run("/a", HOST);
     let mut successes = 0;
