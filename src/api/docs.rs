@@ -119,7 +119,7 @@ macro_rules! files {
 const FILES: &[(&str, &[u8])] = files! {
     "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
-    "examples/every-agent.json"
+    "examples/every-agent.json" "examples/notes.json" "examples/web.yaml"
     "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"
     "examples/platformd.toml" "examples/postgres.json" "examples/rolling.json" "examples/spread.json"
 };
