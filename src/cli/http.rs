@@ -379,7 +379,7 @@ pub(super) fn error_message(body: &Value) -> String {
     format!("{message}{}", details.collect::<String>())
 }
 
-/// Appends the expected type of value to an error code of Marathon's JSON library.
+/// Appends the expected value to an error code of Marathon's JSON library.
 pub(super) fn explain_code(path: &str, code: &str) -> String {
     let expected = match (code, path.rsplit('/').next().unwrap_or_default()) {
         ("error.expected.jsnumber", "mem" | "disk") => "a number of MiB, such as 64",
@@ -391,6 +391,13 @@ pub(super) fn explain_code(path: &str, code: &str) -> String {
         ("error.expected.jsarray", _) => "a list",
         ("error.expected.jsobject", _) => "an object",
         ("error.path.missing", _) => "a value, but the field is missing",
+        (
+            "error.min",
+            "instances" | "disk" | "gpus" | "port" | "containerPort" | "hostPort" | "servicePort",
+        ) => "0 or more",
+        ("error.max", "port" | "containerPort" | "hostPort" | "servicePort") => "at most 65535",
+        ("error.min", _) => "a larger value; the reference of the app definition has the limits",
+        ("error.max", _) => "a smaller value; the reference of the app definition has the limits",
         _ => return code.to_owned(),
     };
     format!("{code} (expected {expected})")
