@@ -136,6 +136,10 @@ fn agent_without_root_shares_and_deletes_files_of_containers() {
     let agent = dir.path().join("state/agents/1");
     for files in ["tasks", "volumes"] {
         eventually("the files are deleted", || {
+            for volume in http(&api, "GET", "/v1/volumes", &[], "")?.json()["volumes"].as_array()? {
+                let body = json!({"volumes": [volume["id"]]}).to_string();
+                http(&api, "POST", "/v1/volumes/purge", &[("content-type", "application/json")], &body)?;
+            }
             fs::read_dir(agent.join(files)).unwrap().next().is_none().then_some(())
         });
     }
