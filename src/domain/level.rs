@@ -16,8 +16,10 @@ impl Level {
     pub const V0_2: Self = Self(1);
     /// Retained volumes, restored clusters, the brake and corrected clocks.
     pub const RECOVERY: Self = Self(2);
+    /// Tokens, secrets of the cluster, its certificate authority, and keys of single agents.
+    pub const ACCESS: Self = Self(3);
     /// The level of this binary.
-    pub const LATEST: Self = Self::RECOVERY;
+    pub const LATEST: Self = Self::ACCESS;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL
