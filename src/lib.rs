@@ -22,6 +22,7 @@ pub mod scheduler;
 
 pub mod what_if;
 
+pub mod keyring;
 pub mod store;
 pub mod telemetry;
 pub mod transport;

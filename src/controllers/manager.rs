@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::agent_liveness::{AgentConnections, AgentLiveness, LivenessLimits};
 use super::clock::TimeCorrector;
 use super::config_keys::ConfigKeys;
+use super::data_key::DataKeySealer;
 use super::deployments::Deployments;
 use super::drains::Drains;
 use super::garbage_collector::GarbageCollector;
@@ -26,6 +27,7 @@ use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderSt
 use crate::dispatcher::Proxies;
 use crate::domain::{ClusterId, Level, Strategy};
 use crate::env::{Clock, inherit_rng, random_uuid};
+use crate::keyring::Keyring;
 use crate::state::Command;
 use crate::store::{Leadership, SessionRenewals, StateStore};
 use crate::telemetry::SchedulingMetrics;
@@ -49,6 +51,7 @@ pub struct ControllerManager {
     /// Default for apps that set no placement strategy.
     pub strategy: Strategy,
     pub renewals: Arc<SessionRenewals>,
+    pub keyring: Keyring,
     /// How long clients may cache the address of an instance.
     pub dns_ttl: Duration,
 }
@@ -117,6 +120,10 @@ impl ControllerManager {
             }),
             ControllerSlot::new(store(), GarbageCollector::new),
             ControllerSlot::new(store(), ConfigKeys::new),
+            ControllerSlot {
+                wake: Some(self.keyring.changes()),
+                ..ControllerSlot::new(store(), |store| DataKeySealer::new(store, self.keyring.clone()))
+            },
             ControllerSlot::new(store(), |store| Sessions::new(store, Arc::clone(&self.renewals))),
             ControllerSlot::new(store(), Jobs::new),
             ControllerSlot::new(store(), |store| UnsentRuns::new(store, connections())),

@@ -7,6 +7,7 @@ mod agent_eligibility;
 mod agent_liveness;
 mod clock;
 mod config_keys;
+mod data_key;
 mod deployments;
 mod drains;
 mod garbage_collector;

@@ -107,6 +107,7 @@ impl Cluster {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            keyring: Default::default(),
             dns_ttl,
         };
         let leader = Some(spawn(manager.run(shutdown.clone())));

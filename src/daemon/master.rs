@@ -21,6 +21,7 @@ use crate::domain::Strategy;
 use crate::endpoints::SharedCatalog;
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
+use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
 use crate::store::{Master, StateStore};
@@ -83,9 +84,14 @@ pub async fn start_for_hosts(
     let store: Arc<dyn StateStore> = raft.store();
     let shutdown = CancellationToken::new();
 
+    let keyring = Keyring::new(security.sealing_keys());
+    let reloaded = keyring.clone();
+    let reloading = security.clone().follow_sealing_keys(move |keys| reloaded.set_keys(keys));
+    drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reloading)));
     let dispatcher = Dispatcher::new(Arc::clone(&store), adapters::master_addresses(&raft));
     let catalog = dispatcher.catalog();
-    let service = Arc::new(ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy));
+    let service = ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy);
+    let service = Arc::new(service.with_keyring(keyring.clone()));
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft);
@@ -104,6 +110,7 @@ pub async fn start_for_hosts(
         metrics: registry.scheduling(),
         strategy: config.strategy,
         renewals: service.session_renewals(),
+        keyring: keyring.clone(),
         dns_ttl: config.dns_ttl,
     };
     let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));

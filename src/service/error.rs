@@ -1,6 +1,7 @@
 //! Errors of client requests.
 
 use crate::domain::{AppId, DeploymentId, Level, Violation};
+use crate::keyring::KeyringError;
 use crate::state::Refusal;
 use crate::store::{ProposeError, ReadError};
 
@@ -54,6 +55,15 @@ impl From<ProposeError> for ServiceError {
             ProposeError::NotLeader | ProposeError::TermEnded => Self::NotLeader,
             ProposeError::Busy => Self::Unavailable(error.to_string()),
             ProposeError::OutcomeUnknown(why) => Self::OutcomeUnknown(why),
+        }
+    }
+}
+
+impl From<KeyringError> for ServiceError {
+    fn from(error: KeyringError) -> Self {
+        match error {
+            KeyringError::NotReady | KeyringError::NoRandomness => Self::Unavailable(error.to_string()),
+            KeyringError::Locked | KeyringError::Damaged => Self::Conflict(error.to_string()),
         }
     }
 }

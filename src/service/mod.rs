@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::domain::{AgentId, AppId, AppVersion, DeploymentId, RunSpec, SpecVersion, Strategy};
 use crate::env::Clock;
+use crate::keyring::Keyring;
 use crate::state::{Applied, Command, InstanceRow, RequestKey};
 use crate::store::{SessionRenewals, StateStore};
 use crate::what_if::ResilienceReport;
@@ -127,14 +128,25 @@ pub struct ClusterService {
     /// Placement strategy of apps that do not set one.
     strategy: Strategy,
     renewals: Arc<SessionRenewals>,
+    keyring: Keyring,
 }
 
 impl ClusterService {
     pub fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, strategy: Strategy) -> Self {
         let simulations = Arc::new(tokio::sync::Semaphore::new(SIMULATIONS_MAX));
         let changes = Arc::new(ChangeQueue::new(Arc::clone(&store), Arc::clone(&clock)));
-        let (resilience_report, renewals) = Default::default();
-        Self { store, clock, changes, simulations, resilience_report, strategy, renewals }
+        let (resilience_report, renewals, keyring) = Default::default();
+        Self { store, clock, changes, simulations, resilience_report, strategy, renewals, keyring }
+    }
+
+    /// Without it, secrets are stored in the clear.
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
     }
 
     pub fn store(&self) -> &Arc<dyn StateStore> {

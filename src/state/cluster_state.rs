@@ -18,6 +18,8 @@ use super::rows::{
     AgentAvailability, AgentRow, AppRow, DeploymentRow, DrainRow, EndedDeployment, InstanceRow, LaunchDelay,
     RequestRow, TaskRow,
 };
+use super::sealed::DataKey;
+use super::secrets::SecretRow;
 use super::table::Table;
 use super::volumes::VolumeRow;
 use crate::domain::{
@@ -88,6 +90,11 @@ pub struct ClusterState {
     /// The key/value store (`ChangeKeys`, `CreateSession`, `EndSessions`).
     #[serde(skip_serializing_if = "KvStore::is_empty")]
     pub kv: KvStore,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) data_key: Option<Arc<DataKey>>,
+    /// The current value of each secret, by name.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub secrets: Table<String, SecretRow>,
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub jobs: Table<JobId, JobRow>,
     /// Active job runs, by [`RunRow::owner`].

@@ -14,7 +14,7 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
     TaskStatus, Timestamp, Traffic,
 };
-use crate::state::{KvOperation, Origin, ReleaseReason, Session};
+use crate::state::{DataKey, KvOperation, Origin, ReleaseReason, Session};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -230,6 +230,9 @@ pub enum Command {
     /// Ends sessions, and releases or deletes the keys that they hold. Proposed by `service` and
     /// `controllers::sessions`. Ignores unknown sessions.
     EndSessions { sessions: Vec<String> },
+    /// Creates the data key, or changes its seals. Proposed by `controllers::data_key` and `service`, from
+    /// [`Level::ACCESS`] on. Refused unless the stored one is `expected`.
+    SetDataKey { expected: Option<Arc<DataKey>>, data_key: Arc<DataKey> },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
     /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time was
@@ -445,6 +448,7 @@ impl Command {
             Self::ChangeKeys { .. } => "change_keys",
             Self::CreateSession(_) => "create_session",
             Self::EndSessions { .. } => "end_sessions",
+            Self::SetDataKey { .. } => "set_data_key",
             Self::PutJob(_) => "put_job",
             Self::StartRun(_) => "start_run",
             Self::StopRun { .. } => "stop_run",

@@ -22,6 +22,8 @@ pub mod kv;
 pub mod packed;
 pub mod refusal;
 pub mod rows;
+mod sealed;
+mod secrets;
 mod started_times;
 pub mod table;
 mod volumes;
@@ -49,6 +51,8 @@ pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,
     EndedDeployment, InstanceRow, LaunchDelay, RequestRow, TaskDrain, TaskFailure, TaskRow,
 };
+pub use sealed::{DataKey, Sealed};
+pub use secrets::SecretRow;
 pub use started_times::StartedTimes;
 pub use table::Table;
 pub use volumes::{PersistentVolume, VolumeRow};

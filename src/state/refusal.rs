@@ -20,6 +20,8 @@ pub enum Refusal {
     /// A key whose value the app uses has changed since the command was planned.
     #[error("key '{0}' has changed")]
     KeyChanged(String),
+    #[error("the data key has changed")]
+    DataKeyChanged,
     #[error("idempotency key was used for another request")]
     IdempotencyKeyReused,
     #[error("deployment {0} not found")]

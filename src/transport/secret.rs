@@ -53,6 +53,7 @@ struct RoleSeeds {
     has_byte_order_mark: bool,
     masters: Seed,
     agents: Seed,
+    sealing: Seed,
 }
 
 /// The secret of agents, derived from [`ClusterSecret`]. Contains the private key of agents and the public key of
@@ -101,6 +102,7 @@ impl ClusterSecret {
                 has_byte_order_mark: line.starts_with(BYTE_ORDER_MARK),
                 masters: derive(line, "masters")?,
                 agents: derive(line, "agents")?,
+                sealing: derive(line, "sealing")?,
             })
         });
         Ok(Self(seeds.collect::<Result<_, _>>()?))
@@ -141,6 +143,11 @@ impl ClusterSecret {
             text.push('\n');
         }
         Ok(text)
+    }
+
+    /// One key for each secret, to seal the cluster's data key. Agents cannot derive them.
+    pub fn sealing_keys(&self) -> Vec<[u8; 32]> {
+        self.0.iter().map(|seeds| seeds.sealing.0).collect()
     }
 
     /// Key that this master authenticates with. Belongs to the first secret.

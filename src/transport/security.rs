@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -18,6 +18,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
 };
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -27,7 +28,7 @@ use crate::env::net::{TcpStream, peek_byte};
 
 /// Opens and accepts connections. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<RwLock<Arc<Keys>>>>);
+pub struct Security(Option<Arc<watch::Sender<Arc<Keys>>>>);
 
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,6 +40,7 @@ struct Keys {
     connector: TlsConnector,
     /// `None` on agents, which accept no connections.
     acceptor: Option<Acceptor>,
+    sealing: Vec<[u8; 32]>,
 }
 
 struct Acceptor {
@@ -71,27 +73,45 @@ impl Security {
         config.send_tls13_tickets = 0;
         let acceptor =
             Acceptor { tls: TlsAcceptor::from(Arc::new(config)), masters: masters.clone(), agents };
-        Ok(Self::with(Keys { connector: connector(own, masters)?, acceptor: Some(acceptor) }))
+        Ok(Self::with(Keys {
+            connector: connector(own, masters)?,
+            acceptor: Some(acceptor),
+            sealing: secret.sealing_keys(),
+        }))
     }
 
     pub fn for_agent(secret: &AgentSecret) -> Result<Self, SecretError> {
         let masters = KnownKeys::new(&secret.master_keys());
         let connector = connector(certified_key(secret.own_key())?, masters)?;
-        Ok(Self::with(Keys { connector, acceptor: None }))
+        Ok(Self::with(Keys { connector, acceptor: None, sealing: Vec::new() }))
     }
 
     fn with(keys: Keys) -> Self {
-        Self(Some(Arc::new(RwLock::new(Arc::new(keys)))))
+        Self(Some(Arc::new(watch::Sender::new(Arc::new(keys)))))
     }
 
     fn keys(&self) -> Option<Arc<Keys>> {
-        self.0.as_ref().map(|keys| Arc::clone(&keys.read().unwrap_or_else(PoisonError::into_inner)))
+        self.0.as_ref().map(|keys| Arc::clone(&keys.borrow()))
     }
 
     /// Makes all clones use the keys of `other` for new connections. Does nothing unless both have keys.
     pub fn replace_keys(&self, other: &Self) {
         if let Some((own, keys)) = self.0.as_ref().zip(other.keys()) {
-            *own.write().unwrap_or_else(PoisonError::into_inner) = keys;
+            own.send_replace(keys);
+        }
+    }
+
+    /// See [`ClusterSecret::sealing_keys`]. Empty on agents.
+    pub fn sealing_keys(&self) -> Vec<[u8; 32]> {
+        self.keys().map(|keys| keys.sealing.clone()).unwrap_or_default()
+    }
+
+    /// Calls `update` with the sealing keys, now and after each [`Security::replace_keys`].
+    pub async fn follow_sealing_keys(self, update: impl Fn(Vec<[u8; 32]>)) {
+        let Some(mut changes) = self.0.as_ref().map(|keys| keys.subscribe()) else { return };
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            update(self.sealing_keys());
         }
     }
 

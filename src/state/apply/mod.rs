@@ -12,6 +12,7 @@ mod images;
 mod instances;
 mod jobs;
 mod rollouts;
+mod secrets;
 mod tasks;
 mod volumes;
 
@@ -207,6 +208,9 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             for session in sessions {
                 state.kv.end_session(session, state.index, state.now);
             }
+        }
+        Command::SetDataKey { expected, data_key } => {
+            secrets::set_data_key(state, expected.as_ref(), data_key, record)
         }
         Command::PutJob(put) => jobs::put(state, put, record),
         Command::StartRun(start) => jobs::start_run(state, start, record),

@@ -87,6 +87,7 @@ impl Leader {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            keyring: Default::default(),
             dns_ttl: Duration::ZERO,
         };
         let stop = CancellationToken::new();

@@ -84,6 +84,7 @@ impl Leader {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            keyring: Default::default(),
             dns_ttl: Duration::ZERO,
         };
         tokio::spawn(manager.run(CancellationToken::new()));
