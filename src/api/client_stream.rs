@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use super::connections::{AwaitingBody, Connection};
-use crate::env::net::TcpStream;
+use crate::transport::Io;
 
 /// A connection fails if a write makes no progress for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_BUFFER_BYTES: usize = 16 * 1024;
 
 pub(super) struct ClientStream {
-    stream: TcpStream,
+    stream: Box<dyn Io>,
     connection: Arc<Connection>,
     /// Runs while the client does not read, or while a body is discarded.
     timer: Option<Pin<Box<Sleep>>>,
@@ -44,7 +44,7 @@ struct Discard {
 }
 
 impl ClientStream {
-    pub(super) fn new(stream: TcpStream, connection: Arc<Connection>) -> Self {
+    pub(super) fn new(stream: Box<dyn Io>, connection: Arc<Connection>) -> Self {
         Self { stream, connection, timer: None, discard: None }
     }
 

@@ -13,6 +13,9 @@ pub const VIA: HeaderName = HeaderName::from_static("x-marathon-via");
 /// The forwarding master has accepted the `Host` header. Pages cannot set headers whose names start with `Sec-`.
 pub const HOST_CHECKED: HeaderName = HeaderName::from_static("sec-platformd-host-checked");
 
+/// The client has used HTTPS. The master that it has connected to sets this header.
+pub const HTTPS: HeaderName = HeaderName::from_static("sec-platformd-https");
+
 /// Browsers send this header and the next only over HTTPS or to localhost.
 pub const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 pub const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -38,6 +41,10 @@ const FIXED: [(HeaderName, HeaderValue); 5] = [
     (header::X_XSS_PROTECTION, HeaderValue::from_static("1; mode=block")),
 ];
 
+pub(super) fn is_https(request: &HeaderMap) -> bool {
+    request.contains_key(HTTPS)
+}
+
 /// Adds the headers of all responses of Consul's API.
 pub(super) fn add_for_consul(headers: &mut HeaderMap) {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -51,7 +58,7 @@ pub(super) fn add_for_marathon(context: &Context, headers: &mut HeaderMap) {
     if headers.contains_key(LEADER) {
         return;
     }
-    let leader = context.leadership().leader.map(|leader| format!("http://{}", leader.http));
+    let leader = context.leadership().leader.map(|leader| leader.url());
     if let Some(value) = leader.and_then(|leader| HeaderValue::try_from(leader).ok()) {
         headers.insert(LEADER, value);
     }

@@ -2,6 +2,8 @@
 //!
 //! A write is forwarded only once: if the leader fails, the write may have happened, and only the client
 //! can decide whether to retry. A read is repeated on the next leader unless its response has started.
+//!
+//! Requests travel over the cluster port, where masters are authenticated. Below level 3 they go to the leader's HTTP port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,10 +25,11 @@ use super::event_stream;
 use super::extract::{Query, incomplete};
 use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use super::route::{Route, ServedBy};
+use crate::domain::Level;
 use crate::env::{injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
-use crate::transport::send_http;
+use crate::transport::{Connection, Io, Purpose, send_http};
 
 /// Longest wait for a leader, or for the next one after a leader was lost. Source: Marathon tries 10 times,
 /// 250 ms apart.
@@ -74,7 +77,7 @@ struct Leader {
 }
 
 /// An open connection, with its share of [`CONNECTIONS`].
-type LeaderConnection = (TcpStream, SemaphorePermit<'static>);
+type LeaderConnection = (Box<dyn Io>, SemaphorePermit<'static>);
 
 enum Responder {
     /// This master is the leader.
@@ -151,7 +154,7 @@ async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> R
     if let Some(credentials) = credentials {
         request.headers_mut().insert(header::AUTHORIZATION, credentials.clone());
     }
-    request.headers_mut().insert(header::HOST, HeaderValue::from_static("leader"));
+    request.headers_mut().insert(header::HOST, HeaderValue::from_static("localhost"));
     let response = match forward(context, &leader, connection, request, /* is_read */ true).await {
         Ok(response) => response,
         Err(ForwardError::Final(error)) => return Err(error),
@@ -171,7 +174,7 @@ async fn try_forward_read(context: &Context, request: Request) -> Option<Respons
     let master = leader.filter(|leader| !is_forwarded && leader.node != context.local_master.node)?;
     let leader = Leader { master, term };
     let forwarding = async {
-        let connection = connect(&leader.master).await.ok()?;
+        let connection = connect(context, &leader.master).await.ok()?;
         forward(context, &leader, connection, request, /* is_read */ true).await.ok()
     };
     tokio::time::timeout(LEADER_WAIT, forwarding).await.ok().flatten()
@@ -280,7 +283,7 @@ async fn find_responder(context: &Context, until: Instant) -> Result<Responder, 
             }
             let error = tokio::select! {
                 biased;
-                connected = connect(&leader.master) => match connected {
+                connected = connect(context, &leader.master) => match connected {
                     Ok(connection) => return Ok(Responder::Remote(leader, connection)),
                     Err(error) => error,
                 },
@@ -406,19 +409,28 @@ fn watch_body(body: Body, has_failed: Arc<AtomicBool>) -> Body {
     }))
 }
 
-async fn connect(leader: &Master) -> Result<LeaderConnection, ApiError> {
+async fn connect(context: &Context, leader: &Master) -> Result<LeaderConnection, ApiError> {
     let Ok(Ok(permit)) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
         return Err(bad_gateway("This master forwards too many requests. Nothing was changed; try again."));
     };
-    let stream = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(leader.http.as_str())).await {
+    // A master with HTTPS has this level, even if others do not.
+    let uses_cluster_port = leader.https.is_some() || context.store().snapshot().level() >= Level::ACCESS;
+    let address = if uses_cluster_port { &leader.cluster } else { &leader.http };
+    let connecting = async {
+        if uses_cluster_port {
+            return context.security.dial(address, Purpose::Api).await.map(Connection::into_stream);
+        }
+        TcpStream::connect(address.as_str()).await.map(|stream| Box::new(stream) as Box<dyn Io>)
+    };
+    let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             return Err(bad_gateway("Connection to leader refused."));
         }
         Ok(Err(error)) => {
-            return Err(bad_gateway(format!("Connection to leader {} failed: {error}.", leader.http)));
+            return Err(bad_gateway(format!("Connection to leader {address} failed: {error}.")));
         }
-        Err(_) => return Err(bad_gateway(format!("Connection to leader {} timed out.", leader.http))),
+        Err(_) => return Err(bad_gateway(format!("Connection to leader {address} timed out."))),
     };
     Ok((stream, permit))
 }
@@ -490,7 +502,7 @@ mod tests {
         append_to(&mut headers, VIA, "1.1 b:2");
         assert_eq!(headers.len(), 1);
         assert_eq!(headers.get(VIA).unwrap(), "1.1 a:1, 1.1 b:2");
-        let local_master = Master { node: 2, http: "b:2".into(), cluster: String::new() };
+        let local_master = Master { node: 2, http: "b:2".into(), https: None, cluster: String::new() };
         assert!(has_forwarded(&headers, &local_master));
         assert!(!has_forwarded(&headers, &Master { http: "b:22".into(), ..local_master }));
     }

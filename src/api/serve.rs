@@ -13,7 +13,8 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
+use futures_util::StreamExt as _;
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -26,10 +27,10 @@ use super::client_stream::{ClientStream, RequestBody};
 use super::connections::{Connection, Connections};
 use super::error::ApiError;
 use super::headers::VIA;
-use crate::env::{
-    self,
-    net::{TcpListener, TcpStream, peek_byte},
-};
+use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
+use crate::env;
+use crate::env::net::{TcpListener, peek_byte};
+use crate::transport::{HttpsAcceptor, Io};
 
 /// Longest time to receive the headers of a request, and longest time a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,17 +44,22 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Longest wait for running requests during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// As [`serve_for_hosts`], under any host name.
+/// Longest time for a TLS handshake, from its first byte.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For tests: serves plain HTTP under any host name, as a master below level 3 does.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
     max_connections: usize,
     shutdown: CancellationToken,
 ) {
-    serve_for_hosts(listener, router, AllowedHosts::Any, max_connections, shutdown).await;
+    let forwarding_over_http = ForwardingOverHttp::Always;
+    let listeners = Listeners { http: Some(listener), forwarding_over_http, ..Listeners::default() };
+    serve_all(listeners, router, AllowedHosts::Any, max_connections, shutdown).await;
 }
 
-/// Serves `router` until `shutdown` is cancelled, then waits for running requests.
+/// Serves plain HTTP on a server to which nobody forwards requests.
 pub async fn serve_for_hosts(
     listener: TcpListener,
     router: Router,
@@ -61,66 +67,105 @@ pub async fn serve_for_hosts(
     max_connections: usize,
     shutdown: CancellationToken,
 ) {
+    let listeners = Listeners { http: Some(listener), ..Listeners::default() };
+    serve_all(listeners, router, hosts, max_connections, shutdown).await;
+}
+
+/// Serves `router` until `shutdown` is cancelled, then waits for running requests. The listeners share `max_connections`.
+pub async fn serve_all(
+    listeners: Listeners,
+    router: Router,
+    hosts: AllowedHosts,
+    max_connections: usize,
+    shutdown: CancellationToken,
+) {
     let connections = Connections::new(max_connections);
+    let forwarding = listeners.forwarding_over_http.clone();
+    let mut incoming = listeners.incoming();
     let mut serving = JoinSet::new();
     loop {
         let accepting = async {
             connections.make_room().await;
-            listener.accept().await
+            incoming.next().await
         };
         tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
             Some(_) = serving.join_next() => {}
             accepted = accepting => match accepted {
-                Ok((stream, peer)) => {
+                Some(Ok((accepted, peer))) => {
                     // Its own token, since each use takes a lock.
                     let shutdown = shutdown.child_token();
+                    let connection = connections.add();
+                    let opening = open(accepted, Arc::clone(&connection), forwarding.clone());
                     let serving_one =
-                        serve_one(stream, peer, router.clone(), hosts.clone(), connections.add(), shutdown);
+                        serve_one(Box::pin(opening), peer, router.clone(), hosts.clone(), connection, shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
                 }
-                Err(error) => {
+                Some(Err(error)) => {
                     tracing::warn!(%error, "failed to accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
+                None => break,
             },
         }
     }
-    drop(listener);
+    drop(incoming);
     let drained = async { while serving.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         serving.shutdown().await;
     }
 }
 
+/// A connection that is ready for its first request. `None` if the client has left, or has not spoken in time.
+type Opened = Option<(Box<dyn Io>, Channel)>;
+
+/// Waits for the first byte, before which a connection needs no buffers, and completes the handshake of HTTPS.
+async fn open(accepted: Accepted, connection: Arc<Connection>, forwarding: ForwardingOverHttp) -> Opened {
+    let watched = |stream: Box<dyn Io>| Box::new(ClientStream::new(stream, connection)) as Box<dyn Io>;
+    let (mut stream, acceptor) = match accepted {
+        Accepted::Forwarded(stream) => return Some((watched(stream), Channel::Forwarded)),
+        Accepted::Http(stream) => (stream, None),
+        Accepted::Https(stream, acceptor) => (stream, Some(acceptor)),
+    };
+    let first = tokio::time::timeout(HEAD_TIMEOUT, peek_byte(&mut stream)).await.ok()?.ok()??;
+    // Responses are small and written at once, so Nagle's algorithm would only delay them.
+    let _ = stream.set_nodelay(true);
+    let stream = watched(Box::new(stream));
+    let Some(acceptor) = acceptor else { return Some((stream, Channel::Http(forwarding))) };
+    if !HttpsAcceptor::is_handshake(first) {
+        return Some((stream, Channel::Misdirected));
+    }
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream))).await.ok()? {
+        Ok(stream) => Some((stream, Channel::Https)),
+        Err(error) => {
+            tracing::debug!(%error, "TLS handshake with a client failed");
+            None
+        }
+    }
+}
+
 async fn serve_one(
-    mut stream: TcpStream,
+    opening: impl Future<Output = Opened>,
     peer: SocketAddr,
     router: Router,
     hosts: AllowedHosts,
     connection: Arc<Connection>,
     shutdown: CancellationToken,
 ) {
-    // A connection needs no buffers before its first request.
-    tokio::select! {
+    let opened = tokio::select! {
         biased;
-        first = tokio::time::timeout(HEAD_TIMEOUT, peek_byte(&mut stream)) => {
-            if !matches!(first, Ok(Ok(Some(_)))) {
-                return;
-            }
-        }
+        opened = opening => opened,
         () = connection.should_close() => return,
         () = shutdown.cancelled() => return,
-    }
-    // Responses are small and written at once, so Nagle's algorithm would only delay them.
-    let _ = stream.set_nodelay(true);
-    let stream = ClientStream::new(stream, Arc::clone(&connection));
+    };
+    let Some((stream, channel)) = opened else { return };
     let stopping = shutdown.clone();
     let service = service_fn(|mut request: Request<Incoming>| {
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
-        respond(request, peer, router.clone(), &hosts, Arc::clone(&connection))
+        channel.correct(request.headers_mut());
+        respond(request, peer, router.clone(), &hosts, &channel, Arc::clone(&connection))
     });
     let exchange = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -154,12 +199,18 @@ async fn respond(
     peer: SocketAddr,
     router: Router,
     hosts: &AllowedHosts,
+    channel: &Channel,
     connection: Arc<Connection>,
 ) -> Result<Response, Infallible> {
     let Some(_handling) = connection.begin_request(is_reserved(&request)) else {
         let message = "This master handles too many requests. Nothing was changed; try again.";
         return Ok(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response());
     };
+    if matches!(channel, Channel::Misdirected) {
+        connection.set_unread_body(!request.body().is_end_stream());
+        let message = "This port expects HTTPS, but the request was plain HTTP. Use https:// in the URL.";
+        return Ok(ApiError::new(StatusCode::BAD_REQUEST, message).into_response());
+    }
     if let Err(error) = hosts.check(request.headers()) {
         return Ok(error.into_response());
     }

@@ -178,6 +178,7 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
                 // A string, because many JSON parsers keep only 53 bits of a number.
                 "id": member.master.node.to_string(),
                 "http": member.master.http,
+                "https": member.master.https,
                 "cluster": member.master.cluster,
                 "isVoter": member.is_voter,
                 "isLeader": member.is_reachable && Some(member.master.node) == leader,

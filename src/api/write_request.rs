@@ -14,7 +14,7 @@ use super::context::Context;
 use super::credentials::caller_of;
 use super::error::ApiError;
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
-use super::headers::{DEPLOYMENT, INDEX};
+use super::headers::{DEPLOYMENT, INDEX, is_https};
 use super::route::{Dialect, Route};
 use super::router::Resolved;
 use crate::domain::{SpecVersion, Timestamp};
@@ -37,7 +37,8 @@ pub struct WriteRequest {
     body: Bytes,
     is_json: bool,
     key: Option<RequestKey>,
-    host: String,
+    /// Scheme and host, as the client has used them.
+    base_url: String,
     pub caller: Caller,
     app_uri: Option<String>,
 }
@@ -49,11 +50,13 @@ impl FromRequest<Context> for WriteRequest {
         let (parts, body) = request.into_parts();
         let body = read_body(body).await?;
         let key = request_key(&parts, &body)?;
-        let host = host_of(&parts.headers).unwrap_or(&context.local_master.http).to_owned();
+        let scheme = if is_https(&parts.headers) { "https" } else { "http" };
+        let base_url = host_of(&parts.headers)
+            .map_or_else(|| context.local_master.url(), |host| format!("{scheme}://{host}"));
         let query = Query::of(&parts.uri);
         let is_reported = parts.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
         let (caller, app_uri) = (caller_of(&parts), is_reported.then(|| parts.uri.path().to_owned()));
-        Ok(Self { query, body, is_json: is_json(&parts.headers), key, host, caller, app_uri })
+        Ok(Self { query, body, is_json: is_json(&parts.headers), key, base_url, caller, app_uri })
     }
 }
 
@@ -108,7 +111,7 @@ impl WriteRequest {
 
     /// URL of a new app or group for the `Location` header.
     pub fn location_of(&self, id: &str) -> Option<HeaderValue> {
-        HeaderValue::try_from(format!("http://{}{id}", self.host)).ok()
+        HeaderValue::try_from(format!("{}{id}", self.base_url)).ok()
     }
 }
 

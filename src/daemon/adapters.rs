@@ -37,7 +37,7 @@ impl api::Members for Members {
             let reachable = self.0.reachable(&addresses).await;
             let member =
                 |(node, at, is_voter, entries_behind): (u64, MasterNode, bool, Option<u64>)| api::Member {
-                    master: Master { node, http: at.http, cluster: at.cluster_address },
+                    master: Master { node, http: at.http, https: at.https, cluster: at.cluster_address },
                     is_voter,
                     is_reachable: reachable.contains(&node),
                     entries_behind,

@@ -1,4 +1,4 @@
-//! Cluster port of a master: authenticates each connection and passes it to Raft or to the dispatcher.
+//! Cluster port of a master: authenticates each connection and passes it to Raft, the dispatcher or the API.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::api::ForwardedConnection;
 use crate::dispatcher::Dispatcher;
 use crate::env::net::{TcpListener, TcpStream, peek_byte};
 use crate::env::{self, open_files};
@@ -41,6 +42,7 @@ pub(super) struct ClusterServer {
     /// Runtime for connections of other masters; `None` uses the caller's runtime.
     pub(super) raft_runtime: Option<Handle>,
     pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) api: mpsc::Sender<ForwardedConnection>,
     pub(super) shutdown: CancellationToken,
     pub(super) limits: ConnectionLimits,
 }
@@ -128,6 +130,8 @@ impl ClusterServer {
                     let dispatcher = Arc::clone(&self.dispatcher);
                     dispatcher.serve(connection, self.shutdown.clone()).await;
                 }
+                // The sender limits its connections, and so the number that wait here.
+                Ok((connection, Purpose::Api)) => drop(self.api.send((connection.into_stream(), peer)).await),
                 Ok((_, Purpose::Exec)) => {
                     tracing::debug!(%peer, "dropped a connection for a command on the cluster port");
                 }

@@ -215,7 +215,8 @@ async fn start_masters(
         );
         let config = MasterConfig {
             raft,
-            http: http.listener,
+            http: Some(http.listener),
+            https: None,
             max_connections: crate::env::open_files::api_connections_default(),
             cluster: cluster.listener,
             strategy: Default::default(),

@@ -21,6 +21,13 @@ pub(super) struct Bound {
     pub(super) address: Address,
 }
 
+impl Bound {
+    /// `address` with the actual port, if it has port 0.
+    pub(super) fn advertised(&self, address: &Address) -> Address {
+        if address.port() == 0 { address.with_port(self.address.port()) } else { address.clone() }
+    }
+}
+
 /// Binds the address given by `flag`.
 pub(super) async fn bind(flag: &str, address: &Address) -> Result<Bound, ExitError> {
     let until = Instant::now() + PORT_RETRY_TIMEOUT;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -30,10 +30,14 @@ use crate::telemetry::Registry;
 /// Longest wait for each of controllers, dispatcher and API to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Connections of other masters that are queued for the API.
+const FORWARDED_QUEUE_MAX: usize = 128;
+
 pub struct MasterConfig {
     pub raft: RaftSettings,
-    pub http: TcpListener,
-    /// Maximum number of connections to `http`.
+    pub http: Option<TcpListener>,
+    pub https: Option<api::HttpsListener>,
+    /// Maximum number of connections to the API.
     pub max_connections: usize,
     pub cluster: TcpListener,
     pub liveness: LivenessLimits,
@@ -76,11 +80,11 @@ pub async fn start_for_hosts(
     clock: Arc<dyn Clock>,
 ) -> Result<RunningMaster, StartError> {
     let data_dir = config.raft.data_dir.clone();
-    let http = config.raft.advertise_http.clone();
+    let (http, https) = (config.raft.advertise_http.clone(), config.raft.advertise_https.clone());
     let cluster = config.raft.advertise_cluster.clone();
     let security = config.raft.security.clone();
     let raft = start_raft(config.raft, config.raft_runtime.clone(), &clock).await?;
-    let local_master = Master { node: raft.node(), http, cluster };
+    let local_master = Master { node: raft.node(), http, https, cluster };
     let store: Arc<dyn StateStore> = raft.store();
     let shutdown = CancellationToken::new();
 
@@ -140,16 +144,17 @@ pub async fn start_for_hosts(
     };
     let router = api::require_credentials(api::router(api_state), config.credentials);
     let router = api::with_default_user(router, config.default_user);
+    let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
+    let listeners = api::Listeners {
+        http: config.http,
+        https: config.https,
+        forwarded: Some(forwarded),
+        forwarding_over_http: api::ForwardingOverHttp::BelowLevel(Arc::clone(&store)),
+    };
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
         dispatcher.start(shutdown.clone()),
-        env::spawn(api::serve_for_hosts(
-            config.http,
-            router,
-            hosts,
-            config.max_connections,
-            shutdown.clone(),
-        )),
+        env::spawn(api::serve_all(listeners, router, hosts, config.max_connections, shutdown.clone())),
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {
@@ -157,6 +162,7 @@ pub async fn start_for_hosts(
         raft: raft.clone(),
         raft_runtime: raft_runtime.clone(),
         dispatcher,
+        api: to_api,
         shutdown: shutdown.clone(),
         limits: ConnectionLimits::new(config.max_connections),
     };

@@ -20,6 +20,8 @@ mod dev_output;
 #[cfg(not(feature = "sim"))]
 mod dns;
 #[cfg(not(feature = "sim"))]
+mod https;
+#[cfg(not(feature = "sim"))]
 mod listen;
 pub mod master;
 #[cfg(not(feature = "sim"))]

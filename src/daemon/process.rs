@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::agent::AgentRuntimeParts;
 use super::dns::AgentDns;
-use super::listen::{Bound, bind};
+use super::listen::bind;
 use super::master::{MasterConfig, RunningMaster};
 use super::reload::{Hangups, ReloadedFiles};
 use super::signals::Stop;
@@ -217,28 +217,25 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     });
     let max_connections = settings.checked_max_connections(open_files::api_connections_max())?;
     let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
-    let http = bind("--http", &settings.http).await?;
+    let ports = super::https::open(settings.http.as_ref(), settings.https.as_ref()).await?;
     let cluster = bind("--cluster", &settings.cluster).await?;
     let dns_ttl = settings.dns.as_ref().map_or(Duration::ZERO, |dns| dns.ttl);
     let dns = dns::bind(settings.dns).await?;
-    let advertise = |address: &Address, bound: &Bound| {
-        if address.port() == 0 { address.with_port(bound.address.port()) } else { address.clone() }
-            .to_string()
-    };
-    let advertise_http = advertise(&settings.advertise_http, &http);
-    let advertise_cluster = advertise(&settings.advertise_cluster, &cluster);
+    let advertise_cluster = cluster.advertised(&settings.advertise_cluster).to_string();
     let masters = match settings.masters.as_slice() {
         [] => vec![advertise_cluster.clone()],
         masters => masters.iter().map(ToString::to_string).collect(),
     };
     let raft = RaftSettings {
         security,
-        ..RaftSettings::new(settings.data_dir, masters, advertise_cluster, advertise_http)
+        advertise_https: ports.advertise_https,
+        ..RaftSettings::new(settings.data_dir, masters, advertise_cluster, ports.advertise)
     };
     let hosts = api::AllowedHosts::of_server(credentials.is_some(), settings.http_hosts);
     let config = MasterConfig {
         raft,
-        http: http.listener,
+        http: ports.http,
+        https: ports.https,
         max_connections,
         cluster: cluster.listener,
         strategy: settings.placement_strategy,
@@ -258,6 +255,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     tracing::info!(
         node = running.local_master.node,
         http = running.local_master.http,
+        https = running.local_master.https,
         cluster = running.local_master.cluster,
         "master listening"
     );

@@ -103,6 +103,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         addresses: MasterNode {
             cluster_address: settings.advertise_cluster.clone(),
             http: settings.advertise_http.clone(),
+            https: settings.advertise_https.clone(),
         },
         raft: raft.clone(),
         published: Arc::clone(&published),

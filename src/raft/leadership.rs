@@ -203,5 +203,5 @@ impl LeadershipWatcher {
 }
 
 fn master(node: u64, addresses: MasterNode) -> Master {
-    Master { node, http: addresses.http, cluster: addresses.cluster_address }
+    Master { node, http: addresses.http, https: addresses.https, cluster: addresses.cluster_address }
 }

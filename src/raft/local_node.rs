@@ -55,7 +55,7 @@ impl LocalNode {
         Some(LeaderRecord {
             term,
             node: leader.node,
-            addresses: MasterNode { cluster_address: leader.cluster, http: leader.http },
+            addresses: MasterNode { cluster_address: leader.cluster, http: leader.http, https: leader.https },
         })
     }
 }

@@ -48,6 +48,7 @@ pub struct RaftSettings {
     pub advertise_cluster: String,
     /// Address at which clients reach this master.
     pub advertise_http: String,
+    pub advertise_https: Option<String>,
     pub security: Security,
     pub timing: RaftTiming,
     /// Log entries between two snapshots.
@@ -70,6 +71,7 @@ impl RaftSettings {
             masters,
             advertise_cluster,
             advertise_http,
+            advertise_https: None,
             security: Security::off(),
             timing: RaftTiming::default(),
             snapshot_every: 50_000,

@@ -66,4 +66,7 @@ pub struct MasterNode {
     pub cluster_address: String,
     /// Address of the HTTP API, exactly as configured.
     pub http: String,
+    /// Only masters with `--https` have it. Older ones ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https: Option<String>,
 }

@@ -20,9 +20,18 @@ pub struct MasterFlags {
     /// Directory for log, snapshots and identity [default: /var/lib/platformd/master]
     #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Listen address of the API [default: 127.0.0.1:8080]
+    /// Listen address of the API for plain HTTP, or 'off' [default: 127.0.0.1:8080]
     #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
     pub http: Option<String>,
+    /// Listen address of the API for HTTPS [default: off]
+    #[arg(long, env = "PLATFORMD_HTTPS", value_name = "HOST:PORT")]
+    pub https: Option<String>,
+    /// File with the certificate chain (PEM) for --https [default: the cluster's authority issues one]
+    #[arg(long, env = "PLATFORMD_TLS_CERT", value_name = "FILE")]
+    pub tls_cert: Option<PathBuf>,
+    /// File with the private key (PEM) of --tls-cert
+    #[arg(long, env = "PLATFORMD_TLS_KEY", value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
     /// Listen address for agents and other masters [default: 127.0.0.1:5050]
     #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
     pub cluster: Option<String>,
@@ -32,6 +41,9 @@ pub struct MasterFlags {
     /// API address that others connect to; required if --http is 0.0.0.0 [default: --http]
     #[arg(long, env = "PLATFORMD_ADVERTISE_HTTP", value_name = "HOST:PORT")]
     pub advertise_http: Option<String>,
+    /// HTTPS address that others connect to; required if --https is 0.0.0.0 [default: --https]
+    #[arg(long, env = "PLATFORMD_ADVERTISE_HTTPS", value_name = "HOST:PORT")]
+    pub advertise_https: Option<String>,
     /// Cluster address that others connect to; required if --cluster is 0.0.0.0 [default: --cluster]
     #[arg(long, env = "PLATFORMD_ADVERTISE_CLUSTER", value_name = "HOST:PORT")]
     pub advertise_cluster: Option<String>,
@@ -41,7 +53,7 @@ pub struct MasterFlags {
     /// File with one line NAME:PASSWORD per API user; required beyond loopback
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
-    /// Further names that browsers may use without --http-credentials, such as '*.example.com'
+    /// Further names of this master, for its certificate and for browsers, such as '*.example.com'
     #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
     pub http_hosts: Option<String>,
     /// Allow other machines to connect without encryption and passwords
@@ -90,6 +102,7 @@ impl MasterFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
+        fill!(self from file: https, advertise_https, tls_cert, tls_key);
         fill!(self from file: backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,

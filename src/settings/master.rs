@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::api_addresses::{self, HttpsSettings, ListenAddress};
 use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
 use super::{Address, BackupSettings, BadSetting, DnsSettings, LogSettings, MasterFlags, backup, dns};
@@ -11,12 +12,12 @@ use crate::domain::Strategy;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {
     pub data_dir: PathBuf,
-    pub http: Address,
+    /// `None` if plain HTTP is off; then there is `https`.
+    pub http: Option<ListenAddress>,
+    pub https: Option<HttpsSettings>,
     pub cluster: Address,
     /// Cluster addresses of all masters, including this one; empty for a single master.
     pub masters: Vec<Address>,
-    /// Address at which clients and other masters reach the API.
-    pub advertise_http: Address,
     /// Address at which other masters and agents reach this master.
     pub advertise_cluster: Address,
     /// File with the cluster secret; without it connections are not encrypted.
@@ -54,11 +55,12 @@ const BRAKE_TIME: Duration = Duration::from_secs(120);
 impl MasterSettings {
     /// Checks flags and adds defaults.
     pub fn from_flags(flags: MasterFlags) -> Result<Self, BadSetting> {
-        let http = values::address("--http", flags.http, "127.0.0.1:8080")?;
-        let cluster = values::address("--cluster", flags.cluster, "127.0.0.1:5050")?;
-        let advertise_http = advertised("--advertise-http", flags.advertise_http, ("--http", &http))?;
+        let http = api_addresses::http(&flags)?;
+        let cluster = values::address("--cluster", flags.cluster.clone(), "127.0.0.1:5050")?;
         let advertise_cluster =
-            advertised("--advertise-cluster", flags.advertise_cluster, ("--cluster", &cluster))?;
+            advertised("--advertise-cluster", flags.advertise_cluster.clone(), ("--cluster", &cluster))?;
+        let own = http.iter().map(|http| &http.advertise).chain([&advertise_cluster]);
+        let https = api_addresses::https(&flags, &own.collect::<Vec<_>>())?;
         let masters = match flags.masters {
             None => Vec::new(),
             Some(raw) => values::masters(&raw)?,
@@ -73,19 +75,23 @@ impl MasterSettings {
         }
         let (secret, credentials) = (flags.cluster_secret_file.as_deref(), flags.http_credentials.as_deref());
         let exposure = Exposure::new(secret, credentials, flags.insecure);
-        exposure.check_http(&http)?;
+        let plain = http.iter().map(|address| ("--http", address));
+        let api: Vec<_> = plain.chain(https.iter().map(|https| ("--https", &https.address))).collect();
+        for (flag, address) in &api {
+            exposure.check_http(&address.listen).map_err(|problem| BadSetting { flag, ..problem })?;
+        }
         exposure.check_cluster("--cluster", std::iter::once(&cluster))?;
         exposure.check_cluster("--masters", masters.iter())?;
-        let own = [&http, &advertise_http, &advertise_cluster];
-        let http_hosts = http_hosts(flags.http_hosts, own.into_iter().chain(&masters))?;
+        let own = api.iter().flat_map(|(_, address)| [&address.listen, &address.advertise]);
+        let http_hosts = http_hosts(flags.http_hosts, own.chain([&advertise_cluster]).chain(&masters))?;
         let timeout_bounds = (AGENT_TIMEOUT_MIN, DAY);
         let grace_bounds = (Duration::ZERO, DAY);
         Ok(Self {
             data_dir: flags.data_dir.unwrap_or_else(|| PathBuf::from("/var/lib/platformd/master")),
             http,
+            https,
             cluster,
             masters,
-            advertise_http,
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
@@ -137,7 +143,7 @@ fn strategy(given: Option<&str>) -> Result<Strategy, BadSetting> {
 }
 
 /// The address that others connect to: the given one, or else the bound one, which must not be a wildcard.
-fn advertised(
+pub(super) fn advertised(
     flag: &'static str,
     given: Option<String>,
     (bound_flag, bound): (&'static str, &Address),

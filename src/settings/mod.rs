@@ -5,6 +5,7 @@
 
 mod address;
 mod agent;
+mod api_addresses;
 mod backup;
 mod dev;
 mod dns;
@@ -17,6 +18,7 @@ mod values;
 
 pub use address::Address;
 pub use agent::{AgentSettings, Allow, Runtime};
+pub use api_addresses::{CertificateFiles, HttpsSettings, ListenAddress};
 pub use backup::BackupSettings;
 pub use dev::{AGENTS_MAX, DevSettings};
 pub use dns::DnsSettings;

@@ -24,7 +24,7 @@ fn check_error<T: std::fmt::Debug>(given: Result<T, String>, parts: &[&str]) {
 #[test]
 fn defaults_stay_on_loopback() {
     let settings = master(|_| {}).unwrap();
-    assert_eq!(settings.http.as_str(), "127.0.0.1:8080");
+    assert_eq!(settings.http.as_ref().unwrap().listen.as_str(), "127.0.0.1:8080");
     assert_eq!(settings.advertise_cluster.as_str(), "127.0.0.1:5050");
     assert!(settings.masters.is_empty());
     assert_eq!(agent(|_| {}).unwrap().masters[0].as_str(), "127.0.0.1:5050");
@@ -188,7 +188,7 @@ fn requires_advertised_address_for_wildcard_bind() {
         wildcard(flags);
         flags.advertise_http = Some("m1.example:8080".into());
     });
-    assert_eq!(settings.unwrap().advertise_http.as_str(), "m1.example:8080");
+    assert_eq!(settings.unwrap().http.unwrap().advertise.as_str(), "m1.example:8080");
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn flags_override_settings_file() {
     let file = SettingsFile::parse("[master]\nhttp = '127.0.0.1:1'\ncluster = '127.0.0.1:2'\n").unwrap();
     let flags = MasterFlags { http: Some("127.0.0.1:3".into()), ..MasterFlags::default() };
     let settings = MasterSettings::from_flags(flags.or(file.master)).unwrap();
-    assert_eq!(settings.http.port(), 3);
+    assert_eq!(settings.http.as_ref().unwrap().listen.port(), 3);
     assert_eq!(settings.cluster.port(), 2);
 }
 

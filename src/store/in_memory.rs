@@ -20,7 +20,8 @@ pub struct InMemoryStore {
 
 impl InMemoryStore {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let master = Master { node: 1, http: "127.0.0.1:8080".into(), cluster: "127.0.0.1:5050".into() };
+        let master =
+            Master { node: 1, http: "127.0.0.1:8080".into(), https: None, cluster: "127.0.0.1:5050".into() };
         Self {
             clock,
             state: Mutex::default(),

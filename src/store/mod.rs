@@ -54,10 +54,23 @@ pub struct Leadership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Master {
     pub node: u64,
-    /// Advertised address of the API.
+    /// Advertised address of the API. The same as `https` if plain HTTP is off, or if only HTTPS is served beyond loopback.
     pub http: String,
+    pub https: Option<String>,
     /// Advertised address for masters and agents.
     pub cluster: String,
+}
+
+impl Master {
+    /// Whether `http` is an address for plain HTTP.
+    pub fn has_plain_http(&self) -> bool {
+        self.https.as_ref() != Some(&self.http)
+    }
+
+    /// `http` with its scheme.
+    pub fn url(&self) -> String {
+        format!("{}://{}", if self.has_plain_http() { "http" } else { "https" }, self.http)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

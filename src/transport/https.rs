@@ -1,20 +1,23 @@
-//! TLS connections to HTTP servers with a certificate, such as a load balancer in front of the masters.
+//! TLS with X.509 certificates, for clients and servers of HTTP.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use tokio_rustls::TlsConnector;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::certificate::{ServerCertificate, parse_pem, to_pem};
+use super::{Io, TLS_HANDSHAKE, connect_unverified, crypto_provider};
 use crate::env::net::TcpStream;
 use crate::env::text;
 
 /// The certificates of a system have about 200 KiB.
-const CA_FILE_BYTES_MAX: u64 = 16 << 20;
+pub const CA_FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone)]
 pub struct HttpsConnector(TlsConnector);
@@ -25,20 +28,23 @@ impl HttpsConnector {
     /// # Errors
     /// If there are none.
     pub fn new(ca_file: Option<&Path>) -> io::Result<Self> {
-        let certificates = match ca_file {
-            Some(file) => {
-                let text = text::read(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?;
-                let pem = text::lines(&text).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
-                let certificates = CertificateDer::pem_slice_iter(pem.as_bytes());
-                certificates.collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?
-            }
-            None => rustls_native_certs::load_native_certs().certs,
-        };
+        match ca_file {
+            Some(file) => Self::trusting(&text::read(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?),
+            None => Self::with_roots(rustls_native_certs::load_native_certs().certs),
+        }
+    }
+
+    /// Trusts only the certificates in `pem`.
+    pub fn trusting(pem: &str) -> io::Result<Self> {
+        Self::with_roots(parse_pem(pem).ok_or_else(|| io::Error::other("a certificate is damaged"))?)
+    }
+
+    fn with_roots(certificates: Vec<CertificateDer<'static>>) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
         if roots.add_parsable_certificates(certificates).0 == 0 {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no certificate found"));
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_root_certificates(roots)
@@ -50,5 +56,69 @@ impl HttpsConnector {
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         self.0.connect(name, stream).await
+    }
+}
+
+/// Why a client has ended a handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandshakeProblem {
+    UnknownAuthority,
+    OtherName,
+    InvalidCertificate,
+    NoTls,
+}
+
+impl HandshakeProblem {
+    /// `None` for other errors, such as those of the network.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        use rustls::CertificateError::{
+            BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer,
+        };
+        match error.get_ref()?.downcast_ref()? {
+            rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => Some(Self::UnknownAuthority),
+            rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+                Some(Self::OtherName)
+            }
+            rustls::Error::InvalidCertificate(_) => Some(Self::InvalidCertificate),
+            rustls::Error::InvalidMessage(_) => Some(Self::NoTls),
+            _ => None,
+        }
+    }
+}
+
+/// The chain that a server presents, each certificate as PEM. Nothing is verified: anybody can present any certificate.
+pub async fn presented_certificates(host: &str, stream: TcpStream) -> io::Result<Vec<String>> {
+    let stream = connect_unverified(stream, host).await?;
+    Ok(stream.get_ref().1.peer_certificates().unwrap_or_default().iter().map(to_pem).collect())
+}
+
+/// The server's side of handshakes. All clones share the certificate; at first there is none.
+#[derive(Clone, Default)]
+pub struct HttpsAcceptor(watch::Sender<Option<TlsAcceptor>>);
+
+impl HttpsAcceptor {
+    /// Whether a connection that starts with this byte uses TLS.
+    pub fn is_handshake(first: u8) -> bool {
+        first == TLS_HANDSHAKE
+    }
+
+    /// Applies to new connections.
+    pub fn set_certificate(&self, certificate: &ServerCertificate) -> io::Result<()> {
+        let mut config = ServerConfig::builder_with_provider(crypto_provider())
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key))));
+        config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        self.0.send_replace(Some(TlsAcceptor::from(Arc::new(config))));
+        Ok(())
+    }
+
+    /// Waits for a certificate, and completes the handshake. The caller limits the time.
+    pub async fn accept(&self, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        let mut current = self.0.subscribe();
+        let acceptor = current.wait_for(Option::is_some).await.ok().and_then(|current| current.clone());
+        let acceptor = acceptor.ok_or(io::ErrorKind::NotFound)?;
+        Ok(Box::new(acceptor.accept(stream).await?))
     }
 }

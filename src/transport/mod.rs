@@ -3,6 +3,7 @@
 //! [`Security::dial`] and [`Security::accept`] open connections. With a secret, both sides authenticate by TLS.
 //! Then the client sends a preamble with the protocol version and the [`Purpose`] of the connection.
 
+mod certificate;
 mod http;
 mod https;
 mod secret;
@@ -20,8 +21,9 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+pub use certificate::{Authority, CertificateError, Fingerprint, ServerCertificate};
 pub use http::send_http;
-pub use https::HttpsConnector;
+pub use https::{CA_FILE_BYTES_MAX, HandshakeProblem, HttpsAcceptor, HttpsConnector, presented_certificates};
 pub use secret::{AgentSecret, ClusterSecret, SecretError};
 pub use security::{Security, crypto_provider};
 pub use unverified_tls::connect_unverified;
@@ -55,6 +57,8 @@ pub enum Purpose {
     /// For a command that runs in a task, or an HTTP request to an agent. The master opens the connection, but the agent is
     /// the client in the handshake.
     Exec,
+    /// From a master to the leader, with HTTP requests that it forwards instead of messages. From level 3 on.
+    Api,
 }
 
 impl Purpose {
@@ -63,6 +67,7 @@ impl Purpose {
             Self::Masters => b'M',
             Self::Agent => b'A',
             Self::Exec => b'E',
+            Self::Api => b'H',
         }
     }
 
@@ -73,18 +78,19 @@ impl Purpose {
             Self::Masters => 16 << 10,
             Self::Agent => 1 << 10,
             Self::Exec => 16 << 10,
+            Self::Api => 0,
         }
     }
 
     fn frame_bytes_max(self) -> usize {
         match self {
             Self::Masters | Self::Agent => FRAME_BYTES_MAX,
-            Self::Exec => EXEC_FRAME_BYTES_MAX,
+            Self::Exec | Self::Api => EXEC_FRAME_BYTES_MAX,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Masters, Self::Agent, Self::Exec].into_iter().find(|purpose| purpose.byte() == byte)
+        [Self::Masters, Self::Agent, Self::Exec, Self::Api].into_iter().find(|purpose| purpose.byte() == byte)
     }
 }
 

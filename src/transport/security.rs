@@ -194,7 +194,7 @@ impl Acceptor {
         let peer_key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let (connection, purpose) = Connection::read_preamble(stream).await?;
         let expected = match purpose {
-            Purpose::Masters => &self.masters,
+            Purpose::Masters | Purpose::Api => &self.masters,
             Purpose::Agent | Purpose::Exec => &self.agents,
         };
         if !peer_key.is_some_and(|key| expected.is_known(&key)) {

@@ -274,7 +274,8 @@ pub fn add_master(
             };
             let config = MasterConfig {
                 raft,
-                http: TcpListener::bind("0.0.0.0:8080").await?,
+                http: Some(TcpListener::bind("0.0.0.0:8080").await?),
+                https: None,
                 cluster: TcpListener::bind("0.0.0.0:5050").await?,
                 strategy: Default::default(),
                 dns_ttl: Duration::ZERO,

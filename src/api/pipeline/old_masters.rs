@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn names_masters_that_hold_the_level_back() {
         let member = |cluster: &str, release: Option<(&str, u32)>| Member {
-            master: Master { node: 1, http: String::new(), cluster: cluster.to_owned() },
+            master: Master { node: 1, http: String::new(), https: None, cluster: cluster.to_owned() },
             is_voter: true,
             is_reachable: release.is_some(),
             entries_behind: None,

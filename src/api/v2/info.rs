@@ -20,7 +20,9 @@ const MARATHON_VERSION: &str = "1.11.24";
 pub(in crate::api) async fn info(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let leadership = context.leadership();
-    let (host, port) = context.local_master.http.rsplit_once(':').unwrap_or((&context.local_master.http, ""));
+    let own = &context.local_master;
+    let host = own.http.rsplit_once(':').map_or(own.http.as_str(), |(host, _)| host);
+    let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let body = json!({
         "name": "marathon",
         "version": MARATHON_VERSION,
@@ -30,7 +32,10 @@ pub(in crate::api) async fn info(State(context): State<Context>, query: Query) -
         "frameworkId": view.cluster.as_ref().map(ClusterId::as_str),
         "marathon_config": marathon_config(host, &context.local_master.cluster),
         "zookeeper_config": zookeeper_config(),
-        "http_config": { "http_port": port.parse::<u16>().ok(), "https_port": null },
+        "http_config": {
+            "http_port": port(&own.http).filter(|_| own.has_plain_http()),
+            "https_port": own.https.as_deref().and_then(port),
+        },
     });
     Ok(Json(body).into_response())
 }

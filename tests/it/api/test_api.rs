@@ -197,7 +197,7 @@ impl StepDown for Fakes {
 }
 
 pub fn master(node: u64, http: &str) -> Master {
-    Master { node, http: http.to_owned(), cluster: "127.0.0.1:5050".to_owned() }
+    Master { node, http: http.to_owned(), https: None, cluster: "127.0.0.1:5050".to_owned() }
 }
 
 #[derive(Debug)]

@@ -1,0 +1,169 @@
+//! X.509 certificates: those that the cluster's own authority issues, and those in files.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
+};
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use super::crypto_provider;
+
+/// Certificates are valid this long before they are issued, for clients whose clocks are behind.
+const BACKDATING: Duration = Duration::from_secs(86_400);
+
+/// The first of January 9000, in seconds since the Unix epoch. X.509 has no dates after the year 9999.
+const TIME_MAX: u64 = 221_845_392_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("no valid certificate found; expected PEM with BEGIN CERTIFICATE")]
+    NoCertificate,
+    #[error("no usable private key found; expected PEM with an unencrypted RSA, ECDSA or Ed25519 key")]
+    NoKey,
+    #[error("the key does not belong to the first certificate; put the server's certificate first")]
+    Mismatch,
+    #[error("cannot create a certificate: {0}")]
+    Create(#[from] rcgen::Error),
+}
+
+/// A certificate authority. It does not expire, so that clients never have to be told about another one.
+pub struct Authority {
+    /// PEM.
+    pub certificate: String,
+    /// PKCS #8.
+    pub key: Vec<u8>,
+}
+
+impl Authority {
+    /// `name` becomes the subject.
+    pub fn create(name: &str) -> Result<Self, CertificateError> {
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name = subject(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        // Independent of the clock, which may be wrong at this moment.
+        (params.not_before, params.not_after) = (date_time_ymd(2000, 1, 1), date_time_ymd(9999, 12, 31));
+        Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_der() })
+    }
+
+    /// Issues a certificate with a new key for `names`: host names, `*.DOMAIN` or IP addresses. `now` is the time since the
+    /// Unix epoch. The chain ends with the authority, so that clients can pin its [`Fingerprint`].
+    pub fn issue(
+        &self,
+        names: &[String],
+        now: Duration,
+        lifetime: Duration,
+    ) -> Result<ServerCertificate, CertificateError> {
+        let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
+        let own = own.map_err(|_| CertificateError::NoCertificate)?;
+        let issuer = Issuer::from_ca_cert_der(&own, KeyPair::try_from(self.key.as_slice())?)?;
+        let at =
+            |time: Duration| date_time_ymd(1970, 1, 1) + Duration::from_secs(time.as_secs().min(TIME_MAX));
+        let mut params = CertificateParams::new(names)?;
+        params.distinguished_name = subject("platformd");
+        (params.not_before, params.not_after) =
+            (at(now.saturating_sub(BACKDATING)), at(now.saturating_add(lifetime)));
+        // Strict clients, such as Python 3.13, require the key identifiers that the next two lines add.
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let key = KeyPair::generate()?;
+        let issued = params.signed_by(&key, &issuer)?;
+        ServerCertificate::new(vec![issued.into(), own], key.into())
+    }
+}
+
+fn subject(name: &str) -> DistinguishedName {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, name);
+    subject
+}
+
+/// A chain of certificates, with the private key of the first.
+#[derive(Clone)]
+pub struct ServerCertificate {
+    pub(super) key: Arc<CertifiedKey>,
+    /// Seconds since the Unix epoch.
+    pub expires_at: i64,
+}
+
+impl ServerCertificate {
+    pub fn from_pem(chain: &str, key: &str) -> Result<Self, CertificateError> {
+        let chain = parse_pem(chain).ok_or(CertificateError::NoCertificate)?;
+        Self::new(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| CertificateError::NoKey)?)
+    }
+
+    fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Self, CertificateError> {
+        let first = chain.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
+        let expires_at = first.ok_or(CertificateError::NoCertificate)?.1.validity().not_after.timestamp();
+        let key = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => CertificateError::Mismatch,
+            rustls::Error::InvalidCertificate(_) => CertificateError::NoCertificate,
+            _ => CertificateError::NoKey,
+        })?;
+        Ok(Self { key: Arc::new(key), expires_at })
+    }
+}
+
+/// `None` if a certificate is damaged or incomplete.
+pub(super) fn parse_pem(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
+    let pem = crate::env::text::lines(pem).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
+    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().ok()
+}
+
+pub(super) fn to_pem(certificate: &CertificateDer<'_>) -> String {
+    use base64::Engine as _;
+    // 48 bytes make a line of 64 characters.
+    let lines: Vec<String> =
+        certificate.chunks(48).map(|part| base64::prelude::BASE64_STANDARD.encode(part)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+/// SHA-256 of a certificate, as `openssl x509 -fingerprint -sha256` computes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    /// Of the first certificate.
+    pub fn of_pem(pem: &str) -> Option<Self> {
+        digest(&SHA256, parse_pem(pem)?.first()?).as_ref().try_into().ok().map(Self)
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("sha256:")?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = &'static str;
+
+    /// Also accepts capitals and colons, and no prefix.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = text.trim().to_ascii_lowercase();
+        let digits = text.strip_prefix("sha256:").unwrap_or(&text).chars().filter(|digit| *digit != ':');
+        let digits: Option<Vec<u8>> = digits.map(|digit| u8::try_from(digit.to_digit(16)?).ok()).collect();
+        let digits = digits.unwrap_or_default();
+        let (pairs, rest) = digits.as_chunks::<2>();
+        let bytes: Vec<u8> = pairs.iter().map(|[high, low]| (high << 4) | low).collect();
+        let bytes = bytes.try_into().ok().filter(|_| rest.is_empty());
+        bytes
+            .map(Self)
+            .ok_or("expected sha256: and 64 hexadecimal digits, as 'platformd ca --fingerprint' prints")
+    }
+}
