@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 fn platformd(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_platformd"));
-    command.args(args).stdout(Stdio::null());
+    command.args(args).env("XDG_CONFIG_HOME", "/dev/null/config").stdout(Stdio::null());
     command
 }
 

@@ -2,6 +2,7 @@
 
 mod agent_client;
 pub(super) mod app_logs;
+pub(super) mod authority;
 pub(super) mod backup;
 pub(super) mod brake;
 pub(super) mod definitions;

@@ -40,6 +40,7 @@ pub(super) async fn scale(
 ) -> Result<(), ExitError> {
     let apps = find_each(master, names).await?;
     let has_data = volumes::announce_scaling(master, &apps, instances).await;
+    master.announce();
     confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, names, has_data, is_confirmed)?;
     let body = json!({ "instances": instances });
     let changes = apps.into_iter().map(|(app, _)| (app, Some(body.clone()))).collect();
@@ -133,6 +134,7 @@ pub(super) async fn delete(
     }
     let apps = find_each(master, names).await?;
     let (has_data, to_purge) = volumes::announce_deletion(master, &apps, is_purge).await?;
+    master.announce();
     confirm_change("Delete", names, has_data, is_confirmed)?;
     let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
     let changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
@@ -279,7 +281,12 @@ async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result
         return Err(ExitError::new(exit_code::FAILED, format!("{id} has no upgrade to {what}")));
     };
     let path = format!("/v1/deployments/{deployment}/{what}");
-    send_change(master, Method::POST, &path, None).await?.into_result(master)?;
+    if what == "promote" {
+        // Not repeated: a second promotion would end the next phase, too.
+        send_request(master, Method::POST, &path, None).await?;
+    } else {
+        send_change(master, Method::POST, &path, None).await?.into_result(master)?;
+    }
     let version = str_at(&app, "version").to_owned();
     Ok(Change { app: id, deployment, version, kind: ChangeKind::Definition })
 }

@@ -481,7 +481,13 @@ pub async fn run(
         }
         AppCommand::Import { master, flags, follow } => {
             let (url, http_credentials) = (flags.from.clone(), flags.from_credentials.clone());
-            let marathon = MasterAddress { url, http_credentials, ..master.clone() };
+            let marathon = MasterAddress {
+                url: Some(url),
+                http_credentials,
+                context: None,
+                is_other_cluster: true,
+                ..master.clone()
+            };
             import::import(&connect(master)?, &connect(marathon)?, &flags, &follow).await
         }
         AppCommand::Run { master, flags, follow } => {

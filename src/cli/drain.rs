@@ -9,6 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::client::print;
 use super::http::{MasterClient, encode_segment, send_request};
+use super::master_urls::MasterUrls;
+use super::table::{rows, str_at};
 use super::{DrainFlags, ExitError, exit_code};
 use crate::settings::parse_duration;
 
@@ -66,9 +68,9 @@ pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), Exit
         return print(&format!("'platformd agents activate {agents}' ends the drain\n"));
     }
     let cancel_hint = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
-    let mut masters = Masters::find(master).await;
+    let masters = with_members(master).await;
     tokio::select! {
-        end = follow(&mut masters, drains, &cancel_hint) => end,
+        end = follow(&masters, drains, &cancel_hint) => end,
         _ = tokio::signal::ctrl_c() => {
             Err(ExitError::new(exit_code::FAILED, format!("interrupted; {cancel_hint}")))
         }
@@ -100,43 +102,23 @@ pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Re
     Ok(())
 }
 
-/// All masters. If one fails, the next request goes to another.
-struct Masters {
-    clients: Vec<MasterClient>,
-    current: usize,
-}
-
-impl Masters {
-    /// Creates clients for `first` and for the members that it reports.
-    async fn find(first: &MasterClient) -> Self {
-        if first.https.is_some() {
-            // An HTTPS URL names a load balancer, which chooses a master. The members may only be reachable through it.
-            return Self { clients: vec![first.clone()], current: 0 };
-        }
-        let client = |url: &str| MasterClient { url: url.to_owned(), ..first.clone() };
-        let members = send_request(first, Method::GET, "/v1/members", None).await.unwrap_or_default();
-        let members = members.get("members").and_then(Value::as_array).into_iter().flatten();
-        let http = members.filter_map(|member| member.get("http").and_then(Value::as_str));
-        let others = http.map(|http| format!("http://{http}")).filter(|url| *url != first.url);
-        let clients = std::iter::once(client(&first.url)).chain(others.map(|url| client(&url)));
-        Self { clients: clients.collect(), current: 0 }
+/// Adds the members that a single master reports to its URL, so that the wait outlasts this master.
+async fn with_members(first: &MasterClient) -> MasterClient {
+    // An HTTPS URL may name a load balancer, through which alone the members are reachable. A stored token goes only to the
+    // addresses of its context.
+    if first.url.is_https() || first.url.has_several() || first.context.is_some() {
+        return first.clone();
     }
-
-    async fn get(&mut self, path: &str) -> Result<Value, ExitError> {
-        let client = self.clients.get(self.current);
-        let Some(client) = client else {
-            return Err(ExitError::new(exit_code::FAILED, "no master is known"));
-        };
-        let response = send_request(client, Method::GET, path, None).await;
-        if response.is_err() {
-            self.current = (self.current + 1) % self.clients.len().max(1);
-        }
-        response
-    }
+    let members = send_request(first, Method::GET, "/v1/members", None).await.unwrap_or_default();
+    let plain = rows(&members, "members").filter(|member| member.get("http") != member.get("https"));
+    let others = plain.map(|member| format!(",http://{}", str_at(member, "http")));
+    let mut all = first.clone();
+    all.url = MasterUrls::parse(&format!("{}{}", first.url, others.collect::<String>())).unwrap_or(all.url);
+    all
 }
 
 async fn follow(
-    masters: &mut Masters,
+    masters: &MasterClient,
     mut drains: Vec<Progress>,
     cancel_hint: &str,
 ) -> Result<(), ExitError> {
@@ -144,7 +126,7 @@ async fn follow(
     while drains.iter().any(|progress| !progress.is_drained) {
         sleep(POLL_INTERVAL).await;
         for progress in drains.iter_mut().filter(|progress| !progress.is_drained) {
-            match masters.get(&drain_path(&progress.agent)).await {
+            match send_request(masters, Method::GET, &drain_path(&progress.agent), None).await {
                 Ok(response) if response.get("drain").is_some_and(Value::is_object) => {
                     last_response = Instant::now();
                     print(&progress.update(&response))?;
@@ -165,12 +147,12 @@ async fn follow(
 }
 
 /// Prints which of the drained apps have pending instances that fit on no agent.
-async fn report_pending(masters: &mut Masters, apps: &BTreeSet<String>) -> Result<(), ExitError> {
+async fn report_pending(masters: &MasterClient, apps: &BTreeSet<String>) -> Result<(), ExitError> {
     let until = Instant::now() + REPLACEMENT_TIMEOUT;
     for app in apps {
         let path = format!("/v2/apps/{}/explain", app.trim_start_matches('/'));
         loop {
-            let response = masters.get(&path).await;
+            let response = send_request(masters, Method::GET, &path, None).await;
             let state = response.as_ref().map_or(Replacement::Done, Replacement::of);
             match state {
                 Replacement::Done => break,

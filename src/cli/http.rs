@@ -1,7 +1,6 @@
 //! Sends requests to the API of a master.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,11 +12,10 @@ use hyper::{HeaderMap, Method, Request, StatusCode, header};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use super::master_client::MasterClient;
+use super::master_client::{Effect, MasterConnection, NoResponse};
 use super::{ExitError, exit_code};
-use crate::env::net::TcpStream;
 use crate::env::random_uuid;
-use crate::settings::Address;
-use crate::transport::{HttpsConnector, Io, send_http};
 
 /// Longest wait for the response to a GET.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,36 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Largest response that is read: enough for ten thousand agents.
 const RESPONSE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-const HTTPS: &str = "https://";
-
-#[derive(Clone)]
-pub struct MasterClient {
-    /// `http://HOST:PORT` of the API, `HOST:PORT`, or `https://HOST`. A path prefix may follow.
-    pub url: String,
-    /// Value of the `Authorization` header.
-    pub authorization: Option<String>,
-    /// `None` unless the URL starts with `https://`.
-    pub(super) https: Option<HttpsConnector>,
-}
-
-impl MasterClient {
-    /// `ca_file` replaces the certificates of the system.
-    pub fn new(
-        url: String,
-        authorization: Option<String>,
-        ca_file: Option<&Path>,
-    ) -> Result<Self, ExitError> {
-        let https = url.starts_with(HTTPS).then(|| HttpsConnector::new(ca_file)).transpose();
-        let https = https.map_err(|error| {
-            let text = match ca_file {
-                Some(file) => format!("cannot use --ca-file {}: {error}; expected PEM", file.display()),
-                None => format!("cannot check the certificate of {url}: {error}; install ca-certificates, or pass --ca-file"),
-            };
-            ExitError::new(exit_code::USAGE, text)
-        })?;
-        Ok(Self { url, authorization, https })
-    }
-}
+/// An upload ends when the master ends it.
+const UPLOAD_TIMEOUT: Duration = Duration::MAX;
 
 pub(super) struct Response {
     pub(super) status: StatusCode,
@@ -82,17 +52,11 @@ impl Response {
         }
         let (url, status) = (&master.url, self.status);
         if status == StatusCode::UNAUTHORIZED {
-            return Err(credentials_required(master));
+            return Err(master.refusal(&error_message(&self.body)));
         }
         let text = format!("master {url} responded with {status}: {}", error_message(&self.body));
         Err(ExitError::new(exit_code::FAILED, text))
     }
-}
-
-pub(super) fn credentials_required(master: &MasterClient) -> ExitError {
-    let url = &master.url;
-    let text = format!("master {url} requires a user and password; pass --http-credentials FILE with them");
-    ExitError::new(exit_code::FAILED, text)
 }
 
 /// Sends a request with an optional JSON body and returns the JSON of a successful response.
@@ -112,11 +76,11 @@ pub(super) async fn send(
     path: &str,
     body: Option<Value>,
 ) -> Result<Response, ExitError> {
-    send_with_key(master, method, path, body, None).await
+    Ok(send_with_key(master, method, path, body, None).await?)
 }
 
-/// Like [`send`], but retries the request while masters elect another leader. An idempotency key ensures
-/// that the change happens only once.
+/// Like [`send`], but retries the request while masters elect another leader, and on the next master if one fails. An
+/// idempotency key ensures that the change happens only once.
 pub(super) async fn send_change(
     master: &MasterClient,
     method: Method,
@@ -125,16 +89,23 @@ pub(super) async fn send_change(
 ) -> Result<Response, ExitError> {
     let key = random_uuid().hyphenated().to_string();
     let until = Instant::now() + CHANGE_RETRY_TIMEOUT;
-    let mut is_retry = false;
+    let mut attempts = 0;
     loop {
-        let result = send_with_key(master, method.clone(), path, body.clone(), Some(&key)).await;
-        let is_temporary =
-            |status| [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
-        let may_retry = result.as_ref().is_ok_and(|response| is_temporary(response.status));
-        if !may_retry || Instant::now() >= until {
-            return result.map(|response| Response { is_retry, ..response });
+        let is_retry = attempts > 0;
+        attempts += 1;
+        let mut result = send_with_key(master, method.clone(), path, body.clone(), Some(&key)).await;
+        let may_retry = match &mut result {
+            Ok(response) => {
+                [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status)
+            }
+            Err(failure) => {
+                failure.may_have_changed |= is_retry;
+                failure.may_have_changed && master.url.has_several()
+            }
+        };
+        if !may_retry || (Instant::now() >= until && attempts >= master.url.all().len()) {
+            return Ok(Response { is_retry, ..result? });
         }
-        is_retry = true;
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -145,15 +116,26 @@ async fn send_with_key(
     path: &str,
     body: Option<Value>,
     key: Option<&str>,
-) -> Result<Response, ExitError> {
+) -> Result<Response, NoResponse> {
     let limit = if method == Method::GET { READ_TIMEOUT } else { WRITE_TIMEOUT };
-    let address = address(master)?;
-    let mut request = Request::builder().method(method).header(header::ACCEPT, "application/json");
-    if let Some(key) = key {
-        request = request.header("Idempotency-Key", key);
-    }
-    let exchange = async { open(&address, master, request, path, encode(body)).await?.into_response().await };
-    with_timeout(limit, master, exchange).await
+    let body = encode(body);
+    let send = |connection| {
+        let mut request = Request::builder().method(&method).header(header::ACCEPT, "application/json");
+        if let Some(key) = key {
+            request = request.header("Idempotency-Key", key);
+        }
+        let opening = open(connection, request, path, body.clone());
+        async {
+            let (status, stream) = opening.await?;
+            Ok((status, stream.into_response().await?))
+        }
+    };
+    master.exchange(effect(&method, path), limit, send).await
+}
+
+fn effect(method: &Method, path: &str) -> Effect {
+    let is_simulation = path.split('?').next() == Some("/v1/what-if");
+    if method.is_safe() || is_simulation { Effect::Reads } else { Effect::Writes }
 }
 
 /// A response with an unparsed body.
@@ -171,14 +153,15 @@ pub(super) async fn send_bytes(
     body: Bytes,
     limit: Duration,
 ) -> Result<RawResponse, ExitError> {
-    let address = address(master)?;
-    let exchange = async {
-        let request = Request::builder().method(method);
-        let mut stream = open(&address, master, request, path, body).await?;
-        let body = read_body(&mut stream.body).await?;
-        Ok(RawResponse { status: stream.status, headers: std::mem::take(&mut stream.headers), body })
+    let send = |connection| {
+        let opening = open(connection, Request::builder().method(&method), path, body.clone());
+        async {
+            let (status, mut stream) = opening.await?;
+            let body = read_body(&mut stream.body).await?;
+            Ok((status, RawResponse { status, headers: stream.headers, body }))
+        }
     };
-    with_timeout(limit, master, exchange).await
+    Ok(master.exchange(effect(&method, path), limit, send).await?)
 }
 
 async fn with_timeout<T>(
@@ -203,9 +186,13 @@ pub(super) async fn upload(
     content_type: &str,
     body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static,
 ) -> Result<Value, ExitError> {
-    let request = Request::builder().method(Method::POST).header(header::CONTENT_TYPE, content_type);
-    let response = open_with_body(&address(master)?, master, request, path, body).await;
-    response.map_err(|error| no_response(master, &format!("{error:#}")))?.into_result(master).await
+    let mut body = Some(body);
+    let send = |connection: MasterConnection| {
+        let request = Request::builder().method(Method::POST).header(header::CONTENT_TYPE, content_type);
+        let body = body.take().ok_or_else(|| anyhow::anyhow!("an upload cannot be repeated"));
+        async { Ok(ResponseStream::with_status(connection.send(request, path, body?).await?)) }
+    };
+    master.exchange(Effect::Writes, UPLOAD_TIMEOUT, send).await?.into_result(master).await
 }
 
 /// Requests server-sent events.
@@ -214,9 +201,9 @@ pub(super) async fn get_events(master: &MasterClient, path: &str) -> Result<Resp
 }
 
 async fn get_as(master: &MasterClient, path: &str, accept: &str) -> Result<ResponseStream, ExitError> {
-    let address = address(master)?;
-    let request = Request::builder().method(Method::GET).header(header::ACCEPT, accept);
-    with_timeout(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await
+    let request = || Request::builder().method(Method::GET).header(header::ACCEPT, accept);
+    let send = |connection| open(connection, request(), path, Bytes::new());
+    Ok(master.exchange(Effect::Reads, READ_TIMEOUT, send).await?)
 }
 
 /// Sends a POST request that upgrades the connection to `protocol`.
@@ -225,11 +212,12 @@ pub(super) async fn upgrade(
     path: &str,
     protocol: &str,
 ) -> Result<Upgraded, ExitError> {
-    let address = address(master)?;
-    let request = Request::builder().method(Method::POST);
-    let request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
-    let mut response =
-        with_timeout(READ_TIMEOUT, master, open(&address, master, request, path, Bytes::new())).await?;
+    let send = |connection| {
+        let request = Request::builder().method(Method::POST);
+        let request = request.header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+        open(connection, request, path, Bytes::new())
+    };
+    let mut response = master.exchange(Effect::Writes, READ_TIMEOUT, send).await?;
     let status = response.status;
     if status == StatusCode::SWITCHING_PROTOCOLS {
         let upgraded = async { Ok((&mut response.upgrade).await?) };
@@ -239,33 +227,8 @@ pub(super) async fn upgrade(
     Err(no_response(master, &format!("{status}, expected a change to {protocol}")))
 }
 
-/// The host with its port, and the path prefix without a final slash.
-fn split_url(url: &str) -> (&str, &str) {
-    let rest = url.strip_prefix(HTTPS).or_else(|| url.strip_prefix("http://")).unwrap_or(url);
-    let (host, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    (host, prefix.trim_end_matches('/'))
-}
-
-fn address(master: &MasterClient) -> Result<Address, ExitError> {
-    let url = master.url.as_str();
-    let (host, prefix) = split_url(url);
-    let with_default_port = || Address::parse(&format!("{host}:443")).filter(|_| url.starts_with(HTTPS));
-    let is_path = !prefix.contains(['?', '#', ' ']);
-    Address::parse(host).or_else(with_default_port).filter(|_| is_path).ok_or_else(|| {
-        let text = format!(
-            "invalid --url {url:?}; expected http://HOST:PORT, HOST:PORT or https://HOST, optionally with a path"
-        );
-        ExitError::new(exit_code::USAGE, text)
-    })
-}
-
 fn no_response(master: &MasterClient, reason: &str) -> ExitError {
-    let text = format!(
-        "no usable response from master {}: {reason}; check that it is running, or name another with --url or \
-         PLATFORMD_URL",
-        master.url
-    );
-    ExitError::new(exit_code::FAILED, text)
+    NoResponse::new(master, reason.to_owned()).into()
 }
 
 /// A response whose body has not been read yet.
@@ -278,6 +241,12 @@ pub(super) struct ResponseStream {
 }
 
 impl ResponseStream {
+    fn with_status(mut response: hyper::Response<Incoming>) -> (StatusCode, Self) {
+        let upgrade = hyper::upgrade::on(&mut response);
+        let (parts, body) = response.into_parts();
+        (parts.status, Self { status: parts.status, headers: parts.headers, body, upgrade })
+    }
+
     async fn into_response(self) -> anyhow::Result<Response> {
         let (status, warnings) = (self.status, self.warnings());
         Ok(Response { status, body: self.read_json().await?, warnings, is_retry: false })
@@ -325,44 +294,13 @@ async fn read_body(body: &mut Incoming) -> anyhow::Result<Bytes> {
 }
 
 async fn open(
-    address: &Address,
-    master: &MasterClient,
+    connection: MasterConnection,
     request: request::Builder,
     path: &str,
     body: Bytes,
-) -> anyhow::Result<ResponseStream> {
+) -> anyhow::Result<(StatusCode, ResponseStream)> {
     let request = request.header(header::CONTENT_TYPE, "application/json");
-    open_with_body(address, master, request, path, Full::new(body)).await
-}
-
-async fn open_with_body(
-    address: &Address,
-    master: &MasterClient,
-    mut request: request::Builder,
-    path: &str,
-    body: impl Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Send + 'static,
-) -> anyhow::Result<ResponseStream> {
-    let stream = connect(master, address).await?;
-    if let Some(authorization) = &master.authorization {
-        request = request.header(header::AUTHORIZATION, authorization);
-    }
-    let (_, prefix) = split_url(&master.url);
-    let request = request.uri(format!("{prefix}{path}")).header(header::HOST, address.as_str()).body(body)?;
-    let mut response = send_http(stream, request, std::future::pending()).await?;
-    let upgrade = hyper::upgrade::on(&mut response);
-    let (parts, body) = response.into_parts();
-    Ok(ResponseStream { status: parts.status, headers: parts.headers, body, upgrade })
-}
-
-/// Connects to a master, with TLS if its URL starts with `https://`.
-async fn connect(master: &MasterClient, address: &Address) -> io::Result<Box<dyn Io>> {
-    let stream = TcpStream::connect((address.host(), address.port())).await?;
-    // For `exec`, which sends keystrokes one by one.
-    stream.set_nodelay(true)?;
-    match &master.https {
-        Some(https) => Ok(Box::new(https.connect(address.host(), stream).await?)),
-        None => Ok(Box::new(stream)),
-    }
+    Ok(ResponseStream::with_status(connection.send(request, path, Full::new(body)).await?))
 }
 
 /// `message` of an error response, and those `details` that it does not contain.
@@ -426,15 +364,6 @@ mod tests {
             assert_eq!(error.code, exit_code::FAILED);
             assert!(error.message.contains(url), "{error}");
         }
-        assert_eq!(get("ftp://x").await.code, exit_code::USAGE);
-        assert_eq!(get("http://127.0.0.1:1/ui/#/apps").await.code, exit_code::USAGE);
-    }
-
-    #[test]
-    fn splits_url_into_host_and_path_prefix() {
-        assert_eq!(split_url("http://h:80/service/marathon/"), ("h:80", "/service/marathon"));
-        assert_eq!(split_url("https://h/"), ("h", ""));
-        assert_eq!(split_url("[::1]:80"), ("[::1]:80", ""));
     }
 
     #[test]

@@ -17,9 +17,7 @@ use serde_json::{Value, json};
 use self::import::ImportedEntry;
 use super::client::{print, print_bytes, print_note};
 use super::documents::{Documents, invalid, print_warnings, read_bytes};
-use super::http::{
-    MasterClient, RawResponse, credentials_required, encode_segment, send_bytes, send_request,
-};
+use super::http::{MasterClient, RawResponse, encode_segment, send_bytes, send_request};
 use super::table::{number_at, rows, str_at};
 use super::terminal::escape_line;
 use super::{ExitError, MasterAddress, exit_code};
@@ -199,10 +197,10 @@ pub(super) async fn request(
     if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
         return Ok(response);
     }
-    if response.status == StatusCode::FORBIDDEN {
-        return Err(credentials_required(master));
-    }
     let text = String::from_utf8_lossy(&response.body).into_owned();
+    if response.status == StatusCode::FORBIDDEN {
+        return Err(master.refusal(&text));
+    }
     Err(failed(format!("master {} responded with {}: {text}", master.url, response.status)))
 }
 

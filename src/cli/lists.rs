@@ -44,9 +44,15 @@ const MEMBER_COLUMNS: &[Column] = &[
     column("ROLE", Width::Full, |member, _| role(member).to_owned()),
     column("STATUS", Width::Status, |member, _| member_status(member).to_owned()),
     column("CLUSTER", Width::Shrinks, |member, _| text(member, "/cluster")),
-    column("HTTP", Width::Shrinks, |member, _| text(member, "/http")),
+    column("HTTP", Width::Shrinks, |member, _| api_address(member)),
     column("VERSION", Width::WideOnly, |member, _| text(member, "/version")),
 ];
+
+/// The address for HTTPS with its scheme, if the member has one.
+fn api_address(member: &Value) -> String {
+    let https = member.get("https").and_then(Value::as_str);
+    https.map_or_else(|| text(member, "/http"), |https| format!("https://{https}"))
+}
 
 /// Formats the response of `GET /v1/agents`. Conditions, such as a full disk, follow the table.
 pub(super) fn format_agents(

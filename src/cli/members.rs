@@ -185,7 +185,8 @@ async fn is_replaced(master: &MasterClient, members: &Value, old: &str, new: &st
     let Some(http) = text(found, "http").filter(|_| old == new && text(found, "id") != Some(new)) else {
         return false;
     };
-    let at_address = MasterClient { url: format!("http://{http}"), https: None, ..master.clone() };
+    let scheme = if text(found, "https") == Some(http) { "https" } else { "http" };
+    let Ok(at_address) = master.anonymous_at(&format!("{scheme}://{http}")) else { return false };
     send_request(&at_address, Method::GET, "/ready", None).await.is_ok()
 }
 

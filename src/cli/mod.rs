@@ -6,6 +6,7 @@ pub mod brake;
 mod changes;
 pub mod client;
 pub mod commands;
+pub mod contexts;
 mod deploy;
 pub mod documents;
 pub mod drain;
@@ -25,7 +26,11 @@ pub mod jobs;
 mod kv;
 mod lists;
 mod lock;
+pub mod login;
 mod logs;
+mod master_address;
+mod master_client;
+mod master_urls;
 pub mod members;
 mod other_tools;
 mod ps;
@@ -55,6 +60,7 @@ pub use exit::{ExitError, disk_advice, exit_code};
 pub use http::MasterClient;
 pub use jobs::JobCommand;
 pub use lists::OutputFormat;
+pub use master_address::MasterAddress;
 
 use crate::settings::{
     AgentFlags, AgentSettings, DevFlags, DevSettings, MasterFlags, MasterSettings, SettingsFile,
@@ -88,6 +94,7 @@ pub enum Command {
         force: bool,
     },
     Members(members::MembersCommand),
+    Login(login::LoginCommand),
     Recovery(backup::RecoveryCommand),
     Explain {
         master: MasterAddress,
@@ -166,6 +173,8 @@ enum CliCommand {
         #[command(flatten)]
         flags: RebalanceFlags,
     },
+    #[command(flatten)]
+    Login(login::LoginCommand),
     /// Manage agents
     #[command(subcommand)]
     Agents(Agents),
@@ -254,19 +263,6 @@ enum Secret {
         #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
         cluster_secret_file: PathBuf,
     },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
-pub struct MasterAddress {
-    /// URL of any master's API
-    #[arg(long, env = "PLATFORMD_URL", default_value = "http://127.0.0.1:8080", value_name = "URL")]
-    pub url: String,
-    /// File with NAME:PASSWORD of an API user in its first line
-    #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
-    pub http_credentials: Option<PathBuf>,
-    /// File with certificates (PEM) to trust for https:// [default: those of the system]
-    #[arg(long, env = "PLATFORMD_CA_FILE", value_name = "FILE")]
-    pub ca_file: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -378,6 +374,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
             Command::AgentsRemove { master, agents, force }
         }
         CliCommand::Agents(Agents::List { master, output }) => Command::AgentsList { master, output },
+        CliCommand::Login(command) => Command::Login(command),
         CliCommand::Members(command) => Command::Members(command),
         CliCommand::Recovery(command) => Command::Recovery(command),
         CliCommand::Explain { master, app } => Command::Explain { master, app },
@@ -496,7 +493,7 @@ mod tests {
         assert_eq!(
             parse_line("members replace 7 127.0.0.1:5052 --url http://m:1").unwrap(),
             Command::Members(members::MembersCommand::Replace {
-                master: MasterAddress { url: "http://m:1".into(), http_credentials: None, ca_file: None },
+                master: MasterAddress { url: Some("http://m:1".into()), ..Default::default() },
                 old: "7".into(),
                 new: "127.0.0.1:5052".into()
             })

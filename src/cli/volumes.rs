@@ -185,6 +185,7 @@ async fn purge_named(master: &MasterClient, names: Vec<String>, is_confirmed: bo
         volumes.retain(|it| names.iter().any(|name| is_volume_name(name, &it.id, &it.agent, &it.hostname)));
         // Otherwise the master says what is wrong with the names.
         if !volumes.is_empty() {
+            master.announce();
             confirm(&format!("Delete the data of {} for good?", name_volumes(&volumes)))?;
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::authority::OwnCertificate;
 use super::listen::{Bound, bind};
 use crate::api::HttpsListener;
 use crate::cli::{ExitError, exit_code};
@@ -20,6 +21,8 @@ const CHAIN_BYTES_MAX: u64 = 64 << 10;
 pub(super) struct ApiPorts {
     pub(super) http: Option<TcpListener>,
     pub(super) https: Option<HttpsListener>,
+    /// `None` unless the cluster's authority has to issue the certificate.
+    pub(super) certificate: Option<OwnCertificate>,
     /// See [`crate::store::Master::http`].
     pub(super) advertise: String,
     pub(super) advertise_https: Option<String>,
@@ -33,6 +36,8 @@ pub(super) async fn open(
     if let Some(files) = https.and_then(|https| https.files.clone()) {
         follow_files(files, acceptor.clone())?;
     }
+    let issued = https.filter(|https| https.files.is_none());
+    let certificate = issued.map(|https| OwnCertificate::new(acceptor.clone(), &https.names));
     let (http, advertise_http) = listen("--http", http).await?.unzip();
     let (https, advertise_https) = listen("--https", https.map(|https| &https.address)).await?.unzip();
     // The first of them that other machines can reach, or else the first.
@@ -40,6 +45,7 @@ pub(super) async fn open(
     Ok(ApiPorts {
         http,
         https: https.map(|listener| HttpsListener { listener, acceptor }),
+        certificate,
         advertise: advertise.map(Address::to_string).unwrap_or_default(),
         advertise_https: advertise_https.as_ref().map(Address::to_string),
     })

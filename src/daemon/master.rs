@@ -214,6 +214,20 @@ fn add_state_metrics(
 }
 
 impl RunningMaster {
+    /// Keeps the certificate authority, and `own`, up to date until this master stops.
+    #[cfg(not(feature = "sim"))]
+    pub(super) fn start_certificates(&self, own: Option<super::authority::OwnCertificate>) {
+        let certificates = super::authority::Certificates {
+            store: Arc::clone(&self.store),
+            keyring: self.service.keyring().clone(),
+            members: self.raft.membership(),
+            clock: Arc::new(env::SystemClock),
+            data_dir: self.data_dir.clone(),
+            own,
+        };
+        drop(env::spawn(certificates.run(self.shutdown.clone())));
+    }
+
     /// Holds a reason once Raft has failed.
     pub fn failed(&self) -> watch::Receiver<Option<String>> {
         self.raft.failed()

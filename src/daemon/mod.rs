@@ -5,6 +5,8 @@
 mod adapters;
 pub mod agent;
 mod app_metrics;
+#[cfg(not(feature = "sim"))]
+mod authority;
 pub mod backups;
 mod cluster_server;
 #[cfg(not(feature = "sim"))]

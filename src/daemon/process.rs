@@ -63,6 +63,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::AgentsList { master, output } => {
             main_runtime()?.block_on(cli::client::agents_list(&master_client(master)?, output))
         }
+        Command::Login(command) => main_runtime()?.block_on(cli::login::run(command, master_client)),
         Command::Members(command) => main_runtime()?.block_on(cli::members::run(command, master_client)),
         Command::Recovery(command) => main_runtime()?.block_on(cli::backup::run(command, master_client)),
         Command::Explain { master, app } => {
@@ -95,7 +96,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
 fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitError> {
     let credentials = secrets::credentials(master.http_credentials.as_deref())?;
     let authorization = credentials.map(|credentials| credentials.authorization().to_owned());
-    cli::MasterClient::new(master.url, authorization, master.ca_file.as_deref())
+    master.client(authorization)
 }
 
 fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
@@ -259,6 +260,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         cluster = running.local_master.cluster,
         "master listening"
     );
+    running.start_certificates(ports.certificate);
     let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
     if let Some(schedule) = settings.backups {
         env::spawn(Arc::clone(&running.backups).run_schedule(schedule));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::authority::AuthorityRow;
 use super::brake::Brake;
 use super::failures::DeploymentFailures;
 use super::groups::GroupVersionRow;
@@ -49,6 +50,8 @@ pub struct ClusterState {
     /// has (`RecordUnknownTasks`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub(super) unknown_tasks: Table<AgentId, Vec<TaskId>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) authority: Option<Arc<AuthorityRow>>,
     /// Term of the latest recorded leader.
     #[serde(default)]
     pub leader_term: u64,

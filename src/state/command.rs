@@ -14,7 +14,7 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
     TaskStatus, Timestamp, Traffic,
 };
-use crate::state::{DataKey, KvOperation, Origin, ReleaseReason, Session};
+use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, Session};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -267,6 +267,9 @@ pub enum Command {
     /// Sets the time of the state back, and the timers with it. Proposed by `controllers::clock`, from
     /// [`Level::RECOVERY`] on. Ignored unless `to` is earlier.
     CorrectTime { to: Timestamp },
+    /// Creates the certificate authority, or seals its key again. Proposed by `daemon::authority`, from [`Level::ACCESS`]
+    /// on. Ignored unless the stored one has the certificate `expected`.
+    SetAuthority { expected: Option<String>, authority: Arc<AuthorityRow> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -401,6 +404,7 @@ impl Command {
         match self {
             Self::InitializeCluster { .. } => "initialize_cluster",
             Self::RaiseLevel { .. } => "raise_level",
+            Self::SetAuthority { .. } => "set_authority",
             Self::OnBehalfOf { .. } => "on_behalf_of",
             Self::RecordLeader { .. } => "record_leader",
             Self::RegisterAgent { .. } => "register_agent",

@@ -3,6 +3,7 @@
 //! It is deterministic: the same log gives the same state on every master and in every version.
 
 pub mod apply;
+mod authority;
 mod brake;
 mod capabilities;
 mod cluster_state;
@@ -29,6 +30,7 @@ pub mod table;
 mod volumes;
 
 pub use apply::{Applied, apply};
+pub use authority::AuthorityRow;
 pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};
 pub use cluster_state::ClusterState;
 pub use command::{

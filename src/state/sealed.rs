@@ -46,7 +46,8 @@ impl ClusterState {
 
     /// Whether another data key would make a value unreadable.
     pub fn has_encrypted_values(&self) -> bool {
-        self.secrets.values().any(|row| !row.value.is_clear())
+        self.authority.iter().any(|row| !row.key.is_clear())
+            || self.secrets.values().any(|row| !row.value.is_clear())
     }
 
     /// Gives a state that is about to be restored its data key with other seals.

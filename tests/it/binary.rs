@@ -295,7 +295,11 @@ fn run_shell(dir: &Path, api: &str, commands: &str) {
     let mut shell = Command::new("timeout");
     shell.args(["60", "bash", "-c", &format!("{PROLOGUE}{commands}")]).current_dir(dir);
     // A proxy would outlive the agent.
-    shell.env("PLATFORMD_PROXY", "off");
+    shell
+        .env("PLATFORMD_PROXY", "off")
+        .env("XDG_CONFIG_HOME", dir)
+        .env_remove("PLATFORMD_TOKEN")
+        .env_remove("PLATFORMD_CONTEXT");
     let Output { status, stdout, stderr } =
         shell.env("PATH", path).env("PLATFORMD_URL", format!("http://{api}")).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));

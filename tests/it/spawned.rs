@@ -153,13 +153,17 @@ pub fn binary() -> PathBuf {
     std::env::var_os("PLATFORMD_TEST_BINARY").map_or(env!("CARGO_BIN_EXE_platformd").into(), PathBuf::from)
 }
 
-/// The binary with these arguments and without `PLATFORMD_*` variables.
+/// `XDG_CONFIG_HOME` for the binary. It cannot exist, so tests neither read nor change the developer's logins.
+pub const NO_CONFIG_HOME: &str = "/dev/null/config";
+
+/// The binary with these arguments, and without `PLATFORMD_*` variables and stored logins.
 pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(binary());
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PLATFORMD_")) {
         command.env_remove(name);
     }
+    command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
     command
 }
 
@@ -201,10 +205,11 @@ impl Process {
         for (name, _) in binary.get_envs() {
             command.env_remove(name);
         }
+        command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
         Self::spawn(command)
     }
 
-    fn spawn(mut command: Command) -> Self {
+    pub fn spawn(mut command: Command) -> Self {
         let mut child = command.spawn().unwrap();
         let output: Arc<Mutex<Vec<String>>> = Arc::default();
         let (out, err) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());

@@ -2,6 +2,9 @@
 # ports, and waiting.
 dir=$(mktemp -d)
 pids=()
+# Keeps the developer's logins away from the scripts.
+export XDG_CONFIG_HOME=$dir/.config
+unset PLATFORMD_TOKEN PLATFORMD_CONTEXT
 stop() {
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
     wait

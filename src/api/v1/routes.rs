@@ -8,7 +8,7 @@ use crate::api::route::Permission::{Admin, Deploy, View};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::volumes;
+use crate::api::v1::{authority, volumes};
 use crate::api::wire::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
@@ -34,6 +34,9 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .ok(TEXT)
             .served_by(AnyMaster),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
+        route("GET /v1/ca", View, authority::show, "Show the certificate authority")
+            .query("stale")
+            .ok("Authority"),
         route("GET /v1/definitions", View, definitions::show, "Show a definition without its defaults")
             .query("app stale")
             .ok("DefinitionList"),

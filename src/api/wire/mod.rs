@@ -3,6 +3,7 @@
 //! Marathon's peculiarities, such as aliases and legacy fields, are handled here and nowhere else.
 
 pub mod app;
+pub mod authority;
 pub mod brake;
 pub mod counts;
 pub mod decode;

@@ -122,6 +122,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             }
         }
         Command::RaiseLevel { level } => state.level = state.level.max(*level),
+        Command::SetAuthority { expected, authority } => state.set_authority(expected.as_deref(), authority),
         Command::OnBehalfOf { user } => record.user = Some(Arc::clone(user)),
         Command::RecordLeader { master, term } => {
             // A leader that has lost and regained contact with the other masters proposes the same term again.

@@ -137,6 +137,8 @@ fn run_transcripts(document: &str) {
             let mut shell = Command::new("timeout");
             shell.args(["60", "bash", "-c", &format!("set -o pipefail; {command}")]);
             shell.current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", &path);
+            shell.env("XDG_CONFIG_HOME", crate::spawned::NO_CONFIG_HOME);
+            shell.env_remove("PLATFORMD_TOKEN").env_remove("PLATFORMD_CONTEXT");
             shell.env("PLATFORMD_URL", format!("http://{api}")).output().unwrap()
         };
         let program = command.split(' ').next().unwrap();

@@ -4,7 +4,7 @@ mod hosts;
 mod reload;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use base64::Engine as _;
 use serde_json::json;
@@ -23,7 +23,7 @@ struct SecuredCluster {
 }
 
 fn run(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_platformd")).args(args).output().unwrap()
+    crate::spawned::platformd(args).output().unwrap()
 }
 
 fn write_private(path: &Path, text: &[u8]) -> String {
