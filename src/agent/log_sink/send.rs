@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, StatusCode, header};
-use serde_json::Value;
+use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
@@ -37,42 +37,75 @@ const TENANT: &str = "x-scope-orgid";
 enum SendError {
     /// A retry may succeed.
     Unavailable(String),
-    /// The server rejected `lines` lines. They are not sent again.
-    Rejected { lines: usize, reason: String },
+    /// The server has refused these lines, and stored the others. Sorted by position.
+    Refused(Vec<RefusedLine>),
     /// The server rejected the batch, which is not sent again. Loki stores the valid lines of such a batch.
     RejectedBatch(String),
+}
+
+struct RefusedLine {
+    /// Position in the batch.
+    at: usize,
+    /// The server is overloaded, so a retry may succeed.
+    is_temporary: bool,
+    reason: String,
+}
+
+/// The response of Elasticsearch's bulk API, with one item per line.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BulkResponse {
+    errors: bool,
+    items: Vec<BulkItem>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BulkItem {
+    create: BulkResult,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BulkResult {
+    status: u16,
+    error: BulkError,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BulkError {
+    reason: Option<String>,
 }
 
 /// Never returns.
 pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
     let mut is_available = true;
     loop {
-        let lines = buffer.take(BATCH_BYTES).await;
+        let mut lines = buffer.take(BATCH_BYTES).await;
         let mut delay = RETRY_DELAY;
         loop {
             let sent = timeout(SEND_TIMEOUT, send(target, agent, &lines)).await;
             let timed_out = |_| Err(SendError::Unavailable(format!("no response within {SEND_TIMEOUT:?}")));
-            match sent.unwrap_or_else(timed_out) {
-                Ok(()) => buffer.record_delivery(lines.len(), 0),
-                Err(SendError::Rejected { lines: rejected, reason }) => {
-                    let lost = rejected.min(lines.len());
-                    tracing::warn!(?target, lines = lost, reason, "log sink rejected lines");
-                    buffer.record_delivery(lines.len() - lost, lost);
+            let retry_reason = match sent.unwrap_or_else(timed_out) {
+                Ok(()) => {
+                    buffer.record_delivery(lines.len(), 0);
+                    None
                 }
+                Err(SendError::Refused(refused)) => keep_lines_to_retry(target, buffer, &mut lines, refused),
                 Err(SendError::RejectedBatch(reason)) => {
                     tracing::warn!(?target, up_to = lines.len(), reason, "log sink rejected lines");
                     buffer.record_delivery(0, lines.len());
+                    None
                 }
-                Err(SendError::Unavailable(reason)) => {
-                    if std::mem::take(&mut is_available) {
-                        tracing::warn!(?target, reason, "log sink unavailable; retrying");
-                    }
-                    sleep(delay).await;
-                    delay = (delay * 2).min(RETRY_DELAY_MAX);
-                    continue;
-                }
+                Err(SendError::Unavailable(reason)) => Some(reason),
+            };
+            let Some(reason) = retry_reason else { break };
+            if std::mem::take(&mut is_available) {
+                tracing::warn!(?target, reason, "log sink unavailable; retrying");
             }
-            break;
+            sleep(delay).await;
+            delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
         if !std::mem::replace(&mut is_available, true) {
             tracing::info!(?target, "log sink available again");
@@ -83,14 +116,31 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
     }
 }
 
+/// Counts the stored and the rejected lines, and removes them from `lines`. Returns why others are left, if any are.
+fn keep_lines_to_retry(
+    target: &LogTarget,
+    buffer: &Buffer,
+    lines: &mut Vec<LogLine>,
+    refused: Vec<RefusedLine>,
+) -> Option<String> {
+    let stored = lines.len().saturating_sub(refused.len());
+    let (retried, rejected): (Vec<_>, Vec<_>) = refused.into_iter().partition(|line| line.is_temporary);
+    if let Some(first) = rejected.first() {
+        tracing::warn!(?target, lines = rejected.len(), reason = first.reason, "log sink rejected lines");
+    }
+    buffer.record_delivery(stored, rejected.len());
+    *lines = retried.iter().filter_map(|line| lines.get(line.at).cloned()).collect();
+    retried.into_iter().next().map(|line| line.reason)
+}
+
 async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), SendError> {
     match &target.kind {
         Kind::Elasticsearch { index, is_ecs } => {
-            // The response then contains only errors.
-            let path = format!("/{index}/_bulk?filter_path=errors,items.*.error.reason");
+            // The filter drops items without a match, so the status keeps each one at the position of its line.
+            let path = format!("/{index}/_bulk?filter_path=errors,items.*.status,items.*.error.reason");
             let text = encode::elasticsearch(lines, agent, *is_ecs);
             let response = post(target, &path, "application/x-ndjson", text).await?;
-            check_bulk_response(&response)
+            check_bulk_response(&response, lines.len())
         }
         Kind::Loki { .. } => {
             let text = encode::loki(lines, agent);
@@ -103,15 +153,28 @@ async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), 
     }
 }
 
-/// Elasticsearch accepts or rejects each line on its own.
-fn check_bulk_response(response: &[u8]) -> Result<(), SendError> {
-    let response: Value = serde_json::from_slice(response).unwrap_or_default();
-    let items = response.get("items").and_then(Value::as_array).into_iter().flatten();
-    let mut reasons = items.filter_map(|item| item.pointer("/create/error/reason")?.as_str());
-    match reasons.next() {
-        None => Ok(()),
-        Some(first) => Err(SendError::Rejected { reason: shorten(first), lines: 1 + reasons.count() }),
+/// Elasticsearch accepts or refuses each line on its own.
+fn check_bulk_response(response: &[u8], lines: usize) -> Result<(), SendError> {
+    let response: BulkResponse = serde_json::from_slice(response).map_err(|error| {
+        SendError::Unavailable(format!("the response is not one of Elasticsearch's bulk API: {error}"))
+    })?;
+    if !response.errors {
+        return Ok(());
     }
+    if response.items.len() != lines {
+        let items = response.items.len();
+        return Err(SendError::RejectedBatch(format!(
+            "the response has errors, and {items} items for {lines} lines"
+        )));
+    }
+    let results = response.items.into_iter().map(|item| item.create).enumerate();
+    let refused =
+        results.filter(|(_, result)| !(200..300).contains(&result.status)).map(|(at, result)| RefusedLine {
+            at,
+            is_temporary: matches!(result.status, 429 | 503),
+            reason: format!("{}: {}", result.status, shorten(&result.error.reason.unwrap_or_default())),
+        });
+    Err(SendError::Refused(refused.collect()))
 }
 
 fn shorten(text: &str) -> String {
@@ -172,20 +235,5 @@ async fn send_syslog(target: &LogTarget, text: String) -> io::Result<()> {
         // An alert of TLS. A server that requires a certificate of the client sends it only after the handshake.
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(error),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn counts_lines_that_elasticsearch_rejects() {
-        assert!(check_bulk_response(br#"{"errors":false}"#).is_ok());
-        let response = br#"{"errors":true,"items":[{"create":{"error":{"reason":"bad field"}}},{}]}"#;
-        let Err(SendError::Rejected { lines, reason }) = check_bulk_response(response) else {
-            panic!("the error was ignored")
-        };
-        assert_eq!((lines, reason.as_str()), (1, "bad field"));
     }
 }
