@@ -109,5 +109,10 @@ fn without_advice(error: LogError) -> String {
             format!("'{}' is corrupt at byte {offset}: {reason}", name(path))
         }
         LogError::Lost { path } => format!("'{}' is empty", name(path)),
+        LogError::EndLost { path, marker } => format!(
+            "the end of the log is lost: '{}' is missing or empty (deleting '{}' accepts the loss)",
+            name(path),
+            name(marker)
+        ),
     }
 }

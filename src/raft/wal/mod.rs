@@ -6,6 +6,7 @@
 //! stops permanently, because the content of the file is unknown.
 
 pub(super) mod frame;
+mod last_segment;
 pub(super) mod recover;
 pub(super) mod segment;
 pub(super) mod writer;

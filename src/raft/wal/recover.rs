@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Header, Record, frame, segment};
+use super::{Header, Record, frame, last_segment, segment};
 use crate::env::fs::{self, OpenOptions};
 use crate::raft::records::EntryRecord;
 use crate::raft::settings::REPLACE_MEMBER;
@@ -31,6 +31,14 @@ pub enum LogError {
         advice = REPLACE_MEMBER
     )]
     Lost { path: PathBuf },
+    #[error(
+        "the end of the log is lost: segment '{}' is missing or empty; put it back, or {advice}; if it was the \
+         only master, delete '{}' to accept the loss, then run 'platformd recover'",
+        path.display(),
+        marker.display(),
+        advice = REPLACE_MEMBER
+    )]
+    EndLost { path: PathBuf, marker: PathBuf },
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +68,19 @@ pub(crate) fn recover(dir: &Path) -> Result<Recovered, LogError> {
         }
     }
     check_for_gaps(dir, &recovered)?;
+    check_end(dir, &recovered)?;
     Ok(recovered)
+}
+
+/// A log without segments is left to [`LogError::Lost`].
+fn check_end(dir: &Path, recovered: &Recovered) -> Result<(), LogError> {
+    let marker = last_segment::path(dir);
+    let expected = last_segment::read(dir).map_err(|source| LogError::Io { path: marker.clone(), source })?;
+    let Some((expected, (last, _))) = expected.zip(recovered.segments.last()) else { return Ok(()) };
+    if *last < expected || (*last == expected && recovered.end == 0) {
+        return Err(LogError::EndLost { path: segment::path(dir, expected), marker });
+    }
+    Ok(())
 }
 
 fn read_segment(recovered: &mut Recovered, path: &Path, is_last: bool) -> Result<(), LogError> {

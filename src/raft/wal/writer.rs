@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::recover::Recovered;
 use super::segment::{self, Preallocation};
-use super::{Header, Record, frame};
+use super::{Header, Record, frame, last_segment};
 use crate::env::fs::{self, File, FileExt, OpenOptions};
 use crate::env::injected_bugs;
 use crate::raft::stats::Counters;
@@ -132,6 +132,11 @@ impl Writer {
         // The recovered records may be only in the page cache.
         writer.file.sync_all()?;
         writer.synced = writer.offset;
+        let last = writer.segments.back().map_or(0, |(number, _)| *number);
+        // The loss of the first segment leaves an empty log, which the identity file reveals.
+        if last > 0 && last_segment::read(dir)? != Some(last) {
+            last_segment::write(dir, last)?;
+        }
         Ok(writer)
     }
 
@@ -178,7 +183,9 @@ impl Writer {
         self.synced = 0;
         self.segments.push_back((number, 0));
         self.write_header()?;
-        Ok(())
+        self.file.sync_data()?;
+        self.synced = self.offset;
+        last_segment::write(&self.dir, number)
     }
 
     fn sync(&mut self) -> io::Result<()> {
