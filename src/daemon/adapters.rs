@@ -148,6 +148,7 @@ pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
                 host: host.trim_matches(['[', ']']).to_owned(),
                 port: port.parse().ok()?,
                 http_port: http_port.parse().ok()?,
+                is_reachable: member.is_reachable,
             })
         };
         members.into_iter().filter_map(address).collect()

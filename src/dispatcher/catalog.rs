@@ -1,8 +1,10 @@
 //! Keeps the service catalog up to date, and sends it to agents that answer DNS queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::routes::wait_for_change;
@@ -16,6 +18,9 @@ const INSTANCES_PER_MESSAGE_MAX: usize = 50_000;
 
 /// Number of agents that the master of a restored cluster asks for their catalog. All have nearly the same one.
 const COPIES_MAX: usize = 20;
+
+/// A master that stops or returns does not change the state, so they are also compared at this interval.
+const MASTERS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lists the masters of the cluster, the leader first.
 pub type MasterAddresses = Arc<dyn Fn() -> Vec<MasterAddress> + Send + Sync>;
@@ -32,10 +37,11 @@ pub(super) async fn publish(
     loop {
         applied.borrow_and_update();
         leadership.borrow_and_update();
-        catalog.set_masters(masters());
+        let have_masters_changed = catalog.set_masters(masters());
         let latest = catalog.at(&store.snapshot()).changed_at();
-        changed_at.send_if_modified(|last| std::mem::replace(last, latest) != latest);
-        if !wait_for_change(&mut applied, &mut leadership, &shutdown).await {
+        changed_at.send_if_modified(|last| std::mem::replace(last, latest) != latest || have_masters_changed);
+        let change = wait_for_change(&mut applied, &mut leadership, &shutdown);
+        if !timeout(MASTERS_CHECK_INTERVAL, change).await.unwrap_or(true) {
             return;
         }
     }

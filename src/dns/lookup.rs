@@ -208,8 +208,11 @@ impl Question<'_> {
 
     fn masters(&self) -> Resolved {
         let masters = self.catalog.masters();
-        let endpoints: Vec<(IpAddr, u16)> =
-            masters.iter().filter_map(|master| Some((master.host.parse().ok()?, master.http_port))).collect();
+        let endpoints: Vec<(IpAddr, u16)> = masters
+            .iter()
+            .filter(|master| master.is_reachable)
+            .filter_map(|master| Some((master.host.parse().ok()?, master.http_port)))
+            .collect();
         if endpoints.is_empty() { leader(masters) } else { Resolved::Endpoints(endpoints) }
     }
 

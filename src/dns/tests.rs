@@ -22,8 +22,13 @@ fn catalog(apps: &[AppBuilder]) -> Catalog {
         cluster.settle();
     }
     let mut catalog = Catalog::of(&cluster.state);
-    let master =
-        |node, host: &str| MasterAddress { node, host: host.to_owned(), port: 5050, http_port: 8080 };
+    let master = |node, host: &str| MasterAddress {
+        node,
+        host: host.to_owned(),
+        port: 5050,
+        http_port: 8080,
+        is_reachable: true,
+    };
     catalog.set_masters(vec![master(2, "10.0.0.9"), master(1, "10.0.0.1")]);
     catalog
 }

@@ -47,12 +47,14 @@ impl SharedCatalog {
         Arc::clone(&self.lock().catalog)
     }
 
-    /// Sets the masters of the cluster, the leader first.
-    pub fn set_masters(&self, masters: Vec<MasterAddress>) {
+    /// Sets the masters of the cluster, the leader first. Returns whether they have changed.
+    pub fn set_masters(&self, masters: Vec<MasterAddress>) -> bool {
         let mut latest = self.lock();
-        if latest.catalog.masters() != masters {
+        let is_changed = latest.catalog.masters() != masters;
+        if is_changed {
             Arc::make_mut(&mut latest.catalog).set_masters(masters);
         }
+        is_changed
     }
 
     /// Counts a request for the copy of an agent. Returns the number of requests so far.

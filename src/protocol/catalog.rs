@@ -131,4 +131,7 @@ pub struct MasterAddress {
     pub port: u16,
     /// Port of the API.
     pub http_port: u16,
+    /// Whether it answers the master that has computed the catalog.
+    #[serde(default = "yes")]
+    pub is_reachable: bool,
 }

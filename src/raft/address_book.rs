@@ -22,10 +22,15 @@ const MASTERS_MAX: usize = 64;
 /// report every 2 s.
 const PEER_EXPIRY: Duration = Duration::from_secs(15);
 
+/// A master counts as unreachable after it has not answered this number of queries in a row.
+const UNANSWERED_MAX: u32 = 2;
+
 /// Addresses by node id.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
     peers: Mutex<BTreeMap<u64, KnownPeer>>,
+    /// Number of queries in a row that each member has not answered.
+    unanswered: Mutex<BTreeMap<u64, u32>>,
     notify: Notify,
 }
 
@@ -52,7 +57,23 @@ impl AddressBook {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn unanswered(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the members that have not answered the latest round of queries.
+    pub(crate) fn record_unanswered(&self, nodes: &[u64]) {
+        let mut unanswered = self.unanswered();
+        let count = |node: &u64| (*node, unanswered.get(node).map_or(1, |count| count.saturating_add(1)));
+        *unanswered = nodes.iter().map(count).collect();
+    }
+
+    pub(crate) fn is_reachable(&self, node: u64) -> bool {
+        self.unanswered().get(&node).is_none_or(|count| *count < UNANSWERED_MAX)
+    }
+
     pub(crate) fn record(&self, peer_info: &PeerInfo) {
+        self.unanswered().remove(&peer_info.node);
         let PeerInfo { node, addresses, membership_version, members, release, .. } = peer_info;
         let release = release.clone();
         let members = ReportedMembers { version: *membership_version, nodes: members.clone() };

@@ -51,6 +51,8 @@ pub struct Member {
     pub is_voter: bool,
     /// May be outdated if this master is not the leader.
     pub is_leader: bool,
+    /// Whether it answers the queries that this master sends every few seconds.
+    pub is_reachable: bool,
     /// Number of log entries that the member has not received yet. `None` unless this master is the leader.
     pub entries_behind: Option<u64>,
 }
@@ -126,6 +128,7 @@ impl Membership {
             at: self.address_book.get(node).unwrap_or(recorded),
             is_voter,
             is_leader: leader == Some(node),
+            is_reachable: self.address_book.is_reachable(node),
             entries_behind: entries_behind(node),
         };
         if matches!(self.membership_status(), MembershipStatus::NotAMember | MembershipStatus::Replaced) {

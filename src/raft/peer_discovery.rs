@@ -80,7 +80,12 @@ impl PeerDiscovery {
                 self.initialize_if_complete(&peers).await;
             }
             has_warned = has_warned || self.warn_if_not_member(&own, &peers);
-            let all_answered = self.masters.iter().all(|address| peers.contains_key(address));
+            let has_answered = |node: &u64| peers.values().any(|peer| peer.node == *node);
+            let unanswered: Vec<u64> =
+                own.members.keys().copied().filter(|node| !has_answered(node)).collect();
+            self.address_book.record_unanswered(&unanswered);
+            let all_answered =
+                unanswered.is_empty() && self.masters.iter().all(|address| peers.contains_key(address));
             let longest = if all_answered && own.is_ready { PAUSE_MAX } else { PAUSE_WHILE_SEARCHING };
             pause = (pause * 3 / 2).min(longest);
             tokio::select! {

@@ -65,7 +65,7 @@ impl NodeRecord {
             name: master.host.clone(),
             address: master.host.clone(),
             meta: BTreeMap::new(),
-            is_reachable: true,
+            is_reachable: master.is_reachable,
         }
     }
 
@@ -158,7 +158,7 @@ impl ServiceRecord {
             address: master.host.clone(),
             port: master.http_port,
             meta: BTreeMap::new(),
-            status: EndpointStatus::Passing,
+            status: if master.is_reachable { EndpointStatus::Passing } else { EndpointStatus::Critical },
             changed_at: catalog.nodes_changed_at(),
         }
     }
@@ -214,6 +214,7 @@ impl ServiceRecord {
     pub(super) fn check_json(&self) -> Value {
         let output = match self.status {
             EndpointStatus::Passing => "",
+            _ if self.name == CONSUL => "the master does not answer; see platformd members list",
             EndpointStatus::NoTraffic => "ready, but receives no requests during this upgrade",
             EndpointStatus::Unreachable | EndpointStatus::Critical => {
                 "not ready for requests; see platformd explain"
