@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use regex::{Regex, RegexBuilder};
 
 use self::classes::Classes;
+use super::Level;
 
 /// Longest pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 4_096;
@@ -35,7 +36,10 @@ struct PatternCache {
 
 /// A regular expression that must match a whole text.
 #[derive(Clone, Debug)]
-pub struct Pattern(Regex);
+pub struct Pattern {
+    regex: Regex,
+    level: Level,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
@@ -97,13 +101,18 @@ impl Pattern {
                 result => return result,
             }
         }
-        Self::build(&classes.with_ascii_only(text))
+        Self::build(&classes.with_ascii_only(text)).map(|pattern| Self { level: Level::RECOVERY, ..pattern })
+    }
+
+    /// Masters of a lower level cannot compile the pattern, or give it another meaning.
+    pub fn level(&self) -> Level {
+        self.level
     }
 
     fn build(text: &str) -> Result<Self, PatternError> {
         let mut builder = RegexBuilder::new(&format!(r"\A(?:{text})\z"));
         builder.size_limit(COMPILED_BYTES_MAX).dfa_size_limit(MATCHING_BYTES_MAX);
-        builder.build().map(Self).map_err(|error| match error {
+        builder.build().map(|regex| Self { regex, level: Level::INITIAL }).map_err(|error| match error {
             regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
             other => parse_error(&other.to_string()),
         })
@@ -111,7 +120,7 @@ impl Pattern {
 
     /// Whether the pattern matches all of `text`, like Java's `matches`.
     pub fn matches(&self, text: &str) -> bool {
-        self.0.is_match(text)
+        self.regex.is_match(text)
     }
 }
 

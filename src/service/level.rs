@@ -1,7 +1,7 @@
 //! Refuses definitions that need a higher level than the cluster has.
 
 use super::ServiceError;
-use crate::domain::RunSpec;
+use crate::domain::{Level, Pattern, RunSpec};
 use crate::state::ClusterState;
 
 /// A definition that needs no more than the `stored` one is accepted, so that this one can still be scaled.
@@ -10,10 +10,15 @@ pub(super) fn check(
     stored: Option<&RunSpec>,
     spec: &RunSpec,
 ) -> Result<(), ServiceError> {
-    let level = |spec: &RunSpec| spec.needed_capabilities().level;
     let needed = level(spec);
     if needed <= state.level() || stored.is_some_and(|stored| needed <= level(stored)) {
         return Ok(());
     }
     Err(ServiceError::NeedsLevel(needed))
+}
+
+/// Only masters evaluate patterns, so they are not among the capabilities that an agent needs.
+fn level(spec: &RunSpec) -> Level {
+    let patterns = spec.patterns().filter_map(|text| Some(Pattern::parse(text).ok()?.level()));
+    patterns.fold(spec.needed_capabilities().level, Level::max)
 }

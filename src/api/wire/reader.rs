@@ -18,6 +18,14 @@ const PROBLEMS_MAX: usize = 100;
 const WARNINGS_MAX: usize = 20;
 /// Minimum similarity, from 0 to 1, at which a known field is suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.7;
+/// What other tools call a field, in lower case, and its name here. They are too different to be found by similarity.
+const SYNONYMS: [(&str, &str); 5] = [
+    ("command", "cmd"),
+    ("arguments", "args"),
+    ("environment", "env"),
+    ("memory", "mem"),
+    ("replicas", "instances"),
+];
 /// Longest path in a warning.
 const WARNING_PATH_CHARS_MAX: usize = 120;
 
@@ -79,8 +87,12 @@ impl Problems {
         }
         let name: String = name.chars().take(WARNING_PATH_CHARS_MAX).collect();
         let lower = name.to_ascii_lowercase();
-        let similarity =
-            |known: &str| strsim::normalized_damerau_levenshtein(&known.to_ascii_lowercase(), &lower);
+        let similarity = |known: &str| {
+            if SYNONYMS.contains(&(lower.as_str(), known)) {
+                return 1.0;
+            }
+            strsim::normalized_damerau_levenshtein(&known.to_ascii_lowercase(), &lower)
+        };
         let scored = known.iter().map(|known| (similarity(known), known));
         let best = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
         self.warn("unknown field", &format!("{path}/{name}"));

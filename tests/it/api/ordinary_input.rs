@@ -2,7 +2,8 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use platformd::domain::{ImageName, Pattern};
+use platformd::domain::{ImageName, Level, Pattern};
+use platformd::state::Command;
 use serde_json::{Value, json};
 
 use super::test_api::{Response, TestApi};
@@ -213,7 +214,13 @@ async fn app_scales_with_every_network_name_that_is_accepted() {
 
 #[tokio::test]
 async fn accepts_patterns_with_many_word_classes() {
-    send(&TestApi::default(), "POST /v2/apps", file("app-word-regex")).await.expect_status(201);
+    let api = TestApi::default();
+    let refused = send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(422);
+    assert!(refused.text.contains("level 2"), "older masters cannot compile it: {}", refused.text);
+    let short = json!({"id": "/short", "cmd": "x", "constraints": [["rack", "LIKE", r"\w+"]]});
+    api.post("/v2/apps", short).await.expect_status(201);
+    api.record(Command::RaiseLevel { level: Level::RECOVERY });
+    send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(201);
     let matches = |pattern: &str, text: &str| Pattern::parse(pattern).unwrap().matches(text);
     assert!(matches(r"\w+-\w+-\w+", "eu-west_1-a") && !matches(r"\w+-\w+-\w+", "eu-west"));
     assert!(matches(r"[\w-]{1,63}\.\d{1,3}\s\W\\w", "a-b.12 !\\w"));
@@ -315,4 +322,14 @@ async fn warns_about_what_jobs_and_apps_ignore() {
 fn image_name_has_at_most_one_tag() {
     assert_eq!(ImageName::parse("shop/web:1:2"), None);
     assert_eq!(ImageName::parse("[::1]:5000/web:1").unwrap().tag, Some("1"));
+}
+
+#[tokio::test]
+async fn suggests_fields_that_other_tools_name_differently() {
+    let app = json!({"id": "/web", "cmd": "serve", "command": "serve", "Replicas": 2});
+    let response = TestApi::default().post("/v2/apps", app).await.expect_status(201);
+    let warnings = format!("{:?}", response.headers);
+    for expected in ["'/command'; did you mean 'cmd'?", "'/Replicas'; did you mean 'instances'?"] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
 }
