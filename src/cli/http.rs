@@ -179,20 +179,20 @@ pub(super) async fn get_stream(master: &MasterClient, path: &str) -> Result<Resp
     get_as(master, path, "application/json").await
 }
 
-/// Sends a POST request with a body of any size, and returns the JSON of a successful response. The master limits the time.
+/// Sends a POST request with a body of any size. The master limits the time.
 pub(super) async fn upload(
     master: &MasterClient,
     path: &str,
     content_type: &str,
     body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static,
-) -> Result<Value, ExitError> {
+) -> Result<ResponseStream, ExitError> {
     let mut body = Some(body);
     let send = |connection: MasterConnection| {
         let request = Request::builder().method(Method::POST).header(header::CONTENT_TYPE, content_type);
         let body = body.take().ok_or_else(|| anyhow::anyhow!("an upload cannot be repeated"));
         async { Ok(ResponseStream::with_status(connection.send(request, path, body?).await?)) }
     };
-    master.exchange(Effect::Writes, UPLOAD_TIMEOUT, send).await?.into_result(master).await
+    master.exchange(Effect::Writes, UPLOAD_TIMEOUT, send).await
 }
 
 /// Requests server-sent events.
@@ -247,7 +247,7 @@ impl ResponseStream {
         (parts.status, Self { status: parts.status, headers: parts.headers, body, upgrade })
     }
 
-    async fn into_response(self) -> anyhow::Result<Response> {
+    pub(super) async fn into_response(self) -> anyhow::Result<Response> {
         let (status, warnings) = (self.status, self.warnings());
         Ok(Response { status, body: self.read_json().await?, warnings, is_retry: false })
     }

@@ -127,10 +127,19 @@ pub(super) fn age(from: &str, now: Timestamp) -> String {
 
 /// A duration in the largest unit that gives at least 2: `90s`, `45m`, `36h`, `12d`.
 pub(super) fn rounded(duration: Duration) -> String {
-    let seconds = duration.as_secs();
+    let (length, unit) = unit_of(duration);
+    format!("{}{unit}", duration.as_secs() / length)
+}
+
+/// Like [`rounded`], which rounds down. A moment after 7 days have begun, they are still `7d`.
+pub(super) fn rounded_to_nearest(duration: Duration) -> String {
+    let (length, _) = unit_of(duration);
+    rounded(duration.saturating_add(Duration::from_secs(length / 2)))
+}
+
+fn unit_of(duration: Duration) -> (u64, char) {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
-    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / length)
+    units.into_iter().find(|(length, _)| duration.as_secs() >= 2 * length).unwrap_or((1, 's'))
 }
 
 /// `1 instance`, `2 instances`

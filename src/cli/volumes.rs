@@ -9,12 +9,13 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::apps::parse_name;
+use super::apps::{self, parse_name};
 use super::client::{now, print, print_note};
-use super::http::{MasterClient, send_change, send_request};
+use super::follow::{Change, ChangeKind, follow};
+use super::http::{MasterClient, Response, error_message, send, send_change, send_request};
 use super::screen::{Screen, confirm};
-use super::table::{Column, Width, column, count_of, format_table, rounded, rows, str_at, text};
-use super::{ExitError, MasterAddress, OutputFormat, exit_code};
+use super::table::{Column, Width, column, count_of, format_table, rounded_to_nearest, rows, str_at, text};
+use super::{ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
 use crate::api::wire::volumes::{PurgeRequest, RestoreRequest, VolumeInfo, VolumeList};
 use crate::domain::{AppId, InstanceId, Timestamp, VolumeStatus, format_size};
 use crate::service::{PURGED_VOLUMES_MAX, is_volume_name};
@@ -87,12 +88,14 @@ pub enum VolumesCommand {
 /// For an app that already has a volume for each instance.
 #[derive(Clone, Debug, PartialEq, clap::Args)]
 pub struct RestoreFlags {
-    /// Use it instead of this volume of the app, which then counts as deleted; stops its instance
+    /// Use it instead of this volume of the app, which then counts as deleted; stops its instance, and waits for the new one
     #[arg(long, value_name = "VOLUME", conflicts_with = "add")]
     replace: Option<String>,
     /// Keep it for a scale-up, beside the volumes that the app has
     #[arg(long)]
     add: bool,
+    #[command(flatten)]
+    follow: FollowFlags,
 }
 
 pub(super) async fn run(
@@ -112,6 +115,14 @@ pub(super) async fn run(
             transfer::import(&connect(master)?, &file, &app, &agent, flags).await
         }
     }
+}
+
+/// The body of a successful response. The message of a refusal says all that the user needs.
+fn body_of(master: &MasterClient, response: Response) -> Result<Value, ExitError> {
+    if matches!(response.status.as_u16(), 400 | 404 | 409 | 422) && response.body.get("message").is_some() {
+        return Err(ExitError::new(exit_code::FAILED, error_message(&response.body)));
+    }
+    response.into_result(master)
 }
 
 fn decode<T: DeserializeOwned>(body: Value) -> Result<T, ExitError> {
@@ -146,7 +157,7 @@ const COLUMNS: [Column; 8] = [
     column("USED", Width::Full, |row, _| size_at(row, "usedBytes")),
     column("EXPIRES", Width::Full, |row, now| {
         Timestamp::parse(str_at(row, "expiresAt"))
-            .map_or("-".to_owned(), |at| format!("in {}", rounded(at.since(now))))
+            .map_or("-".to_owned(), |at| format!("in {}", rounded_to_nearest(at.since(now))))
     }),
 ];
 
@@ -169,14 +180,40 @@ async fn restore(
     app: Option<String>,
     flags: RestoreFlags,
 ) -> Result<(), ExitError> {
-    let request = json!(RestoreRequest { app, replace: flags.replace, add: flags.add });
-    let response = send_request(master, Method::POST, &volume_path(name, "restore"), Some(request)).await?;
-    let volume: VolumeInfo = decode(response)?;
+    let volume = attach(master, name, app, &flags).await?;
+    wait_for_swap(master, &volume, &flags).await
+}
+
+async fn attach(
+    master: &MasterClient,
+    name: &str,
+    app: Option<String>,
+    flags: &RestoreFlags,
+) -> Result<VolumeInfo, ExitError> {
+    let request = json!(RestoreRequest { app, replace: flags.replace.clone(), add: flags.add });
+    let response = send(master, Method::POST, &volume_path(name, "restore"), Some(request)).await?;
+    let volume: VolumeInfo = decode(body_of(master, response)?)?;
     print(&format!(
         "restored as {}; the next instance of {} that starts uses it\n",
         volume.describe(),
         volume.app
-    ))
+    ))?;
+    Ok(volume)
+}
+
+/// After `--replace`, waits until the replaced instance has stopped and the app is ready.
+async fn wait_for_swap(
+    master: &MasterClient,
+    volume: &VolumeInfo,
+    flags: &RestoreFlags,
+) -> Result<(), ExitError> {
+    if flags.replace.is_none() || flags.follow.detach {
+        return Ok(());
+    }
+    let version = str_at(&apps::find(master, &volume.app).await?, "version").to_owned();
+    let change =
+        Change { app: volume.app.clone(), deployment: String::new(), version, kind: ChangeKind::Scale };
+    follow(master, &[change], &flags.follow).await
 }
 
 async fn purge_named(master: &MasterClient, names: Vec<String>, is_confirmed: bool) -> Result<(), ExitError> {
@@ -195,7 +232,7 @@ async fn purge_named(master: &MasterClient, names: Vec<String>, is_confirmed: bo
 async fn purge(master: &MasterClient, volumes: Vec<String>) -> Result<(), ExitError> {
     let request = json!(PurgeRequest { volumes });
     let response = send_change(master, Method::POST, "/v1/volumes/purge", Some(request)).await?;
-    let purged: VolumeList = decode(response.into_result(master)?)?;
+    let purged: VolumeList = decode(body_of(master, response)?)?;
     purged.volumes.iter().try_for_each(|volume| print(&format!("purging volume {}\n", volume.describe())))
 }
 

@@ -76,6 +76,7 @@ async fn start_agent(
         has_docker,
         refuses_processes: settings.runtime == crate::settings::Runtime::Docker,
         stop_tasks_on_shutdown: true,
+        volume_retention: settings.volume_retention,
         probe_host: publish_on.to_string(),
         // All agents share one proxy.
         updates_proxy: n == 0,

@@ -109,12 +109,7 @@ impl AgentSettings {
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket,
             image_gc_percent: image_gc_percent(flags.image_gc_threshold)?,
-            volume_retention: values::duration(
-                "--volume-retention",
-                flags.volume_retention,
-                VOLUME_RETENTION,
-                (Duration::ZERO, VOLUME_RETENTION_MAX),
-            )?,
+            volume_retention: volume_retention(flags.volume_retention)?,
             log_budget: flags.log_budget.map_or(KEPT_OUTPUT_BYTES, |mib| u64::from(mib) << 20),
             log_sink: flags.log_sink.map(log_sink).transpose()?,
             runtime: runtime(flags.runtime.as_deref())?,
@@ -128,6 +123,10 @@ impl AgentSettings {
             masters,
         })
     }
+}
+
+pub(super) fn volume_retention(text: Option<String>) -> Result<Duration, BadSetting> {
+    values::duration("--volume-retention", text, VOLUME_RETENTION, (Duration::ZERO, VOLUME_RETENTION_MAX))
 }
 
 fn image_gc_percent(given: Option<u32>) -> Result<u8, BadSetting> {

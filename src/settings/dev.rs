@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::http_hosts::http_hosts;
 use super::{
@@ -31,6 +32,7 @@ pub struct DevSettings {
     pub docker_socket: Option<PathBuf>,
     /// File with registry credentials.
     pub docker_config: Option<PathBuf>,
+    pub volume_retention: Duration,
     /// Address of the service ports; `None` if they are not served.
     pub proxy: Option<IpAddr>,
     /// `None` if there is no DNS server.
@@ -84,6 +86,7 @@ impl DevSettings {
             allow: Allow { exec: true, ..agent::allow(flags.allow)? },
             docker_socket: flags.docker_socket,
             docker_config: flags.docker_config,
+            volume_retention: agent::volume_retention(flags.volume_retention)?,
             proxy: agent::proxy(flags.proxy, Ipv4Addr::LOCALHOST)?,
             dns: dns::dns(flags.dns, None)?,
             resources_text: flags.resources.clone(),

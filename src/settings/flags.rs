@@ -247,6 +247,9 @@ pub struct DevFlags {
     /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
     #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
     pub docker_socket: Option<PathBuf>,
+    /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
+    #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
+    pub volume_retention: Option<String>,
     /// Address on which service ports answer, or 'off' [default: 127.0.0.1]
     #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
     pub proxy: Option<String>,
@@ -273,7 +276,7 @@ impl DevFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: file, http, http_hosts, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
-              docker_config, docker_socket, dns, data_dir, fresh, log, log_format);
+              docker_config, docker_socket, volume_retention, dns, data_dir, fresh, log, log_format);
         self
     }
 }

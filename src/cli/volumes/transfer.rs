@@ -11,12 +11,13 @@ use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::Method;
 use hyper::body::Frame;
+use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{RestoreFlags, decode, restore, volume_path};
+use super::{RestoreFlags, attach, body_of, decode, volume_path, wait_for_swap};
 use crate::api::wire::volumes::{TAR, VolumeList};
 use crate::cli::client::print;
-use crate::cli::http::{MasterClient, ResponseStream, get_stream, send_request, upload};
+use crate::cli::http::{MasterClient, ResponseStream, get_stream, send, upload};
 use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::domain::format_size;
 use crate::env;
@@ -37,6 +38,12 @@ fn write_failed(file: &Path, error: &io::Error) -> ExitError {
     )
 }
 
+async fn read_body(master: &MasterClient, response: ResponseStream) -> Result<Value, ExitError> {
+    let unreadable =
+        |error| ExitError::new(exit_code::FAILED, format!("cannot read the master's response: {error:#}"));
+    body_of(master, response.into_response().await.map_err(unreadable)?)
+}
+
 /// The file gets its name only when it is complete.
 pub(super) async fn export(master: &MasterClient, name: &str, file: &Path) -> Result<(), ExitError> {
     if is_standard_stream(file) && io::stdout().is_terminal() {
@@ -47,7 +54,7 @@ pub(super) async fn export(master: &MasterClient, name: &str, file: &Path) -> Re
     }
     let response = get_stream(master, &volume_path(name, "archive")).await?;
     if !response.status.is_success() {
-        return response.into_result(master).await.map(drop);
+        return read_body(master, response).await.map(drop);
     }
     if is_standard_stream(file) {
         return download(response, file, &mut io::stdout()).await.map(drop);
@@ -109,7 +116,7 @@ pub(super) async fn import(
         "/v1/volumes?{}",
         form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish()
     );
-    send_request(master, Method::POST, &format!("{path}&dryRun=true"), None).await?;
+    body_of(master, send(master, Method::POST, &format!("{path}&dryRun=true"), None).await?)?;
     let chunks = stream::try_unfold(input, |mut input| {
         env::blocking(move || {
             let mut chunk = Vec::new();
@@ -117,16 +124,19 @@ pub(super) async fn import(
             io::Result::Ok((!chunk.is_empty()).then(|| (Frame::data(Bytes::from(chunk)), input)))
         })
     });
-    let imported: VolumeList = decode(upload(master, &path, TAR, StreamBody::new(chunks)).await?)?;
+    let response = upload(master, &path, TAR, StreamBody::new(chunks)).await?;
+    let imported: VolumeList = decode(read_body(master, response).await?)?;
     for volume in imported.volumes {
-        restore(master, &volume.full_name(), None, flags.clone()).await.map_err(|error| ExitError {
-            message: format!(
-                "{}; the data was imported as the unclaimed volume {}",
-                error.message,
-                volume.id.short()
-            ),
-            ..error
-        })?;
+        let attached =
+            attach(master, &volume.full_name(), None, &flags).await.map_err(|error| ExitError {
+                message: format!(
+                    "{}; the data was imported as the unclaimed volume {}",
+                    error.message,
+                    volume.id.short()
+                ),
+                ..error
+            })?;
+        wait_for_swap(master, &attached, &flags).await?;
     }
     Ok(())
 }
