@@ -88,6 +88,7 @@ pub(super) fn status(app: &Value) -> &'static str {
     let is_deploying = rows(app, "deployments").next().is_some();
     let is_failing = failure_of_current_version(app).is_some() && (is_deploying || running < desired);
     match () {
+        () if number_at(app, super::brake::UNKNOWN_TASKS) > 0 => "differs",
         () if is_failing => "failing",
         () if is_deploying => "deploying",
         () if desired == 0 && running == 0 => "stopped",

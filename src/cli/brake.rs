@@ -1,4 +1,4 @@
-//! `platformd brake release`, and the brake in `platformd status`.
+//! `platformd brake release`, and the brake in `platformd status` and `ps`.
 
 use clap::Subcommand;
 use hyper::Method;
@@ -7,9 +7,12 @@ use serde_json::Value;
 
 use super::client::print;
 use super::http::{MasterClient, send_request};
-use super::table::count_of;
+use super::table::{count_of, str_at};
 use super::{ExitError, MasterAddress, exit_code};
-use crate::api::wire::brake::{AppDifference, BrakeRelease, BrakeStatus};
+use crate::api::wire::brake::{AppDifference, BrakeRelease, BrakeStatus, CurrentBrake};
+
+/// The field in which [`mark_unknown_tasks`] stores their number.
+pub(super) const UNKNOWN_TASKS: &str = "unknownTasks";
 
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum BrakeCommand {
@@ -28,6 +31,27 @@ pub async fn release(master: &MasterClient) -> Result<(), ExitError> {
     let Some(brake) = response.released else { return print("The brake is not on.\n") };
     let lines = differences(&brake).into_iter().map(|(app, what)| format!("  {app}: {what}\n"));
     print(&format!("Released the brake.\n{}", lines.collect::<String>()))
+}
+
+/// `None` if the brake is off, or the master does not tell, because it is older or the caller has a scope.
+pub(super) async fn get(master: &MasterClient) -> Option<BrakeStatus> {
+    let body = send_request(master, Method::GET, "/v1/brake", None).await.ok()?;
+    CurrentBrake::deserialize(&body).ok()?.brake
+}
+
+/// Adds to an app of `/v2/apps` the number of its tasks that run although a restored state does not know them.
+pub(super) fn mark_unknown_tasks(app: &mut Value, brake: Option<&BrakeStatus>) {
+    let Some(BrakeStatus::Restored { differences, .. }) = brake else { return };
+    let difference = differences.iter().find(|it| it.app == str_at(app, "id"));
+    if let Some((difference, fields)) = difference.zip(app.as_object_mut()) {
+        fields.insert(UNKNOWN_TASKS.to_owned(), difference.unknown.into());
+    }
+}
+
+/// What a list of apps lacks while the brake is on.
+pub(super) fn footer(brake: &BrakeStatus) -> String {
+    let lines = problems(brake).into_iter().map(|(subject, message)| format!("  {subject}: {message}\n"));
+    format!("\nThe brake is {}.\n{}", summary(brake), lines.collect::<String>())
 }
 
 /// The brake of a response of `/v1/status`.

@@ -80,6 +80,10 @@ fn instances(response: &Value) -> String {
     let counts = ["running", "starting", "unreachable", "outdated", "unhealthy", "pending"];
     let counts = counts.into_iter().filter(|key| number(response, key) > 0);
     let mut parts = vec![format!("{} desired", number(response, "desired"))];
+    parts.extend(match number(response, "unknown") {
+        0 => None,
+        count => Some(format!("{count} running outside the restored state")),
+    });
     parts.extend(counts.map(|key| format!("{} {key}", number(response, key))));
     parts.extend(match number(response, "pendingReplacements") {
         0 => None,

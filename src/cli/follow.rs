@@ -90,10 +90,11 @@ impl Rollout {
         let count = |key: &str| number_at(explanation, key);
         let (desired, unhealthy) = (count("desired"), count("unhealthy"));
         let outdated = if kind == ChangeKind::Scale { 0 } else { count("outdated") };
-        let running = count("running").saturating_sub(outdated + unhealthy + count("stopping"));
+        let young = count("belowMinReady");
+        let running = count("running").saturating_sub(outdated + unhealthy + young + count("stopping"));
         let ready = running.min(desired);
         let states = [
-            (count("starting"), "starting"),
+            (count("starting") + young, "starting"),
             (unhealthy, "not healthy yet"),
             (pending(explanation), "pending"),
             (count("unreachable"), "unreachable"),
@@ -352,10 +353,9 @@ async fn step(
         return Ok((line, false));
     }
     let since = *problems.settled_since.get_or_insert_with(Instant::now);
-    let min_run_time = match change.kind {
-        ChangeKind::Definition => min_ready(&app),
-        _ => Duration::ZERO,
-    };
+    // Older masters count an instance without checks as ready as soon as it runs.
+    let min_run_time =
+        if explanation.get("belowMinReady").is_some() { Duration::ZERO } else { min_ready(&app) };
     let min_run_time = if problems.failures > 0 { min_run_time.max(STABLE_TIME) } else { min_run_time };
     Ok((line, since.elapsed().max(shortest_run(&app, now())) >= min_run_time))
 }

@@ -4,6 +4,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::apps::{self, image_or_command, parse_name};
+use super::brake::{self, UNKNOWN_TASKS};
 use super::client::{now, print};
 use super::http::{MasterClient, send_request};
 use super::screen::Screen;
@@ -16,7 +17,8 @@ pub(super) const SHORT_ID_CHARS: usize = 8;
 const APP_COLUMNS: &[Column] = &[
     column("APP", Width::Shrinks, |app, _| text(app, "/id")),
     column("RUNNING", Width::Full, |app, _| {
-        let count = format!("{}/{}", number_at(app, "tasksRunning"), number_at(app, "instances"));
+        let running = number_at(app, "tasksRunning") + number_at(app, UNKNOWN_TASKS);
+        let count = format!("{running}/{}", number_at(app, "instances"));
         let is_on_every_agent = app.pointer("/placement/everyAgent") == Some(&json!(true));
         if is_on_every_agent { format!("{count} every agent") } else { count }
     }),
@@ -48,13 +50,20 @@ pub(super) async fn ps(
     format: OutputFormat,
 ) -> Result<(), ExitError> {
     let screen = Screen::stdout();
+    let brake = async || if format == OutputFormat::Json { None } else { brake::get(master).await };
     let Some(app) = app else {
-        let response =
+        let mut response =
             send_request(master, Method::GET, "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods", None)
                 .await?;
-        return print(&format_apps(&response, now(), format, &screen));
+        let brake = brake().await;
+        for app in response.get_mut("apps").and_then(Value::as_array_mut).into_iter().flatten() {
+            brake::mark_unknown_tasks(app, brake.as_ref());
+        }
+        let footer = brake.as_ref().map(brake::footer).unwrap_or_default();
+        return print(&(format_apps(&response, now(), format, &screen) + &footer));
     };
-    let app = apps::find(master, &parse_name(app)?).await?;
+    let mut app = apps::find(master, &parse_name(app)?).await?;
+    brake::mark_unknown_tasks(&mut app, brake().await.as_ref());
     print(&format_instances(&app, now(), format, &screen))
 }
 
@@ -81,7 +90,15 @@ pub(super) fn format_instances(app: &Value, now: Timestamp, format: OutputFormat
         output.push_str(&format!("{id} is stopped; 'platformd start {id}' starts it\n"));
     }
     let live = rows(app, "tasks").filter(|task| is_live(task)).count();
+    let unknown = number_at(app, UNKNOWN_TASKS);
+    if unknown > 0 {
+        let tasks = count_of(unknown, "task");
+        output.push_str(&format!(
+            "{tasks} running outside the restored state, until 'platformd brake release'\n"
+        ));
+    }
     let pending = number_at(app, "instances").saturating_sub(u64::try_from(live).unwrap_or(u64::MAX));
+    let pending = pending.saturating_sub(unknown);
     if pending > 0 {
         let instances = count_of(pending, "instance");
         output.push_str(&format!("{instances} pending; 'platformd explain {id}' says why\n"));
@@ -112,7 +129,7 @@ pub(super) fn describe_failure(failure: &Value, now: Timestamp) -> String {
 }
 
 fn healthy(app: &Value, _: Timestamp) -> String {
-    if rows(app, "healthChecks").next().is_none() {
+    if rows(app, "healthChecks").next().is_none() || number_at(app, UNKNOWN_TASKS) > 0 {
         return "-".to_owned();
     }
     format!("{}/{}", number_at(app, "tasksHealthy"), number_at(app, "instances"))

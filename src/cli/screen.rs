@@ -27,7 +27,17 @@ const STATUS_COLORS: [(Color, &[&str]); 3] = [
     (Color::Green, &["running", "healthy", "ready", "reachable"]),
     (
         Color::Yellow,
-        &["deploying", "pending", "starting", "stopping", "silent", "disconnected", "draining", "overdue"],
+        &[
+            "deploying",
+            "pending",
+            "starting",
+            "stopping",
+            "silent",
+            "disconnected",
+            "draining",
+            "overdue",
+            "differs",
+        ],
     ),
     (Color::Red, &["failing", "failed", "unhealthy", "unreachable", "lost", "error"]),
 ];

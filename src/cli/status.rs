@@ -188,10 +188,11 @@ async fn app(
     format: OutputFormat,
     screen: &Screen,
 ) -> Result<(), ExitError> {
-    let app = apps::find(master, id).await?;
+    let mut app = apps::find(master, id).await?;
     if format == OutputFormat::Json {
         return print(&format!("{app:#}\n"));
     }
+    super::brake::mark_unknown_tasks(&mut app, super::brake::get(master).await.as_ref());
     let mut deployments = Vec::new();
     for deployment in rows(&app, "deployments").map(|it| str_at(it, "id")) {
         let path = format!("/v1/deployments/{}", encode_segment(deployment));

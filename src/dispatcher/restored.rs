@@ -7,6 +7,8 @@ use crate::domain::{AgentId, TaskId, TaskState, TaskStatus};
 use crate::protocol::{FromMaster, Register};
 use crate::state::{ClusterState, Command};
 
+const ENDED_MEANWHILE: &str = "the task ended after the restored state was saved";
+
 /// Whether a message may be sent while the brake of a restored cluster is on. The others would start or stop tasks, change
 /// routes or delete data. The sessions end when the brake is released, and the next ones send everything.
 pub(super) fn is_allowed_while_braked(message: &FromMaster) -> bool {
@@ -27,14 +29,21 @@ pub(super) fn registration_commands(
     register: &Register,
 ) -> Vec<Command> {
     let mut statuses = missing_tasks(agent, state, &register.tasks, state.now);
-    if !statuses.is_empty() {
-        tracing::warn!(%agent, tasks = statuses.len(), "agent has lost tasks");
-    }
     let is_from_lost_cluster = register.seen.as_ref().is_some_and(|seen| seen.epoch < state.epoch);
     let unknown = (state.is_braked_after_restore() || is_from_lost_cluster).then(|| {
         statuses.extend(forgotten_statuses(agent, state, register));
+        // The lost cluster has stopped or replaced these tasks, which is no failure of their apps. The outcome of a run is
+        // unknown, so it stays lost.
+        let is_listed = |task: &TaskId| register.tasks.iter().any(|report| report.task == *task);
+        let is_of_app = |task: &TaskId| state.task(task).is_some_and(|(row, _)| !row.app.is_job_run());
+        for (_, status) in statuses.iter_mut().filter(|(task, _)| !is_listed(task) && is_of_app(task)) {
+            *status = TaskStatus::new(TaskState::Killed, state.now, ENDED_MEANWHILE);
+        }
         Command::RecordUnknownTasks { agent: agent.clone(), tasks: unknown_tasks(agent, state, register) }
     });
+    if unknown.is_none() && !statuses.is_empty() {
+        tracing::warn!(%agent, tasks = statuses.len(), "agent has lost tasks");
+    }
     let statuses = (!statuses.is_empty()).then(|| Command::RecordStatuses { agent: agent.clone(), statuses });
     statuses.into_iter().chain(unknown).collect()
 }

@@ -3,13 +3,16 @@
 //! [`publish`] computes the table of the latest state, and each session sends it to its agent: in full after the first
 //! report of the proxy, then the differences.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::handover::Handover;
+use crate::domain::AppId;
 use crate::endpoints::{RouteChanges, RoutingTable};
 use crate::protocol::{Fence, Routes};
 use crate::store::{Leadership, StateStore, View};
@@ -28,6 +31,7 @@ pub(super) struct PublishedRoutes {
     /// State index from which the table was computed.
     index: u64,
     table: RoutingTable,
+    pub(super) handover: Handover,
 }
 
 /// Keeps `published` up to date while any agent has a proxy. Notifies sessions of changes that a proxy must apply or
@@ -39,7 +43,7 @@ pub(super) async fn publish(
 ) {
     let (mut applied, mut leadership) = (store.applied_index(), store.leadership());
     let mut previous = View::default();
-    let mut table = RoutingTable::default();
+    let (mut table, mut handover) = (RoutingTable::default(), Handover::default());
     loop {
         applied.borrow_and_update();
         let term =
@@ -47,16 +51,22 @@ pub(super) async fn publish(
         // Read after the term, so that the snapshot contains everything that earlier leaders have sent.
         let view = store.snapshot();
         let current = if view.has_proxies() { View::clone(&view) } else { View::default() };
-        let is_changed = table.update(&previous, &current);
+        let is_changed = table.update(&previous, &current) | handover.update(&view, Instant::now());
         previous = current;
         published.send_if_modified(|published| {
             // The first agent that returns after all were lost must not get the empty table.
             let term = if view.has_proxies() { term.unwrap_or(published.term) } else { 0 };
             let must_notify = is_changed || term != published.term;
-            *published = PublishedRoutes { term, index: view.index, table: table.clone() };
+            let (table, handover) = (table.clone(), handover.clone());
+            *published = PublishedRoutes { term, index: view.index, table, handover };
             must_notify
         });
-        if !wait_for_change(&mut applied, &mut leadership, &shutdown).await {
+        let change = wait_for_change(&mut applied, &mut leadership, &shutdown);
+        let is_running = match handover.deadline() {
+            Some(deadline) => timeout_at(deadline, change).await.unwrap_or(true),
+            None => change.await,
+        };
+        if !is_running {
             return;
         }
     }
@@ -83,27 +93,38 @@ pub(super) struct SentRoutes {
     published: watch::Receiver<PublishedRoutes>,
     /// `None` until the proxy has reported to this session.
     sent: Option<RoutingTable>,
+    /// Whether the proxy has a table from before this session.
+    has_earlier_table: bool,
+    /// Apps whose routes were not sent, because of a [`Handover`].
+    left_out: Arc<BTreeSet<AppId>>,
 }
 
 impl SentRoutes {
-    pub(super) fn new(published: watch::Receiver<PublishedRoutes>) -> Self {
-        Self { published, sent: None }
+    pub(super) fn new(published: watch::Receiver<PublishedRoutes>, has_earlier_table: bool) -> Self {
+        Self { published, sent: None, has_earlier_table, left_out: Arc::default() }
     }
 
     /// The next messages for the proxy. They carry the session's `fence`, with the index of the table.
     pub(super) fn next_messages(&mut self, fence: &Fence) -> Vec<Routes> {
         let published = self.published.borrow().clone();
-        if published.term != fence.term {
+        if published.term != fence.term || published.handover.is_braked() {
             return Vec::new(); // The sessions are notified when the table of this term is ready.
         }
         let fence = Fence { index: published.index, ..fence.clone() };
-        let changes = match &self.sent {
-            Some(sent) => published.table.changes_since(sent),
-            None => {
-                RouteChanges { services: published.table.services().cloned().collect(), removed: Vec::new() }
-            }
-        };
-        let is_full = self.sent.replace(published.table).is_none();
+        let waiting = if self.has_earlier_table { published.handover.waiting_apps() } else { Arc::default() };
+        let left_out = std::mem::replace(&mut self.left_out, Arc::clone(&waiting));
+        let sent = self.sent.replace(published.table.clone());
+        let mut changes = sent.as_ref().map(|sent| published.table.changes_since(sent)).unwrap_or_default();
+        let sends_all = sent.is_none() || left_out != waiting;
+        if sends_all {
+            changes.services = published.table.services().cloned().collect();
+        }
+        // Changes leave the other routes of a proxy as they are, while a full table replaces them.
+        changes.services.retain(|routes| !waiting.contains(&routes.app));
+        let is_full = sends_all && waiting.is_empty();
+        if is_full {
+            changes.removed.clear();
+        }
         messages(&fence, is_full, changes)
     }
 }

@@ -1,8 +1,9 @@
 //! One connection of an agent, from its registration to its end.
 
+mod event;
+
 use std::collections::VecDeque;
 use std::future::ready;
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::event::{ClosedBy, SessionEvent, check_sent, event_of, next_change};
 use super::admission::{AdmittedSession, admit_session};
 use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, split_into_messages,
@@ -39,23 +41,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of reports that wait to be recorded. At this limit, the session stops reading from the connection.
 const PENDING_MAX: usize = 64;
-
-#[expect(clippy::large_enum_variant, reason = "short-lived, and only one exists at a time")]
-enum SessionEvent {
-    MessageReceived(FromAgent),
-    ConnectionClosed(ClosedBy),
-    AssignmentsChanged,
-    RoutesChanged,
-    CatalogChanged,
-    /// Holds the status updates to acknowledge.
-    Recorded(Vec<UpdateId>, Outcome),
-    LeadershipChanged(Leadership),
-    /// The agent has opened another connection.
-    Replaced,
-    Shutdown,
-    /// Nothing else to do: send the buffered messages.
-    Idle,
-}
 
 pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shutdown: CancellationToken) {
     let Dispatcher { store, sessions, routes, proxies, catalog_changed_at, recorder, .. } = dispatcher;
@@ -95,6 +80,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 pending: VecDeque::new(),
                 is_suspended: false,
                 unsent_acks: Vec::new(),
+                deferred_stops: Vec::new(),
                 is_outdated: false,
                 is_braked: store.snapshot().is_braked_after_restore(),
             };
@@ -140,6 +126,8 @@ struct Session {
     is_suspended: bool,
     /// Acknowledgements to send after a suspension.
     unsent_acks: Vec<UpdateId>,
+    /// Stops of tasks that the [`Handover`](super::handover::Handover) keeps in service.
+    deferred_stops: Vec<Assignment>,
     /// See [`UnneededTasks::is_outdated`].
     is_outdated: bool,
     /// The session began while the brake of a restored cluster was on. It ends with the release.
@@ -256,7 +244,8 @@ impl Session {
                 "the cluster was restored from an old backup; tasks that it does not know keep running for now"
             );
         }
-        let mut assignments = self.unneeded_tasks(&view).stop_reported(&register.tasks);
+        self.deferred_stops = self.unneeded_tasks(&view).stop_reported(&register.tasks);
+        let mut assignments = self.take_due_stops(&view);
         assignments.extend(changed_assignments(&self.agent, &view, &mut self.sent_assignments));
         self.assign(&view, assignments, true).await?;
         Ok(messages)
@@ -282,6 +271,12 @@ impl Session {
             }
             self.record_contact();
         }
+    }
+
+    fn take_due_stops(&mut self, view: &View) -> Vec<Assignment> {
+        let (handover, now) = (self.published_routes.borrow().handover.clone(), Instant::now());
+        let is_due = |stop: &mut Assignment| !handover.keeps(stop.task(), view, &self.proxies, now);
+        self.deferred_stops.extract_if(.., is_due).collect()
     }
 
     fn unneeded_tasks<'a>(&'a self, view: &'a View) -> UnneededTasks<'a> {
@@ -351,6 +346,12 @@ impl Session {
             let leadership = self.leadership.borrow();
             leadership.term == self.term && !leadership.is_leader
         };
+        // Heartbeats repeat this every second.
+        if !self.deferred_stops.is_empty() && !self.is_suspended {
+            let view = self.store.snapshot();
+            let stops = self.take_due_stops(&view);
+            self.assign(&view, stops, false).await?;
+        }
         match event {
             SessionEvent::Idle => self.flush().await,
             SessionEvent::MessageReceived(message) => self.on_message(message).await,
@@ -507,11 +508,12 @@ impl Session {
                 self.send(&FromMaster::RemoveImages { fence, images }).await
             }
             FromAgent::RoutesApplied(report) => {
+                let has_table = report.fence.is_some();
                 self.proxies.record(&self.agent, report, &self.store.snapshot());
                 if self.sent_routes.is_some() {
                     return Ok(());
                 }
-                self.sent_routes = Some(SentRoutes::new(self.published_routes.clone()));
+                self.sent_routes = Some(SentRoutes::new(self.published_routes.clone(), has_table));
                 self.send_routes().await
             }
         }
@@ -556,35 +558,5 @@ impl Session {
             Err(ProposeError::Busy | ProposeError::OutcomeUnknown(_)) => Ok(()),
             Err(ProposeError::NotLeader | ProposeError::TermEnded) => Err(ClosedBy::Master),
         }
-    }
-}
-
-/// Which side closed the connection.
-enum ClosedBy {
-    Agent,
-    Master,
-}
-
-fn check_sent<T>(outcome: Result<io::Result<()>, T>) -> Result<(), ClosedBy> {
-    match outcome {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(ClosedBy::Agent),
-        Err(_) => Err(ClosedBy::Master),
-    }
-}
-
-/// Waits for the next change. Returns `None` when this master shuts down.
-async fn next_change<T>(mut changes: watch::Receiver<T>) -> Option<watch::Receiver<T>> {
-    changes.changed().await.ok()?;
-    Some(changes)
-}
-
-fn event_of(message: io::Result<Option<FromAgent>>) -> SessionEvent {
-    match message {
-        Ok(Some(message)) => SessionEvent::MessageReceived(message),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            SessionEvent::ConnectionClosed(ClosedBy::Master)
-        }
-        Ok(None) | Err(_) => SessionEvent::ConnectionClosed(ClosedBy::Agent),
     }
 }

@@ -119,7 +119,7 @@ pub fn explain(
     let live: Vec<&InstanceRow> =
         state.app_instances(app).filter(|row| row.is_live() && !row.expunged).collect();
     let is_stuck = !pending.is_empty() && eligible.is_empty();
-    let instances = InstanceCounts::of(state, app, &live);
+    let instances = InstanceCounts::of(state, app, &live, now);
     let placed = placement::placed_tasks(state, app, &live, strategy);
     Some(Explanation {
         index: state.index,

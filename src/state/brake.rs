@@ -44,6 +44,8 @@ pub enum ReleaseReason {
 pub struct TaskChanges {
     pub stops: usize,
     pub starts: usize,
+    /// Those of `stops` that the state does not know.
+    pub unknown: usize,
 }
 
 impl ClusterState {
@@ -78,12 +80,18 @@ impl ClusterState {
         self.agents.iter().filter(|(id, _)| !self.unknown_tasks.contains(*id) && !self.is_drained(id)).count()
     }
 
+    /// The app of each task that runs although the restored state does not know it. Empty after the release.
+    pub fn apps_of_unknown_tasks(&self) -> impl Iterator<Item = AppId> {
+        self.unknown_tasks.values().flat_map(|tasks| tasks.iter()).filter_map(|task| task.parts()?.0.app())
+    }
+
     /// The apps and runs of a restored state whose tasks differ from those that the agents have listed. Reads all instances.
     pub fn changes_after_release(&self) -> BTreeMap<AppId, TaskChanges> {
         let mut changes: BTreeMap<AppId, TaskChanges> = BTreeMap::new();
-        let unknown = self.unknown_tasks.values().flat_map(|tasks| tasks.iter());
-        for app in unknown.filter_map(|task| task.parts()?.0.app()) {
-            changes.entry(app).or_default().stops += 1;
+        for app in self.apps_of_unknown_tasks() {
+            let changes = changes.entry(app).or_default();
+            changes.stops += 1;
+            changes.unknown += 1;
         }
         let mut kept: BTreeMap<&AppId, usize> = BTreeMap::new();
         for row in self.instances.values() {

@@ -30,7 +30,11 @@ mod examples;
 mod files;
 #[cfg(not(feature = "sim"))]
 mod golden;
+#[cfg(not(feature = "sim"))]
+mod golden_recovery;
 mod image_versions;
+#[cfg(not(feature = "sim"))]
+mod log_end;
 #[cfg(not(feature = "sim"))]
 mod open_files;
 #[cfg(not(feature = "sim"))]

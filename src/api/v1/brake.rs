@@ -1,13 +1,22 @@
-//! `POST /v1/brake/release`.
+//! `GET /v1/brake` and `POST /v1/brake/release`.
 
 use axum::Json;
 use axum::extract::State;
 
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::wire::brake::{BrakeRelease, BrakeStatus};
+use crate::api::extract::Query;
+use crate::api::wire::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
 use crate::env::blocking;
 use crate::service::Caller;
+
+pub(in crate::api) async fn show(
+    State(context): State<Context>,
+    query: Query,
+) -> Result<Json<CurrentBrake>, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    Ok(Json(CurrentBrake { brake: blocking(move || BrakeStatus::of(&view)).await }))
+}
 
 pub(in crate::api) async fn release(
     State(context): State<Context>,

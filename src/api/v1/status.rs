@@ -100,7 +100,10 @@ fn status(
             deploying_or_failing.push(id);
         }
     }
-    let explained = not_ready.iter().chain(&deploying_or_failing).take(EXPLAINED_APPS_MAX);
+    // The brake lists these apps, whose instances are missing only in the restored state.
+    let differing: BTreeSet<AppId> = state.apps_of_unknown_tasks().collect();
+    let explained = not_ready.iter().chain(&deploying_or_failing).filter(|id| !differing.contains(**id));
+    let explained = explained.take(EXPLAINED_APPS_MAX);
     problems.extend(explained.filter_map(|id| {
         let explanation = explain(state, id, ineligible_agents, now, strategy)?;
         let message = problem(state, &explanation, now)?;

@@ -1,4 +1,4 @@
-//! The brake in `/v1/status` and `/v1/brake/release`. The command line reads the same types.
+//! The brake in `/v1/status` and `/v1/brake`. The command line reads the same types.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,15 @@ pub struct AppDifference {
     pub is_known: bool,
     pub stops: usize,
     pub starts: usize,
+    /// Those of `stops` that run although the state does not know them.
+    #[serde(default)]
+    pub unknown: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CurrentBrake {
+    /// `None` if the brake is off.
+    pub brake: Option<BrakeStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +72,7 @@ impl BrakeStatus {
                     is_known: state.version_to_launch(app).is_some(),
                     stops: changes.stops,
                     starts: changes.starts,
+                    unknown: changes.unknown,
                 });
                 Self::Restored {
                     since,

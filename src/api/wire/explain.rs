@@ -47,6 +47,8 @@ pub fn summary_json(explanation: &Explanation) -> Map<String, Value> {
         ("outdated", json!(instances.outdated)),
         ("unhealthy", json!(instances.unhealthy)),
         ("stopping", json!(instances.stopping)),
+        ("belowMinReady", json!(instances.below_min_ready)),
+        ("unknown", json!(instances.unknown)),
         ("pendingSince", json!(explanation.pending_since.map(|at| at.to_string()))),
         ("backoffUntil", json!(explanation.backing_off_until.map(|at| at.to_string()))),
         ("lastTaskFailure", json!(last_failure.map(|failure| failure_json(&explanation.app, failure)))),

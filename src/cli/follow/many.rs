@@ -62,7 +62,7 @@ impl<'a> Overview<'a> {
                 continue;
             }
             let ready_for = self.ready_since.entry(&change.app).or_insert_with(Instant::now).elapsed();
-            let has_new_tasks = change.kind == ChangeKind::Definition
+            let has_new_tasks = change.kind != ChangeKind::Deletion
                 && number_at(app, "instances") > 0
                 && str_at(app, "version") == change.version;
             // While the deployment runs, the ready instances may be the old ones.

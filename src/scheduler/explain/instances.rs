@@ -1,7 +1,7 @@
 //! Counts an app's instances by state, and reports why they are delayed or do not serve.
 
 use super::{PLACED_MAX, pluralize};
-use crate::domain::{AppId, Goal, MIN_READY, Step, TaskState, UnreachableStrategy};
+use crate::domain::{AppId, Goal, MIN_READY, Step, TaskState, Timestamp, UnreachableStrategy};
 use crate::scheduler::launch_queue::count_pending;
 use crate::state::{BrakeCause, ClusterState, InstanceRow, TaskRow};
 
@@ -23,10 +23,14 @@ pub struct InstanceCounts {
     pub unhealthy: usize,
     /// Running with the current definition, but asked to stop.
     pub stopping: usize,
+    /// Running with the current definition and without checks, but not yet for `minReadySeconds`.
+    pub below_min_ready: usize,
+    /// Tasks that run although a restored state does not know them. Not part of any other count.
+    pub unknown: usize,
 }
 
 impl InstanceCounts {
-    pub(super) fn of(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Self {
+    pub(super) fn of(state: &ClusterState, app: &AppId, live: &[&InstanceRow], now: Timestamp) -> Self {
         let reachable = || live.iter().filter(|row| is_reachable(row));
         let running = reachable().filter(|row| has_started(row)).count();
         let pending = count_pending(state, app);
@@ -42,8 +46,24 @@ impl InstanceCounts {
             stopping: reachable()
                 .filter(|row| has_started(row) && !should_run(row) && !state.is_outdated(row))
                 .count(),
+            below_min_ready: reachable().filter(|row| is_below_min_ready(state, row, now)).count(),
+            unknown: unknown_tasks(state, app),
         }
     }
+}
+
+fn unknown_tasks(state: &ClusterState, app: &AppId) -> usize {
+    state.apps_of_unknown_tasks().filter(|other| other == app).count()
+}
+
+/// Many apps crash only after a moment, so an instance without checks is not ready as soon as it runs.
+fn is_below_min_ready(state: &ClusterState, row: &InstanceRow, now: Timestamp) -> bool {
+    let Some((task, app_version)) = row.task.as_ref().zip(state.app_version_of(row)) else { return false };
+    let spec = &app_version.spec;
+    let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
+    let min_ready = spec.upgrade.options.min_ready.unwrap_or(MIN_READY);
+    let is_young = !task.status.ready && task.started_at.is_some_and(|at| now.since(at) < min_ready);
+    is_young && !has_checks && state.serves(row) && !state.is_outdated(row)
 }
 
 pub(super) fn is_reachable(row: &InstanceRow) -> bool {
@@ -68,6 +88,7 @@ fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterato
 pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Vec<String> {
     let notes = [
         brake(state, app),
+        not_in_restored_state(state, app),
         paused(state, app),
         earlier_step(state, app),
         relocating_instances(live),
@@ -95,6 +116,17 @@ pub(super) fn brake(state: &ClusterState, app: &AppId) -> Option<String> {
             )
         }),
     }
+}
+
+fn not_in_restored_state(state: &ClusterState, app: &AppId) -> Option<String> {
+    let count = unknown_tasks(state, app);
+    let tasks = pluralize(count, "task runs", "tasks run");
+    (count > 0).then(|| {
+        format!(
+            "{tasks} that the restored state does not know, perhaps with another definition. Pending instances replace \
+             such tasks after the release."
+        )
+    })
 }
 
 fn paused(state: &ClusterState, app: &AppId) -> Option<String> {

@@ -1,0 +1,139 @@
+//! Checks that the commands of level 2 and a backup file can still be read.
+//!
+//! The files never change. `PLATFORMD_WRITE_GOLDEN=1` writes those that do not exist yet.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use platformd::domain::{
+    AgentId, AppId, ClusterId, InstanceId, JobId, Level, RunCause, RunId, SpecVersion, StoredVolume, TaskId,
+    Timestamp, VolumeContent, VolumeStatus,
+};
+use platformd::raft::backup::{self, Backup};
+use platformd::state::invariants::broken_invariants;
+use platformd::state::{BrakeCause, Command, KvOperation, KvWrite, LogEntry, ReleaseReason, StartRun, codec};
+use platformd::testkit::{TestCluster, an_app};
+
+const AT: Timestamp = Timestamp::from_millis(1_767_225_600_000);
+const LATER: Timestamp = Timestamp::from_millis(1_767_225_720_000);
+
+fn read_or_write(name: &str, encode: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+    let path = Path::new("tests/it/golden/log").join(name);
+    if std::env::var_os("PLATFORMD_WRITE_GOLDEN").is_some() && !path.exists() {
+        fs::write(&path, encode()).unwrap();
+    }
+    fs::read(&path).unwrap()
+}
+
+#[track_caller]
+fn check(name: &str, commands: Vec<Command>) {
+    let entry = LogEntry { at: AT, commands };
+    let bytes = read_or_write(name, || codec::encode(&entry));
+    assert_eq!(codec::decode::<LogEntry>("log entry", &bytes).unwrap(), entry);
+}
+
+fn agent(number: u32) -> AgentId {
+    AgentId::new(format!("a{number}"))
+}
+
+fn instance(number: u32) -> InstanceId {
+    InstanceId::new(format!("db.instance-00000000-0000-4000-8000-{number:012}"))
+}
+
+fn unused_volume() -> StoredVolume {
+    let content = Some(VolumeContent { paths: vec!["data".to_owned()], bytes: 4096 });
+    StoredVolume { instance: instance(900), has_task: false, content, retention_left: None }
+}
+
+#[test]
+fn reads_log_entry_about_the_brake() {
+    let reasons = [ReleaseReason::User, ReleaseReason::AgentsReturned, ReleaseReason::TimePassed];
+    let mut commands = vec![
+        Command::EngageBrake { agents: vec![agent(1), agent(2)], until: LATER },
+        Command::RecordUnknownTasks { agent: agent(1), tasks: vec![TaskId::of(&instance(1), 3)] },
+    ];
+    commands.extend(reasons.map(|reason| Command::ReleaseBrake { since: AT, reason }));
+    check("entry-brake.bin", commands);
+}
+
+#[test]
+fn reads_log_entry_about_volumes() {
+    let volumes = vec![
+        StoredVolume { instance: instance(1), has_task: true, content: None, retention_left: None },
+        StoredVolume { retention_left: Some(Duration::from_millis(86_400_500)), ..unused_volume() },
+    ];
+    let commands = vec![
+        Command::RecordVolumes { agent: agent(1), volumes },
+        Command::PurgeVolumes { volumes: vec![(agent(1), instance(1))], stop_tasks: true },
+        Command::RenameVolume { agent: agent(1), volume: instance(2), to: instance(3) },
+        Command::AttachVolume { agent: agent(1), volume: instance(3), replace: Some(instance(4)) },
+        Command::AttachVolume { agent: agent(1), volume: instance(5), replace: None },
+    ];
+    check("entry-volumes.bin", commands);
+}
+
+#[test]
+fn reads_log_entry_about_unsuccessful_versions() {
+    let versions = vec![(AppId::parse("/shop/web").unwrap(), SpecVersion(AT))];
+    check("entry-unsuccessful.bin", vec![Command::RecordUnsuccessful { versions }]);
+}
+
+#[test]
+fn reads_log_entry_about_runs_and_time() {
+    let start = StartRun {
+        job: JobId::parse("shop.report").unwrap(),
+        run: RunId::at(LATER, 7),
+        instance: instance(1),
+        cause: RunCause::Schedule { schedule: "nightly".to_owned(), due: LATER },
+        request: None,
+        pinned: Vec::new(),
+    };
+    let commands = vec![
+        Command::StartScheduledRun { start: Box::new(start), first_missed: Some(AT) },
+        Command::RequeueUnsentTask { task: TaskId::of(&instance(1), 1) },
+        Command::CorrectTime { to: AT },
+    ];
+    check("entry-runs-and-time.bin", commands);
+}
+
+fn encode_backup() -> Vec<u8> {
+    let mut cluster = TestCluster::with_agents(2);
+    cluster.record(vec![
+        Command::InitializeCluster { cluster: ClusterId::new("golden"), epoch: 1 },
+        Command::RaiseLevel { level: Level::RECOVERY },
+    ]);
+    cluster.deploy_together(&[an_app("/web").instances(3).cmd("serve"), an_app("/db").volume(10.0)]);
+    cluster.settle();
+    let key = KvOperation::Set(KvWrite { key: "shop/greeting".into(), ..KvWrite::default() });
+    cluster.record(vec![
+        Command::ChangeKeys { operations: vec![key] },
+        Command::RecordVolumes { agent: agent(2), volumes: vec![unused_volume()] },
+        Command::EngageBrake { agents: vec![agent(1), agent(2)], until: LATER },
+    ]);
+    backup::encode(&cluster.state, AT).unwrap()
+}
+
+#[test]
+fn reads_and_restores_backup_of_format_1() {
+    let backup = Backup::decode(&read_or_write("level-2.backup", encode_backup)).unwrap();
+    let state = &backup.state;
+    assert_eq!((backup.created_at, backup.version.as_str()), (AT, "0.2.0"));
+    assert_eq!((&state.cluster, state.level()), (&Some(ClusterId::new("golden")), Level::RECOVERY));
+    assert_eq!(broken_invariants(state), [""; 0]);
+    let web = &state.current(&AppId::parse("/web").unwrap()).unwrap().spec;
+    assert_eq!((web.instances, web.cmd.as_deref()), (3, Some("serve")));
+    assert_eq!(state.instances.values().filter(|row| row.is_ready()).count(), 4);
+    assert_eq!((state.agents.len(), state.kv.entries.len()), (2, 1));
+    let volumes = state.persistent_volumes(None);
+    let count = |status| volumes.iter().filter(|volume| volume.status == status).count();
+    assert_eq!((count(VolumeStatus::InUse), count(VolumeStatus::Unclaimed)), (1, 1));
+    let lost = BrakeCause::LostAgents { agents: [agent(1), agent(2)].into(), until: LATER };
+    assert_eq!(state.brake().unwrap().cause, lost);
+
+    let dir = tempfile::tempdir().unwrap();
+    backup::restore(backup, dir.path(), LATER).unwrap();
+    let restored = backup::Survivor::open(dir.path()).unwrap();
+    let state = &restored.contents.state;
+    assert_eq!((state.apps.len(), state.is_braked_after_restore()), (2, true));
+}
