@@ -215,7 +215,7 @@ async fn app_scales_with_every_network_name_that_is_accepted() {
 #[tokio::test]
 async fn accepts_patterns_with_many_word_classes() {
     let api = TestApi::default();
-    let refused = send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(422);
+    let refused = send(&api, "POST /v2/apps", file("app-word-regex")).await.expect_status(503);
     assert!(refused.text.contains("level 2"), "older masters cannot compile it: {}", refused.text);
     let short = json!({"id": "/short", "cmd": "x", "constraints": [["rack", "LIKE", r"\w+"]]});
     api.post("/v2/apps", short).await.expect_status(201);

@@ -73,5 +73,5 @@ fn retries_lines_of_an_overloaded_server_and_counts_invalid_ones() {
     cluster.agents[0].as_ref().unwrap().wait_for_text("400: failed to parse field");
     let agents = cluster.ask("/v1/agents").unwrap().json();
     let metrics = get(agents["agents"][0]["http"].as_str().unwrap(), "/metrics").unwrap().body;
-    assert!(metrics.contains("\nplatformd_log_sink_lost_lines_total 1\n"), "{metrics}");
+    assert!(metrics.contains("\nplatformd_log_sink_lost_lines_total 1.0\n"), "{metrics}");
 }
