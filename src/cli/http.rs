@@ -192,7 +192,7 @@ pub(super) async fn upload(
         let body = body.take().ok_or_else(|| anyhow::anyhow!("an upload cannot be repeated"));
         async { Ok(ResponseStream::with_status(connection.send(request, path, body?).await?)) }
     };
-    master.exchange(Effect::Writes, UPLOAD_TIMEOUT, send).await
+    Ok(master.exchange(Effect::Writes, UPLOAD_TIMEOUT, send).await?)
 }
 
 /// Requests server-sent events.
