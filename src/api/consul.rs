@@ -23,6 +23,7 @@ pub use blocking_queries::BlockingQueries;
 
 use error::ConsulError;
 
+use super::error::ApiError;
 use super::extract::Query;
 
 /// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
@@ -42,7 +43,7 @@ pub(super) fn is_consul_path(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix)) || path == "/v1/kv"
 }
 
-/// The token of a request to Consul's API. Consul clients cannot send a user name, so the token is `NAME:PASSWORD`.
+/// The token of a request to Consul's API.
 pub(super) fn token_of(request: &Request) -> Option<String> {
     if !is_consul_path(request.uri().path()) {
         return None;
@@ -57,9 +58,9 @@ pub(super) fn token_of(request: &Request) -> Option<String> {
     given.filter(|token| !token.is_empty())
 }
 
-pub(super) fn permission_denied() -> Response {
-    let message = "Permission denied: use NAME:PASSWORD of an API user as token, or basic authentication";
-    ConsulError::new(StatusCode::FORBIDDEN, message).into_response()
+/// Consul's clients know no 401.
+pub(super) fn refusal(error: ApiError) -> Response {
+    ConsulError::from(error).into_response()
 }
 
 /// Tells clients that they need not log in or ask for their permissions.

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::access::AccessControl;
 use super::consul::BlockingQueries;
 use super::error::ApiError;
 use super::event_feed::EventFeed;
@@ -24,9 +25,11 @@ use crate::transport::Security;
 pub type Context = Arc<ApiState>;
 
 /// Shared by all request handlers.
+#[derive(Clone)]
 pub struct ApiState {
     pub service: Arc<ClusterService>,
     pub clock: Arc<dyn Clock>,
+    pub access: AccessControl,
     /// This master, with its advertised addresses.
     pub local_master: Master,
     /// Decides the response to `/ping`. `/ready` has more conditions, see [`ApiState::not_ready_reason`].
@@ -80,18 +83,20 @@ impl ApiState {
         self.leadership().is_leader.then(|| self.availability.closed_ports())
     }
 
-    /// State that includes every acknowledged write, or with `stale` this master's copy.
+    /// State that includes every acknowledged write, or with `stale` this master's copy. For a token with a scope it has
+    /// only that scope, unless the route has `Scoping::Handler`.
     ///
     /// # Errors
     /// 503 if no majority of masters confirms the state in time, or with `stale` if this master has no copy.
     pub async fn read(&self, stale: bool) -> Result<View, ApiError> {
-        if !stale {
-            return Ok(self.store().consistent_snapshot().await?);
-        }
-        match self.members.non_member_reason() {
-            Some(why) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
-            None => Ok(self.store().snapshot()),
-        }
+        let whole = if !stale {
+            self.store().consistent_snapshot().await?
+        } else if let Some(why) = self.members.non_member_reason() {
+            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why));
+        } else {
+            self.store().snapshot()
+        };
+        Ok(self.access.restrict(whole).await)
     }
 
     /// Why this master is not ready, or `None` if it is.

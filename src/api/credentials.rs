@@ -1,25 +1,23 @@
-//! Basic authentication for the API, which all Marathon clients support.
-//!
-//! Public routes, such as `/ping`, need no credentials, so that load balancers can use them.
+//! The users of `--http-credentials`, the forms in which clients send passwords and tokens, and why they are rejected.
 
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use axum::extract::{FromRequestParts, Request, State};
-use axum::http::request::Parts;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ring::digest::{Digest, SHA256, digest};
+use ring::digest::{SHA256, digest};
 
-use super::event_stream::client_ip;
-use super::{ApiError, consul};
+use super::ApiError;
+use super::wire::access::AccessErrorCode;
+use crate::domain::Timestamp;
 use crate::env::private_file::{PrivateFileError, read_private};
 use crate::env::text;
-use crate::service::Caller;
+use crate::service::TOKEN_PREFIX;
 
 /// Maximum number of users per file. Larger organizations need a proxy with a user directory.
 const USERS_MAX: usize = 100;
@@ -40,10 +38,20 @@ pub enum CredentialsError {
     TooMany,
 }
 
+/// The digest of `NAME:PASSWORD`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PasswordDigest(Vec<u8>);
+
+impl PasswordDigest {
+    fn of(pair: &[u8]) -> Self {
+        Self(digest(&SHA256, pair).as_ref().to_vec())
+    }
+}
+
 /// Users of the API. Only digests are compared, so that timing reveals nothing about a password.
 pub struct Credentials {
     /// Each user's name, and the digest of `NAME:PASSWORD` without and with the blanks around its line.
-    users: RwLock<Vec<(Arc<str>, [Digest; 2])>>,
+    users: RwLock<Vec<(Arc<str>, [PasswordDigest; 2])>>,
     /// `Authorization` header of the first user, for clients that read the same file.
     first: String,
     warnings: Vec<String>,
@@ -86,7 +94,7 @@ impl Credentials {
         }
         let user = |(pair, written): (&str, &str)| {
             let name = pair.split(':').next().unwrap_or_default();
-            (name.into(), [pair, written].map(|it| digest(&SHA256, it.as_bytes())))
+            (name.into(), [pair, written].map(|it| PasswordDigest::of(it.as_bytes())))
         };
         let users = RwLock::new(pairs.into_iter().map(user).collect());
         Ok(Self { users, first: format!("Basic {first}"), warnings })
@@ -110,36 +118,117 @@ impl Credentials {
         &self.first
     }
 
-    /// The user who sent the request.
-    fn authorize(&self, headers: &HeaderMap) -> Option<Arc<str>> {
-        let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let parts = value.and_then(|value| value.split_once(' '));
-        let encoded = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let given = digest(&SHA256, &encoded.and_then(|(_, encoded)| BASE64.decode(encoded.trim()).ok())?);
+    /// The user with this `NAME:PASSWORD`.
+    pub(super) fn user(&self, pair: &[u8]) -> Option<(Arc<str>, PasswordDigest)> {
+        let given = PasswordDigest::of(pair);
+        Some((self.user_with_digest(&given)?, given))
+    }
+
+    pub(super) fn user_with_digest(&self, given: &PasswordDigest) -> Option<Arc<str>> {
         let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        let found = users.iter().find(|(_, valid)| valid.iter().any(|it| it.as_ref() == given.as_ref()));
-        found.map(|(name, _)| Arc::clone(name))
+        users.iter().find(|(_, valid)| valid.contains(given)).map(|(name, _)| Arc::clone(name))
+    }
+
+    pub(super) fn has_user(&self, name: &str) -> bool {
+        self.users.read().unwrap_or_else(PoisonError::into_inner).iter().any(|(user, _)| **user == *name)
     }
 }
 
-/// The extension of a request whose user is known.
+/// The credentials of a request. It has no `Debug`, so that they cannot be logged.
+pub(super) enum Presented {
+    /// `NAME:PASSWORD`. The password may be a token.
+    Password(Vec<u8>),
+    /// Should be a token.
+    Other(String),
+}
+
+impl Presented {
+    pub(super) fn in_headers(headers: &HeaderMap) -> Option<Self> {
+        let text = |name: &str| {
+            let value = headers.get(name).filter(|value| !value.is_empty())?;
+            Some(value.to_str().unwrap_or_default().trim())
+        };
+        let Some(value) = text("authorization") else {
+            return text("x-consul-token").map(|token| Self::Other(token.to_owned()));
+        };
+        // Clients for DC/OS send `token=TOKEN`.
+        let (scheme, rest) = value.split_once([' ', '=']).unwrap_or_default();
+        Some(match scheme.to_ascii_lowercase().as_str() {
+            "basic" => Self::Password(BASE64.decode(rest.trim()).unwrap_or_default()),
+            "bearer" | "token" => Self::Other(rest.trim().to_owned()),
+            _ => Self::Other(String::new()),
+        })
+    }
+
+    /// Consul's clients cannot send a user name, so their token may also be `NAME:PASSWORD`.
+    pub(super) fn of_consul(token: String) -> Self {
+        if token.contains(':') { Self::Password(token.into()) } else { Self::Other(token) }
+    }
+
+    pub(super) fn token(&self) -> Option<&str> {
+        let text = match self {
+            Self::Password(pair) => std::str::from_utf8(pair).ok()?.split_once(':')?.1,
+            Self::Other(text) => text,
+        };
+        text.starts_with(TOKEN_PREFIX).then_some(text)
+    }
+}
+
+/// Why the credentials of a request are not accepted.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error(
+        "The request has no credentials. Send a token (curl -H 'Authorization: Bearer TOKEN'), or a user from \
+         --http-credentials (curl -u NAME:PASSWORD)."
+    )]
+    Missing,
+    #[error("The password or token is wrong, or was revoked. Check it, or ask an admin for a new token.")]
+    Wrong,
+    #[error("Token '{name}' expired at {at}. Ask an admin for a new one.")]
+    Expired { name: Arc<str>, at: Timestamp },
+    /// With the reason, in complete sentences.
+    #[error("The token cannot be verified. {0}")]
+    Unverifiable(String),
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        let (status, code) = match rejection {
+            Rejection::Missing => (StatusCode::UNAUTHORIZED, AccessErrorCode::CredentialsMissing),
+            Rejection::Wrong => (StatusCode::UNAUTHORIZED, AccessErrorCode::CredentialsWrong),
+            Rejection::Expired { .. } => (StatusCode::UNAUTHORIZED, AccessErrorCode::TokenExpired),
+            Rejection::Unverifiable(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, AccessErrorCode::TokenUnverifiable)
+            }
+        };
+        Self::refusal(status, code, rejection.to_string())
+    }
+}
+
+/// Adds a challenge to a 401, except for a page with its own login: the browser would open a dialog.
+pub(super) fn challenge(request: &HeaderMap, error: ApiError) -> Response {
+    let is_bearer = |value: &HeaderValue| value.as_bytes().starts_with(b"Bearer ");
+    let mut response = error.into_response();
+    if !request.contains_key("x-requested-with") && !request.get(header::AUTHORIZATION).is_some_and(is_bearer)
+    {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
+    }
+    response
+}
+
+/// The extension of a request whose changes are attributed to this user if it has no credentials.
 #[derive(Clone)]
-struct User(Arc<str>);
+pub(super) struct DefaultUser(pub(super) Arc<str>);
 
-pub(super) fn caller_of(request: &Parts) -> Caller {
-    let user = request.extensions.get::<User>().map(|User(name)| Arc::clone(name));
-    Caller { user, client_ip: client_ip(request) }
-}
-
-impl<S: Sync> FromRequestParts<S> for Caller {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Ok(caller_of(parts))
+/// Records `user`, if set, as the author of changes by requests without credentials.
+pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
+    match user {
+        None => router,
+        Some(user) => router.layer(Extension(DefaultUser(user))),
     }
 }
 
-/// Requires `credentials`, if there are any, for all requests to `router`.
+/// Requires a password for all requests to the `router` of an agent, except `/ping`. Agents know no tokens.
 pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>) -> Router {
     match credentials {
         None => router,
@@ -147,41 +236,18 @@ pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>
     }
 }
 
-/// Records `user`, if set, as the author of changes by requests without credentials.
-pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
-    match user {
-        None => router,
-        Some(user) => router.layer(Extension(User(user))),
-    }
-}
-
-async fn authenticate(
-    State(credentials): State<Arc<Credentials>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    if let Some(token) = consul::token_of(&request) {
-        // Converts the token to basic authentication, which the leader also receives if the request is forwarded.
-        if let Ok(value) = HeaderValue::try_from(format!("Basic {}", BASE64.encode(token))) {
-            request.headers_mut().insert(header::AUTHORIZATION, value);
+async fn authenticate(State(credentials): State<Arc<Credentials>>, request: Request, next: Next) -> Response {
+    let (code, problem) = match Presented::in_headers(request.headers()) {
+        _ if request.uri().path() == "/ping" => return next.run(request).await,
+        Some(Presented::Password(pair)) if credentials.user(&pair).is_some() => {
+            return next.run(request).await;
         }
-    }
-    let user = credentials.authorize(request.headers());
-    if let Some(user) = user {
-        request.extensions_mut().insert(User(user));
-        return next.run(request).await;
-    }
-    if super::router::is_public(request.uri().path()) {
-        return next.run(request).await;
-    }
-    if consul::is_consul_path(request.uri().path()) {
-        return consul::permission_denied();
-    }
-    let message = "Credentials are missing or wrong. Use basic authentication with a user from the \
-                   --http-credentials file, for example: curl -u NAME:PASSWORD.";
-    let mut response = ApiError::new(StatusCode::UNAUTHORIZED, message).into_response();
-    response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
-    response
+        Some(_) => (AccessErrorCode::CredentialsWrong, "The password is wrong, and agents accept no tokens."),
+        None => (AccessErrorCode::CredentialsMissing, "The request has no credentials."),
+    };
+    let message =
+        format!("{problem} Send a user from this agent's --http-credentials (curl -u NAME:PASSWORD).");
+    challenge(&HeaderMap::new(), ApiError::refusal(StatusCode::UNAUTHORIZED, code, message))
 }
 
 #[cfg(test)]
@@ -237,31 +303,12 @@ mod tests {
         assert_eq!(status("/ping", None).await, (StatusCode::OK, false));
     }
 
-    #[tokio::test]
-    async fn accepts_tokens_of_consul_clients() {
-        let check = async |target: &str, header: Option<(&str, &str)>, expected: StatusCode| {
-            let credentials = Credentials::parse("ann:secret").unwrap();
-            let router = Router::new().route("/v1/kv/{*key}", get(|| async {}));
-            let mut request = Request::get(target);
-            if let Some((name, value)) = header {
-                request = request.header(name, value);
-            }
-            let guarded = require_credentials(router, Some(Arc::new(credentials)));
-            let response = guarded.oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
-            assert_eq!(response.status(), expected, "{target} {header:?}");
-        };
-        check("/v1/kv/a", Some(("x-consul-token", "ann:secret")), StatusCode::OK).await;
-        check("/v1/kv/a", Some(("authorization", "Bearer ann:secret")), StatusCode::OK).await;
-        check("/v1/kv/a?token=ann:secret", None, StatusCode::OK).await;
-        check("/v1/kv/a?token=ann:x", None, StatusCode::FORBIDDEN).await;
-        check("/v1/kv/a", None, StatusCode::FORBIDDEN).await;
-    }
-
     #[test]
     fn authorizes_own_requests_with_first_credentials() {
         let credentials = Credentials::parse("ann:a\nbob:b").unwrap();
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, credentials.authorization().parse().unwrap());
-        assert_eq!(credentials.authorize(&headers).as_deref(), Some("ann"));
+        let Some(Presented::Password(pair)) = Presented::in_headers(&headers) else { panic!("not basic") };
+        assert_eq!(credentials.user(&pair).map(|(name, _)| name).as_deref(), Some("ann"));
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn check_write(request: &Request) -> Result<(), ApiError> {
     }
     let message = "This request comes from a page of another site. Use the web UI of this master, or a client that is not a \
                    browser. A proxy in front of masters must keep the Host header.";
-    Err(ApiError::new(StatusCode::FORBIDDEN, message))
+    Err(ApiError::new(StatusCode::FORBIDDEN, message).into_refusal())
 }
 
 /// Whether the request comes from this master's own pages, or not from a browser.

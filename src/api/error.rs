@@ -6,13 +6,15 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
+use super::access::Refused;
 use super::extract::JSON;
 use super::headers::FORMER_LEADER;
 use super::write_request::warn;
+use crate::api::wire::access::AccessErrorCode;
 use crate::api::wire::decode::{AppError, BodyError};
 use crate::api::wire::deployment::locked_json;
-use crate::domain::Level;
 use crate::domain::violation::truncated;
+use crate::domain::{Denial, Level};
 use crate::service::ServiceError;
 use crate::store::ReadError;
 
@@ -30,6 +32,8 @@ pub struct ApiError {
     /// Becomes an extension of the response, so that the masters to upgrade can be named.
     needed_level: Option<Level>,
     warnings: Vec<String>,
+    /// The caller may not do this. Becomes an extension of the response, for the audit log.
+    is_refusal: bool,
 }
 
 impl ApiError {
@@ -39,7 +43,27 @@ impl ApiError {
     }
 
     pub fn with_body(status: StatusCode, body: Value) -> Self {
-        Self { status, body, lost_leadership: false, needed_level: None, warnings: Vec::new() }
+        Self {
+            status,
+            body,
+            lost_leadership: false,
+            needed_level: None,
+            warnings: Vec::new(),
+            is_refusal: false,
+        }
+    }
+
+    /// An error that is about the caller.
+    pub(super) fn refusal(status: StatusCode, code: AccessErrorCode, message: String) -> Self {
+        Self::with_body(status, json!({ "message": truncated(message), "code": code })).into_refusal()
+    }
+
+    pub(super) fn into_refusal(self) -> Self {
+        Self { is_refusal: true, ..self }
+    }
+
+    pub(super) fn is_refusal(&self) -> bool {
+        self.is_refusal
     }
 
     /// Uses the standard name of the status as message, like Marathon's servlet.
@@ -96,10 +120,24 @@ impl From<AppError> for ApiError {
     }
 }
 
+impl From<Denial> for ApiError {
+    fn from(denial: Denial) -> Self {
+        let code = match denial {
+            Denial::Role { .. } => AccessErrorCode::RoleTooLow,
+            Denial::Scope { .. } => AccessErrorCode::OutsideScope,
+            Denial::Definition { .. } | Denial::Protected { .. } | Denial::UnknownDefinition { .. } => {
+                AccessErrorCode::DefinitionNotAllowed
+            }
+        };
+        Self::refusal(StatusCode::FORBIDDEN, code, denial.to_string())
+    }
+}
+
 impl From<ServiceError> for ApiError {
     fn from(error: ServiceError) -> Self {
         match error {
             ServiceError::Violations(violations) => AppError::NotValid(violations).into(),
+            ServiceError::Forbidden(denial) => denial.into(),
             ServiceError::NotFound(message) => Self::new(StatusCode::NOT_FOUND, message),
             ServiceError::Conflict(message) => Self::new(StatusCode::CONFLICT, message),
             ServiceError::Invalid(message) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, message),
@@ -173,6 +211,9 @@ impl IntoResponse for ApiError {
         warn(&mut response, &self.warnings);
         if let Some(level) = self.needed_level {
             response.extensions_mut().insert(level);
+        }
+        if self.is_refusal {
+            response.extensions_mut().insert(Refused);
         }
         if self.lost_leadership {
             response.headers_mut().insert(FORMER_LEADER, HeaderValue::from_static("true"));

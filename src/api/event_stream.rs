@@ -11,17 +11,19 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::access::caller_of;
 use super::connections::{Connection, OpenStream};
 use super::context::Context;
 use super::error::ApiError;
 use super::event_feed::{EncodedEvents, EventFeed};
 use super::headers::{FORWARDED_FOR, VIA};
+use crate::domain::Scope;
 use crate::state::{ClusterState, EventId, PastEvent};
 use crate::store::StateStore;
 
@@ -52,6 +54,19 @@ pub(super) struct Subscription {
     /// Cache key: readers with equal filters share encoded events.
     pub(super) filter: String,
     pub(super) encode: Encode,
+}
+
+impl Subscription {
+    fn within(self, scope: Scope) -> Self {
+        let Self { after, initial_events, filter, encode } = self;
+        let filter = format!("{scope} {filter}");
+        let encode = move |past: &PastEvent, state: &ClusterState, text: &mut String| {
+            if let Some(event) = past.event.within(&scope, state) {
+                encode(&PastEvent { id: past.id, at: past.at, event: &event }, state, text);
+            }
+        };
+        Self { after, initial_events, filter, encode: Box::new(encode) }
+    }
 }
 
 /// Whether the client explicitly asks for server-sent events.
@@ -94,7 +109,10 @@ pub(super) async fn respond(
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
     };
-    let Subscription { after, initial_events, filter, encode } = subscription;
+    let Subscription { after, initial_events, filter, encode } = match caller_of(request)?.access.scope {
+        None => subscription,
+        Some(scope) => subscription.within(scope),
+    };
     let view = context.read(/* stale */ true).await?;
     let reader = Reader {
         store: Arc::clone(context.store()),
@@ -187,12 +205,12 @@ impl Reader {
 }
 
 /// Address of the client, even if another master has forwarded the request.
-pub(super) fn client_ip(request: &Parts) -> String {
-    let forwarded = request.headers.get(FORWARDED_FOR).filter(|_| request.headers.contains_key(VIA));
+pub(super) fn client_ip_of(headers: &HeaderMap, extensions: &Extensions) -> String {
+    let forwarded = headers.get(FORWARDED_FOR).filter(|_| headers.contains_key(VIA));
     // A master appends the address of its client. Earlier ones may be made up.
     if let Some(last) = forwarded.and_then(|value| value.to_str().ok()?.rsplit(',').next()) {
         return last.trim().to_owned();
     }
-    let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
+    let peer = extensions.get::<ConnectInfo<SocketAddr>>();
     peer.map(|ConnectInfo(peer)| peer.ip().to_string()).unwrap_or_default()
 }

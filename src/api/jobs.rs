@@ -8,19 +8,19 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
+use super::access::caller_of;
 use super::context::Context;
-use super::credentials::caller_of;
 use super::decoding::in_background;
 use super::error::ApiError;
 use super::extract::{JSON, Query, read_body};
 use super::router::Resource;
 use super::wire::decode::{AppError, BodyError, parse_body};
 use super::wire::job::{
-    Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json, queue_json,
-    run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
+    DecodedJob, Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json,
+    queue_json, run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
 use super::write_request::{request_key, warn};
-use crate::domain::{AppId, JobId, RunId, Timestamp, Violation};
+use crate::domain::{AccessRole, AppId, JobId, RunId, Timestamp, Violation};
 use crate::env::blocking;
 use crate::service::{Caller, JobError, NewSchedules, ScheduleChange};
 use crate::state::{JobRow, RequestKey, ScheduleRow};
@@ -80,7 +80,7 @@ impl FromRequest<Context> for JobRequest {
         let (context, query) = (Context::clone(context), Query::of(&parts.uri));
         Ok(Self {
             context,
-            caller: caller_of(&parts),
+            caller: caller_of(&parts)?,
             query,
             headers: parts.headers,
             body,
@@ -155,6 +155,14 @@ impl JobRequest {
         in_background(&self.body, work).await
     }
 
+    /// Metronome's default is the network of the host, which only admins may use.
+    async fn decode_job(&self) -> Result<DecodedJob, JobApiError> {
+        if self.caller.access.role == AccessRole::Admin {
+            return self.decode(decode_job).await;
+        }
+        self.decode(|body, now| decode_job(&with_bridge_by_default(body.clone()), now)).await
+    }
+
     async fn list(self) -> JobResponse {
         let (embeds, view, now) = (self.embeds()?, self.view().await?, self.context.now());
         let work = move || view.jobs.values().map(|row| job_json(&view, row, embeds, true, now)).collect();
@@ -173,7 +181,7 @@ impl JobRequest {
     }
 
     async fn create(self) -> JobResponse {
-        let job = self.decode(decode_job).await?;
+        let job = self.decode_job().await?;
         let row = self.context.service.create_job(&self.caller, &job.id, job.content).await?;
         let mut response = self.changed(StatusCode::CREATED, &row);
         warn(&mut response, &job.warnings);
@@ -189,7 +197,7 @@ impl JobRequest {
     }
 
     async fn replace(&self, keeps_schedules: bool) -> JobResponse {
-        let (id, job) = (self.job()?, self.decode(decode_job).await?);
+        let (id, job) = (self.job()?, self.decode_job().await?);
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row =
@@ -366,6 +374,17 @@ impl JobRequest {
         });
         Ok(Json(body).into_response())
     }
+}
+
+fn with_bridge_by_default(mut job: Value) -> Value {
+    let is_empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
+    if let Some(run) = job.get_mut("run").and_then(Value::as_object_mut)
+        && ["docker", "ucr"].iter().any(|image| run.get(*image).is_some_and(Value::is_object))
+        && run.get("networks").is_none_or(is_empty)
+    {
+        run.insert("networks".to_owned(), json!([{ "mode": "container/bridge" }]));
+    }
+    job
 }
 
 /// Escapes HTML, as Metronome does for text that clients may show on a web page.

@@ -144,7 +144,10 @@ pub(super) async fn latest_view(
 }
 
 /// Asks the leader for the index of a state that includes every acknowledged write, with the client's credentials.
-async fn leader_index(context: &Context, credentials: Option<&HeaderValue>) -> Result<u64, ApiError> {
+pub(super) async fn leader_index(
+    context: &Context,
+    credentials: Option<&HeaderValue>,
+) -> Result<u64, ApiError> {
     let (leader, connection) = match find_responder(context, Instant::now() + LEADER_WAIT).await? {
         Responder::Local(_) => return Ok(context.store().consistent_snapshot().await?.index),
         Responder::Remote(leader, connection) => (leader, connection),

@@ -4,6 +4,7 @@
 //! request, call `service` or read the state, and encode the response. `wire` defines the JSON formats.
 
 mod accept;
+mod access;
 mod allowed_hosts;
 mod app_path;
 mod body_memory;
@@ -39,6 +40,7 @@ mod v2;
 pub mod wire;
 mod write_request;
 
+pub use access::{AccessControl, AuditLog};
 pub use allowed_hosts::AllowedHosts;
 pub use consul::BlockingQueries;
 pub use context::{
@@ -53,7 +55,7 @@ pub use leader_proxy::LEADER_WAIT;
 pub use listeners::{ForwardedConnection, ForwardingOverHttp, HttpsListener, Listeners};
 pub use master_access::{AgentClients, MasterAccess};
 pub use openapi::openapi;
-pub use route::{Dialect, Permission, Route};
+pub use route::{Dialect, Permission, Route, Scoping};
 pub use router::{router, routes};
 pub use serve::{serve, serve_all, serve_for_hosts};
 pub use v2::AppLists;

@@ -103,8 +103,9 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     });
     let (info, paths) = (info.to_string(), Value::Object(paths).to_string());
     format!(
-        "{{\"openapi\":\"3.1.0\",\"info\":{info},\"servers\":[{{\"url\":\"/\"}}],\"security\":[{{}},{{\"password\":[]}}],\
-         \"paths\":{paths},\"components\":{{\"securitySchemes\":{{\"password\":{{\"type\":\"http\",\"scheme\":\"basic\"}}}},\
+        "{{\"openapi\":\"3.1.0\",\"info\":{info},\"servers\":[{{\"url\":\"/\"}}],\"security\":[{{}},{{\"password\":[]}},{{\"token\":[]}}],\
+         \"paths\":{paths},\"components\":{{\"securitySchemes\":{{\"password\":{{\"type\":\"http\",\"scheme\":\"basic\"}},\
+         \"token\":{{\"type\":\"http\",\"scheme\":\"bearer\"}}}},\
          \"schemas\":{SCHEMAS}}}}}"
     )
 });

@@ -8,9 +8,12 @@ use serde_json::json;
 use super::context::Context;
 use super::extract::JSON;
 use super::route::Permission::{Public, View};
+use super::route::Scoping::Handler;
 use super::route::ServedBy::AnyMaster;
 use super::route::{Route, TEXT, route, unlisted};
 use super::{accept, docs, ui};
+use crate::domain::AppId;
+use crate::service::Caller;
 
 /// Media type of Prometheus' text format.
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4";
@@ -28,6 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
             .served_by(AnyMaster)
             .reserved(),
         route("GET /metrics", View, metrics, "Read metrics for Prometheus")
+            .scoped(Handler)
             .ok(TEXT)
             .served_by(AnyMaster)
             .reserved(),
@@ -37,16 +41,17 @@ pub(super) fn routes() -> Vec<Route> {
             metrics_prometheus,
             "Read metrics in Prometheus format, whatever the Accept header",
         )
+        .scoped(Handler)
         .ok(TEXT)
         .served_by(AnyMaster)
         .reserved(),
-        unlisted("GET /", View, ui::home).served_by(AnyMaster),
-        unlisted("GET /ui", View, ui::home).served_by(AnyMaster),
-        unlisted("GET /ui/", View, ui::page).served_by(AnyMaster),
-        unlisted("GET /ui/{*path}", View, ui::file).served_by(AnyMaster),
-        unlisted("GET /ui/docs", View, docs::redirect).served_by(AnyMaster),
-        unlisted("GET /ui/docs/", View, docs::home).served_by(AnyMaster),
-        unlisted("GET /ui/docs/{*path}", View, docs::file).served_by(AnyMaster),
+        unlisted("GET /", Public, ui::home).served_by(AnyMaster),
+        unlisted("GET /ui", Public, ui::home).served_by(AnyMaster),
+        unlisted("GET /ui/", Public, ui::page).served_by(AnyMaster),
+        unlisted("GET /ui/{*path}", Public, ui::file).served_by(AnyMaster),
+        unlisted("GET /ui/docs", Public, docs::redirect).served_by(AnyMaster),
+        unlisted("GET /ui/docs/", Public, docs::home).served_by(AnyMaster),
+        unlisted("GET /ui/docs/{*path}", Public, docs::file).served_by(AnyMaster),
     ]
 }
 
@@ -80,16 +85,22 @@ async fn ready(State(context): State<Context>) -> Response {
 }
 
 /// `GET /metrics`: Marathon's JSON, OpenMetrics or Prometheus' text, depending on `Accept`.
-async fn metrics(State(context): State<Context>, headers: HeaderMap) -> Response {
-    metrics_response(&context, accept_header(&headers))
+async fn metrics(State(context): State<Context>, caller: Caller, headers: HeaderMap) -> Response {
+    metrics_response(&context, caller, accept_header(&headers))
 }
 
 /// `GET /metrics/prometheus`: always Prometheus' text.
-async fn metrics_prometheus(State(context): State<Context>) -> Response {
-    metrics_response(&context, Some(PROMETHEUS_TEXT))
+async fn metrics_prometheus(State(context): State<Context>, caller: Caller) -> Response {
+    metrics_response(&context, caller, Some(PROMETHEUS_TEXT))
 }
 
-fn metrics_response(context: &Context, accept: Option<&str>) -> Response {
-    let page = context.metrics.render(accept);
+fn metrics_response(context: &Context, caller: Caller, accept: Option<&str>) -> Response {
+    let page = match caller.access.scope {
+        None => context.metrics.render(accept),
+        Some(scope) => {
+            let is_shown = move |app: &str| AppId::parse(app).is_ok_and(|app| scope.covers_app(&app));
+            context.metrics.render_apps(accept, is_shown)
+        }
+    };
     ([(header::CONTENT_TYPE, page.content_type)], page.body).into_response()
 }

@@ -7,11 +7,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
+use super::access::{self, AuditEntry, Credential};
 use super::connections::Connection;
 use super::context::Context;
 use super::error::ApiError;
@@ -26,14 +27,13 @@ pub(super) async fn handle(
     context: Context,
     pattern: Option<&'static str>,
     resolved: Resolved,
-    mut request: Request,
+    request: Request,
 ) -> Response {
     let started_at = Instant::now();
     let metrics = context.metrics.api();
     let _active = metrics.begin();
     let (method, route) = (request.method().clone(), resolved.route);
-    request.extensions_mut().insert(resolved);
-    let responding = AssertUnwindSafe(respond(&context, route, request)).catch_unwind();
+    let responding = AssertUnwindSafe(respond(&context, resolved, request)).catch_unwind();
     let mut response = responding.await.unwrap_or_else(|cause| panicked(&*cause));
     if route.dialect == Dialect::Consul {
         headers::add_for_consul(response.headers_mut());
@@ -44,10 +44,19 @@ pub(super) async fn handle(
     response
 }
 
-async fn respond(context: &Context, route: &'static Route, request: Request) -> Response {
-    if let Err(error) = check_head(route, &request) {
-        return error.into_response();
-    }
+async fn respond(context: &Context, resolved: Resolved, mut request: Request) -> Response {
+    let route = resolved.route;
+    let admitted = access::admit(context, &resolved, &mut request).await;
+    request.extensions_mut().insert(resolved);
+    let context = &match admitted.and_then(|context| check_head(route, &request).map(|()| context)) {
+        Ok(context) => context,
+        Err(error) if error.is_refusal() => {
+            let response = access::refusal(route, request.headers(), error);
+            AuditEntry::end(AuditEntry::begin(context, &request), &response);
+            return response;
+        }
+        Err(error) => return error.into_response(),
+    };
     if route.dialect == Dialect::Consul
         && let Some(response) = consul::response_to_invalid_path(request.uri())
     {
@@ -55,12 +64,26 @@ async fn respond(context: &Context, route: &'static Route, request: Request) -> 
     }
     if route.served_by == ServedBy::AnyMasterIfRead && route.is_read(request.method()) {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
-        let response = route.call(request, Arc::clone(context)).await;
+        let entry = AuditEntry::begin(context, &request);
+        let response = call_until_revoked(context, route, request).await;
+        AuditEntry::end(entry, &response);
         return response_memory::limit(response, connection, /* is_read */ true).await;
     }
     let locally = |request| respond_locally(context, route, request);
     // Boxed, since this future is large, and thousands of blocking queries would each hold its memory.
     Box::pin(leader_proxy::forward_unless_leader(context, route, request, locally)).await
+}
+
+/// For handlers that may take as long as the client wants.
+async fn call_until_revoked(context: &Context, route: &'static Route, request: Request) -> Response {
+    let credential = request.extensions().get::<Credential>().cloned();
+    tokio::select! {
+        biased;
+        response = route.call(request, Arc::clone(context)) => response,
+        rejection = access::revoked(Arc::clone(context), credential) => {
+            access::refusal(route, &HeaderMap::new(), rejection.into())
+        }
+    }
 }
 
 fn check_head(route: &Route, request: &Request) -> Result<(), ApiError> {
@@ -79,15 +102,20 @@ async fn respond_locally(context: &Context, route: &'static Route, request: Requ
     let warnings = if route.dialect == Dialect::Consul { Vec::new() } else { query.invalid_flags() };
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let is_read = route.is_read(request.method());
+    let may_stream = matches!(route.served_by, ServedBy::AnyMaster | ServedBy::LeaderUnlessStream);
+    let credential = request.extensions().get::<Credential>().filter(|_| may_stream).cloned();
+    let entry = AuditEntry::begin(context, &request);
     let response = match check_query(route, &query) {
         Err(error) => error.into_response(),
-        Ok(()) if route.is_upload => route.call(request, Arc::clone(context)).await,
+        Ok(()) if route.is_upload => call_until_revoked(context, route, request).await,
         Ok(()) => {
             let responding = route.call(request, Arc::clone(context));
             let response = tokio::time::timeout(leader_proxy::WORK_TIMEOUT, responding).await;
             response.unwrap_or_else(|_| timed_out(is_read))
         }
     };
+    AuditEntry::end(entry, &response);
+    let response = access::end_on_revocation(context, credential, response);
     let mut response = old_masters::name_in(context, response).await;
     write_request::warn(&mut response, &warnings);
     response_memory::limit(response, connection, is_read).await

@@ -10,6 +10,7 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 
 use super::context::Context;
+pub use crate::domain::Permission;
 
 /// Media types for [`Route::body`] and [`Route::ok`].
 pub(super) const TEXT: &str = "text/plain";
@@ -24,17 +25,21 @@ pub(super) const NUMBER: &str = "integer";
 /// The method of a route that accepts every method.
 const ANY_METHOD: &str = "*";
 
-/// What a caller must be allowed to do. Each permission includes those before it. Users of `--http-credentials` have all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Permission {
-    /// Needs no credentials.
-    Public,
-    /// Read the state of the cluster and the output of tasks.
-    View,
-    /// Change apps, pods, groups, jobs and keys, and access the sandboxes of tasks.
-    Deploy,
-    /// Change agents and masters.
-    Admin,
+/// What a route means for a token with a scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scoping {
+    /// The route is about the whole cluster, and refuses such tokens. The default.
+    Refused,
+    /// The response contains nothing of any scope.
+    Open,
+    /// The handler reads a state that has only the scope.
+    Filtered,
+    /// As `Filtered`, and the path must name an app, a pod or a group of the scope. A read may also name a group above it.
+    Path,
+    /// As `Filtered`, and the path must name a job of the scope.
+    Job,
+    /// The handler reads the whole state. It or the service checks or filters each object.
+    Handler,
 }
 
 /// The API that a route belongs to. It decides the format of errors and the headers of responses.
@@ -77,6 +82,7 @@ pub struct Route {
     /// Ids of apps, pods and groups may contain slashes.
     pub path: &'static str,
     pub permission: Permission,
+    pub scoping: Scoping,
     pub dialect: Dialect,
     /// Whether OpenAPI lists the route.
     pub is_documented: bool,
@@ -87,6 +93,8 @@ pub struct Route {
     /// Whether requests are handled even under overload.
     pub(super) is_reserved: bool,
     pub(super) is_upload: bool,
+    /// Whether another master may send the request without credentials.
+    pub(super) is_open_to_masters: bool,
     /// Whether Marathon's events report the path of the request.
     pub(super) is_reported: bool,
     /// Names of the query parameters.
@@ -114,6 +122,7 @@ where
         method,
         path,
         permission,
+        scoping: Scoping::Refused,
         dialect: Dialect::Master,
         is_documented: true,
         summary,
@@ -121,6 +130,7 @@ where
         is_read_only: false,
         is_reserved: false,
         is_upload: false,
+        is_open_to_masters: false,
         is_reported: false,
         query: Vec::new(),
         parameters: Vec::new(),
@@ -175,8 +185,17 @@ impl Route {
         Self { served_by, ..self }
     }
 
+    #[must_use]
+    pub fn scoped(self, scoping: Scoping) -> Self {
+        Self { scoping, ..self }
+    }
+
     pub(super) fn read_only(self) -> Self {
         Self { is_read_only: true, ..self }
+    }
+
+    pub(super) fn open_to_masters(self) -> Self {
+        Self { is_open_to_masters: true, ..self }
     }
 
     pub(super) fn reserved(self) -> Self {

@@ -19,7 +19,7 @@ use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove}
 use super::context::{ApiState, Context};
 use super::error::ApiError;
 use super::extract::path_after;
-use super::route::{Dialect, Permission, Route, ServedBy, unlisted};
+use super::route::{Dialect, Permission, Route, Scoping, ServedBy, unlisted};
 use super::{consul, jobs, ops, pipeline, v1, v2};
 
 /// Minimum size of responses that are compressed.
@@ -150,7 +150,10 @@ impl Mount {
         let is_local =
             |route: &&Route| matches!(route.served_by, ServedBy::AnyMaster | ServedBy::LeaderIfReachable);
         let served_by = if routes.iter().all(is_local) { ServedBy::AnyMaster } else { ServedBy::Leader };
-        let unknown_method = unlisted("*", Permission::View, refuse).served_by(served_by).in_dialect(dialect);
+        let is_public = routes.iter().all(|route| route.permission == Permission::Public);
+        let unknown_method =
+            unlisted("*", if is_public { Permission::Public } else { Permission::View }, refuse);
+        let unknown_method = unknown_method.scoped(Scoping::Open).served_by(served_by).in_dialect(dialect);
         Self { routes, select, unknown_path: unknown_path(dialect), unknown_method }
     }
 
@@ -225,12 +228,6 @@ pub(super) fn by_suffix(routes: &[&'static Route], method: &Method, uri: &Uri) -
     routes.iter().find_map(select).ok_or(Unmatched::Path)
 }
 
-/// Whether no route with exactly this path needs credentials.
-pub(super) fn is_public(path: &str) -> bool {
-    let is_public = |route: &&Route| route.permission == Permission::Public;
-    MOUNTS.get(path).is_some_and(|mount| mount.routes.iter().all(is_public))
-}
-
 /// Whether requests for exactly this path are handled even under overload.
 pub(super) fn is_reserved(path: &str) -> bool {
     static PATHS: LazyLock<Vec<&str>> =
@@ -246,7 +243,7 @@ fn unknown_path(dialect: Dialect) -> Route {
             _ => ApiError::unknown_uri().into_response(),
         })
     };
-    unlisted("*", Permission::View, refuse).in_dialect(dialect)
+    unlisted("*", Permission::View, refuse).scoped(Scoping::Open).in_dialect(dialect)
 }
 
 fn method_not_allowed(method: &Method, allowed: &[Method]) -> Response {

@@ -22,6 +22,7 @@ pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod routes;
 pub(super) mod status;
+mod tokens;
 pub(super) mod usage;
 pub(super) mod volumes;
 pub(super) mod what_if;

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::SHA256;
 use serde_json::Value;
 
+use super::access::{Credential, caller_of};
 use super::context::Context;
-use super::credentials::caller_of;
 use super::error::ApiError;
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX, is_https};
@@ -55,7 +55,7 @@ impl FromRequest<Context> for WriteRequest {
             .map_or_else(|| context.local_master.url(), |host| format!("{scheme}://{host}"));
         let query = Query::of(&parts.uri);
         let is_reported = parts.extensions.get::<Resolved>().is_some_and(|it| it.route.is_reported);
-        let (caller, app_uri) = (caller_of(&parts), is_reported.then(|| parts.uri.path().to_owned()));
+        let (caller, app_uri) = (caller_of(&parts)?, is_reported.then(|| parts.uri.path().to_owned()));
         Ok(Self { query, body, is_json: is_json(&parts.headers), key, base_url, caller, app_uri })
     }
 }
@@ -146,7 +146,12 @@ pub fn request_key(request: &Parts, body: &Bytes) -> Result<Option<RequestKey>, 
     let Some(value) = request.headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
     let digest = digest(&[request.method.as_str().as_bytes(), target.as_bytes(), body]);
-    Ok(Some(RequestKey { key: checked_key(value)?, digest }))
+    // Each token has its own keys. No client can send a key with a space.
+    let key = match request.extensions.get::<Credential>() {
+        Some(Credential::Token(token)) => format!("{token} {}", checked_key(value)?),
+        Some(Credential::Password(_)) | None => checked_key(value)?,
+    };
+    Ok(Some(RequestKey { key, digest }))
 }
 
 fn host_of(headers: &HeaderMap) -> Option<&str> {

@@ -157,10 +157,11 @@ fn restore(file: &Path, dir: &Path) -> Result<(), ExitError> {
     let (description, created_at) = (describe_backup(&backup), backup.created_at);
     // The cluster ran with this state, and there may be no other.
     print_broken_invariants(&backup.state)?;
+    let tokens = super::tokens::warning_after_restore(&backup.state);
     let restored = backup::restore(backup, dir, now())?;
     let warning = clock_warning(created_at);
     print(&format!(
-        "{description}\nRestored to {}.\n{NO_VOLUMES}{warning}{}",
+        "{description}\nRestored to {}.\n{NO_VOLUMES}{tokens}{warning}{}",
         dir.display(),
         next_steps(&restored)
     ))
@@ -187,7 +188,7 @@ fn recover(dir: &Path, is_confirmed: bool) -> Result<(), ExitError> {
         text +=
             "The cluster was restored or recovered without this master. All changes since then are lost.\n";
     }
-    print(&(text + &clock_warning(state.now)))?;
+    print(&(text + super::tokens::warning_after_restore(state) + &clock_warning(state.now)))?;
     print_broken_invariants(state)?;
     if !is_confirmed {
         if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {

@@ -41,6 +41,7 @@ mod status;
 mod table;
 mod task_flags;
 pub mod terminal;
+pub mod tokens;
 mod top;
 mod update;
 mod versions;
@@ -94,6 +95,7 @@ pub enum Command {
         force: bool,
     },
     Members(members::MembersCommand),
+    Token(tokens::TokenCommand),
     Login(login::LoginCommand),
     Recovery(backup::RecoveryCommand),
     Explain {
@@ -181,6 +183,9 @@ enum CliCommand {
     /// Release the brake, which is on after a restore or after many agents were lost
     #[command(subcommand)]
     Brake(brake::BrakeCommand),
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(tokens::TokenCommand),
     /// Manage masters
     #[command(subcommand)]
     Members(members::MembersCommand),
@@ -375,6 +380,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         }
         CliCommand::Agents(Agents::List { master, output }) => Command::AgentsList { master, output },
         CliCommand::Login(command) => Command::Login(command),
+        CliCommand::Token(command) => Command::Token(command),
         CliCommand::Members(command) => Command::Members(command),
         CliCommand::Recovery(command) => Command::Recovery(command),
         CliCommand::Explain { master, app } => Command::Explain { master, app },

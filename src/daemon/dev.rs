@@ -228,6 +228,7 @@ async fn start_masters(
             liveness: LivenessLimits::default(),
             raft_runtime: Some(raft_runtime.clone()),
             credentials: None,
+            audit_log: None,
             default_user: user.clone(),
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };

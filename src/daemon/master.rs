@@ -48,6 +48,7 @@ pub struct MasterConfig {
     /// Runtime for Raft; `None` uses the caller's runtime.
     pub raft_runtime: Option<Handle>,
     pub credentials: Option<Arc<api::Credentials>>,
+    pub audit_log: Option<Arc<api::AuditLog>>,
     /// The user that the event history records for requests without credentials.
     pub default_user: Option<Arc<str>>,
     pub ready: Arc<dyn api::Readiness>,
@@ -126,6 +127,7 @@ pub async fn start_for_hosts(
         local_master: local_master.clone(),
         strategy: config.strategy,
         ready: config.ready,
+        access: api::AccessControl::new(config.credentials, config.audit_log),
         metrics: registry,
         members: Arc::new(adapters::Members(raft.membership())),
         backups: Arc::clone(&backups) as Arc<dyn api::Backups>,
@@ -142,8 +144,7 @@ pub async fn start_for_hosts(
         blocking_queries: Arc::new(api::BlockingQueries::new(Arc::clone(&catalog))),
         security: security.clone(),
     };
-    let router = api::require_credentials(api::router(api_state), config.credentials);
-    let router = api::with_default_user(router, config.default_user);
+    let router = api::with_default_user(api::router(api_state), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
     let listeners = api::Listeners {
         http: config.http,

@@ -64,6 +64,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             main_runtime()?.block_on(cli::client::agents_list(&master_client(master)?, output))
         }
         Command::Login(command) => main_runtime()?.block_on(cli::login::run(command, master_client)),
+        Command::Token(command) => main_runtime()?.block_on(cli::tokens::run(command, master_client)),
         Command::Members(command) => main_runtime()?.block_on(cli::members::run(command, master_client)),
         Command::Recovery(command) => main_runtime()?.block_on(cli::backup::run(command, master_client)),
         Command::Explain { master, app } => {
@@ -211,7 +212,9 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     secrets::check_for_new_master(settings.cluster_secret_file.as_deref(), &settings.data_dir)?;
     let security = secrets::for_master(settings.cluster_secret_file.as_deref())?;
     let credentials = secrets::credentials(settings.http_credentials.as_deref())?;
+    let audit_log = secrets::audit_log(settings.audit_log.as_deref())?;
     hangups.reload(ReloadedFiles {
+        audit_log: audit_log.clone(),
         credentials: settings.http_credentials.clone().zip(credentials.clone()),
         secret: settings.cluster_secret_file.clone().map(|path| (path, security.clone())),
         load_secret: secrets::for_master,
@@ -249,6 +252,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         },
         raft_runtime: Some(raft_runtime.clone()),
         credentials,
+        audit_log,
         default_user: None,
         ready: Arc::new(AlwaysReady),
     };
@@ -282,6 +286,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         credentials: settings.http_credentials.clone().zip(credentials.clone()),
         secret: settings.cluster_secret_file.clone().map(|path| (path, security.clone())),
         load_secret: secrets::for_agent,
+        audit_log: None,
     });
     let http = bind("--http", &settings.http).await?;
     let dns = dns::bind(settings.dns.clone()).await?;

@@ -1,4 +1,4 @@
-//! Reads the files with passwords and the cluster secret again at SIGHUP.
+//! Reads the files with passwords and the cluster secret again at SIGHUP, and reopens the audit log.
 //!
 //! A file that cannot be used changes nothing. Other settings need a restart.
 
@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::secrets;
-use crate::api::Credentials;
+use super::credentials_file;
+use crate::api::{AuditLog, Credentials};
 use crate::cli::{ExitError, exit_code};
 use crate::env;
 use crate::transport::Security;
@@ -18,6 +18,7 @@ pub(super) struct Hangups(Signal);
 
 pub(super) struct ReloadedFiles {
     pub(super) credentials: Option<(PathBuf, Arc<Credentials>)>,
+    pub(super) audit_log: Option<Arc<AuditLog>>,
     pub(super) secret: Option<(PathBuf, Security)>,
     pub(super) load_secret: fn(Option<&Path>) -> Result<Security, ExitError>,
 }
@@ -33,8 +34,11 @@ impl Hangups {
         })
     }
 
-    /// Reloads `files` at each signal, until the process ends.
+    /// Reloads `files` at each signal, and the credentials also when they change, until the process ends.
     pub(super) fn reload(mut self, files: ReloadedFiles) {
+        if let Some((path, credentials)) = files.credentials.clone() {
+            drop(env::spawn(credentials_file::reload_on_change(path, credentials)));
+        }
         let files = Arc::new(files);
         drop(env::spawn(async move {
             while self.0.recv().await.is_some() {
@@ -47,15 +51,18 @@ impl Hangups {
 
 impl ReloadedFiles {
     fn reload(&self) {
-        tracing::info!("received SIGHUP; it reloads only --http-credentials and --cluster-secret-file");
+        tracing::info!(
+            "received SIGHUP; it reloads only --http-credentials and --cluster-secret-file, and reopens --audit-log"
+        );
         if let Some((path, credentials)) = &self.credentials {
-            match secrets::credentials(Some(path)) {
-                Ok(loaded) => {
-                    let users = loaded.map(|loaded| credentials.replace_users(&loaded));
-                    tracing::info!(file = %path.display(), users, "credentials reloaded");
-                }
+            credentials_file::reload(path, credentials);
+        }
+        if let Some(log) = &self.audit_log {
+            let file = log.path().display();
+            match log.reopen() {
+                Ok(()) => tracing::info!(%file, "audit log reopened"),
                 Err(error) => {
-                    tracing::error!(%error, "failed to reload credentials; the earlier ones still apply");
+                    tracing::error!(%error, %file, "failed to reopen the audit log; the earlier file stays in use")
                 }
             }
         }

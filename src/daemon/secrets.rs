@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::api::Credentials;
+use crate::api::{AuditLog, Credentials};
 use crate::cli::client::{print, print_note};
-use crate::cli::{ExitError, exit_code};
+use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::transport::{AgentSecret, ClusterSecret, SecretError, Security};
 
 /// Refuses a secret that consists of comments. A master that has run before keeps its keys, however weak they are.
@@ -38,6 +38,15 @@ pub(super) fn credentials(file: Option<&Path>) -> Result<Option<Arc<Credentials>
         Credentials::load(path).map_err(|error| invalid_file("--http-credentials", path, &error))?;
     warn("--http-credentials", path, credentials.warnings());
     Ok(Some(Arc::new(credentials)))
+}
+
+pub(super) fn audit_log(file: Option<&Path>) -> Result<Option<Arc<AuditLog>>, ExitError> {
+    let Some(path) = file else { return Ok(None) };
+    let log = AuditLog::open(path).map_err(|error| {
+        let text = format!("cannot open --audit-log {}: {error}; {}", path.display(), disk_advice(&error));
+        ExitError::new(exit_code::USAGE, text)
+    })?;
+    Ok(Some(Arc::new(log)))
 }
 
 pub(super) fn create() -> Result<(), ExitError> {

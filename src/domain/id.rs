@@ -211,6 +211,12 @@ impl AppId {
         self.0.bytes().any(|byte| byte.is_ascii_uppercase())
     }
 
+    /// The path reversed, as in mesos-dns: `web-shop` for `/shop/web`.
+    pub fn reversed_label(&self) -> Option<String> {
+        let segments: Vec<&str> = self.0.rsplit('/').filter(|segment| !segment.is_empty()).collect();
+        super::dns_label(&segments.join("-"))
+    }
+
     /// The enclosing group: `/team` for `/team/web`, `/` for `/web`.
     pub fn parent(&self) -> &str {
         super::group::parent_group(&self.0)
@@ -337,6 +343,11 @@ impl TaskId {
             return None;
         }
         Some((InstanceId::new(instance), attempt.parse().ok()?))
+    }
+
+    /// The app or run that the id names. `None` if it is neither the id of a task nor that of a container of a pod.
+    pub fn app(&self) -> Option<AppId> {
+        self.without_container().parts().filter(|_| !self.0.contains('/'))?.0.app()
     }
 
     /// The id under which an agent runs a container of this pod. No task has such an id.

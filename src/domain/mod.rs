@@ -2,12 +2,14 @@
 //!
 //! Independent of JSON, HTTP, the clock and the replicated state.
 
+pub mod access;
 pub mod agent;
 pub mod agent_conditions;
 pub mod agent_limits;
 pub mod artifact;
 pub mod attribute;
 pub mod capabilities;
+pub mod confinement;
 pub mod constraint;
 pub mod container;
 pub mod deployment;
@@ -43,6 +45,7 @@ pub mod time;
 pub mod validate;
 pub mod violation;
 
+pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authorize};
 pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::catalog_app::{CatalogApp, ServiceEndpoint, Services};
 use super::instance_changes::{agent_address, instance_changes};
-use crate::domain::{AgentId, AppId, dns_label};
+use crate::domain::{AgentId, AppId, Scope};
 use crate::protocol::{CatalogChanges, Fence, MasterAddress, Node};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, Index, Table};
 
@@ -34,6 +34,8 @@ pub struct Catalog {
     fence: Option<Fence>,
     /// See [`Catalog::inherit`].
     is_inherited: bool,
+    /// See [`Catalog::within`].
+    scope: Option<Scope>,
 }
 
 /// State indexes of the latest changes, as this process has seen them. After a restart, everything counts as changed.
@@ -74,6 +76,22 @@ impl Catalog {
         for (app, changes) in instance_changes(old, new, &changed_agents) {
             self.change_app(app, |instances| changes.apply(new, instances));
         }
+    }
+
+    /// A copy for reading whose services and endpoints are only those of apps in `scope`.
+    pub fn within(self: Arc<Self>, scope: Option<&Scope>) -> Arc<Self> {
+        match scope {
+            None => self,
+            Some(scope) => Arc::new(Self { scope: Some(scope.clone()), ..Self::clone(&self) }),
+        }
+    }
+
+    fn shows(&self, app: &AppId) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.covers_app(app))
+    }
+
+    fn shown_apps(&self) -> impl Iterator<Item = &CatalogApp> {
+        self.apps.iter().filter(|(app, _)| self.shows(app)).map(|(_, endpoints)| &**endpoints)
     }
 
     /// Index of the state from which the catalog was computed.
@@ -129,7 +147,7 @@ impl Catalog {
     fn change_app(&mut self, app: &AppId, change: impl FnOnce(&mut CatalogApp) -> bool) {
         if !self.apps.contains(app) {
             self.apps.insert(app.clone(), CatalogApp::new(app.clone()));
-            reversed_path(app).iter().for_each(|name| self.apps_by_reversed_path.insert(name, app.clone()));
+            app.reversed_label().iter().for_each(|name| self.apps_by_reversed_path.insert(name, app.clone()));
         }
         let Some(instances) = self.apps.get_mut(app) else { return };
         let old = Arc::clone(instances.services());
@@ -137,7 +155,7 @@ impl Catalog {
         let new = Arc::clone(instances.services());
         if instances.is_empty() {
             self.apps.remove(app);
-            reversed_path(app).iter().for_each(|name| self.apps_by_reversed_path.remove(name, app));
+            app.reversed_label().iter().for_each(|name| self.apps_by_reversed_path.remove(name, app));
         }
         if has_changed {
             self.changed_at.any_app = self.index;
@@ -251,13 +269,13 @@ impl Catalog {
 
     /// Endpoints of a service, including those that receive no requests. Omits ports to which clients cannot connect.
     pub fn service<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ServiceEndpoint<'a>> {
-        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
-        apps.flat_map(|endpoints| endpoints.endpoints()).filter(move |endpoint| endpoint.service.name == name)
+        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.app(app));
+        apps.flat_map(CatalogApp::endpoints).filter(move |endpoint| endpoint.service.name == name)
     }
 
     /// The endpoints of a service that DNS lists.
     pub fn resolve<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ServiceEndpoint<'a>> {
-        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
+        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.app(app));
         apps.flat_map(move |app| {
             let status = app.resolved_status();
             app.endpoints().filter(move |it| it.service.name == name && it.instance.status == status)
@@ -267,7 +285,7 @@ impl Catalog {
     /// Names of all services with their tags.
     pub fn services(&self) -> Services {
         let mut all = Services::new();
-        for (name, tags) in self.apps.values().flat_map(|app| app.services().iter()) {
+        for (name, tags) in self.shown_apps().flat_map(|app| app.services().iter()) {
             all.entry(name.clone()).or_default().extend(tags.iter().cloned());
         }
         all
@@ -275,17 +293,17 @@ impl Catalog {
 
     /// May contain a tag several times.
     pub fn service_tags<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a String> {
-        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.apps.get(app));
+        let apps = self.apps_by_service.get(name).iter().filter_map(|app| self.app(app));
         apps.filter_map(move |app| app.services().get(name)).flatten()
     }
 
     /// Endpoints of all services, as in [`Catalog::service`].
     pub fn endpoints(&self) -> impl Iterator<Item = ServiceEndpoint<'_>> {
-        self.apps.values().flat_map(|endpoints| endpoints.endpoints())
+        self.shown_apps().flat_map(CatalogApp::endpoints)
     }
 
     pub fn app(&self, app: &AppId) -> Option<&CatalogApp> {
-        self.apps.get(app).map(|endpoints| &**endpoints)
+        self.apps.get(app).filter(|_| self.shows(app)).map(|endpoints| &**endpoints)
     }
 
     /// Apps whose path segments, reversed and joined with hyphens, equal `name`.
@@ -350,11 +368,6 @@ impl Catalog {
     pub fn nodes_changed_at(&self) -> u64 {
         self.changed_at.nodes.max(self.changed_at.masters)
     }
-}
-
-fn reversed_path(app: &AppId) -> Option<String> {
-    let segments: Vec<&str> = app.as_str().rsplit('/').filter(|segment| !segment.is_empty()).collect();
-    dns_label(&segments.join("-"))
 }
 
 fn node(row: &AgentRow) -> Node {

@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use super::edits::{InstancesToKill, idempotent_result, plan};
 use super::groups::{Edits, GroupEdit};
-use super::{DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{
+    DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions, authorization,
+};
 use crate::domain::validate::SPEC_BYTES_MAX;
 use crate::domain::{AppId, DeploymentId, Timestamp};
 use crate::env::{self, Clock, random_uuid};
@@ -212,14 +214,20 @@ fn plan_request(
     }
     let WaitingRequest { change: ChangeRequest { change, instances_to_kill, options }, deployment, .. } =
         request;
-    let version = next_version(state, now);
+    let (version, access) = (next_version(state, now), &options.caller.access);
     let edits = match change {
         Change::Apps(apps) => Edits::of_apps(state, apps.clone()),
         Change::Group(edit) => Edits::of_group(state, edit)?,
         Change::Definitions(definitions) => Edits::of_definitions(state, definitions),
         Change::Undo(edits) => edits.clone(),
     };
-    let planned = plan(state, &edits, instances_to_kill, version)?;
+    let planned = plan(access, state, &edits, instances_to_kill, version)?;
+    if options.force {
+        let affected = planned.plan.affected_apps();
+        let mut cancelled =
+            state.deployments.values().filter(|row| affected.iter().any(|app| row.touches(app)));
+        cancelled.try_for_each(|row| authorization::deployment(access, state, row))?;
+    }
     let start = StartDeployment {
         id: deployment.clone(),
         version,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::{InstancesToKill, plan};
 use super::groups::Edits;
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
-use crate::domain::{AppId, DeploymentId, GroupDefinition, RunSpec, Timestamp};
+use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization};
+use crate::domain::{AppId, DeploymentId, GroupDefinition, Object, Permission, RunSpec, Timestamp};
 use crate::planner::{next_version, replaces_instances};
 use crate::state::{AppChange, ClusterState, GroupChanges};
 
@@ -20,6 +20,18 @@ pub struct Definitions {
     pub paths: BTreeMap<AppId, String>,
     /// Removes everything in `groups` that is not defined here.
     pub prune: bool,
+}
+
+impl Definitions {
+    /// Checks the groups before their members are looked up. The apps are checked with the plan.
+    fn authorize(&self, caller: &Caller) -> Result<(), ServiceError> {
+        let groups = || self.groups.iter().map(|group| group.id.as_str());
+        caller.note_objects(self.apps.iter().map(|(app, _)| app.as_str()).chain(groups()));
+        groups().try_for_each(|group| match self.prune {
+            true => caller.authorize(Permission::Deploy, Object::Group(group)),
+            false => Ok(authorization::enclosing_group(&caller.access, group)?),
+        })
+    }
 }
 
 /// What a deployment would change.
@@ -45,6 +57,7 @@ impl ClusterService {
         definitions: Definitions,
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
+        definitions.authorize(&options.caller)?;
         let change = Change::Definitions(definitions);
         self.changes
             .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
@@ -55,10 +68,17 @@ impl ClusterService {
     ///
     /// # Errors
     /// Those of [`Self::define`], except for locked apps.
-    pub fn preview(&self, state: &ClusterState, definitions: &Definitions) -> Result<Preview, ServiceError> {
+    pub fn preview(
+        &self,
+        caller: &Caller,
+        state: &ClusterState,
+        definitions: &Definitions,
+    ) -> Result<Preview, ServiceError> {
+        caller.note_unchanged();
+        definitions.authorize(caller)?;
         let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
         let edits = Edits::of_definitions(state, definitions);
-        let planned = plan(state, &edits, &InstancesToKill::new(), version)?;
+        let planned = plan(&caller.access, state, &edits, &InstancesToKill::new(), version)?;
         let affected = planned.plan.affected_apps();
         let locks = state
             .deployments

@@ -3,7 +3,7 @@
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::InstancesToKill;
 use super::groups::Edits;
-use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorization};
 use crate::domain::{DeploymentId, Timestamp};
 use crate::planner;
 use crate::state::{ClusterState, Command, DeploymentRow, Refusal};
@@ -23,6 +23,7 @@ impl ClusterService {
         let state = self.store.snapshot();
         let missing = || ServiceError::NotFound(format!("DeploymentPlan {id} does not exist"));
         let row = state.deployments.get(id).ok_or_else(missing)?;
+        authorization::deployment(&caller.access, &state, row)?;
         if force {
             self.end_deployment(caller, id).await?;
             return Ok(None);
@@ -48,6 +49,7 @@ impl ClusterService {
         let state = self.store.snapshot();
         let missing = || ServiceError::NotFound(format!("deployment {id} is not running"));
         let row = state.deployments.get(id).ok_or_else(missing)?;
+        authorization::deployment(&caller.access, &state, row)?;
         let now = Timestamp::from_millis(self.clock.now_millis()).max(state.now);
         let cannot = |why| ServiceError::CannotPromote(id.clone(), why);
         let not_waiting = "it is not waiting to be promoted; 'GET /v1/deployments' shows its phase";
@@ -70,6 +72,9 @@ impl ClusterService {
         id: &DeploymentId,
         is_paused: bool,
     ) -> Result<(), ServiceError> {
+        let state = self.store.snapshot();
+        let missing = || ServiceError::NotFound(format!("deployment {id} is not running"));
+        authorization::deployment(&caller.access, &state, state.deployments.get(id).ok_or_else(missing)?)?;
         let deployment = id.clone();
         let command = if is_paused {
             Command::PauseUpgrade { deployment }
@@ -78,9 +83,7 @@ impl ClusterService {
         };
         match self.propose(caller, vec![command]).await?.refusal() {
             None => Ok(()),
-            Some(Refusal::UnknownDeployment(_)) => {
-                Err(ServiceError::NotFound(format!("deployment {id} is not running")))
-            }
+            Some(Refusal::UnknownDeployment(_)) => Err(missing()),
             Some(refusal) => {
                 let text =
                     format!("{refusal}; only upgrades can be paused, and 'GET /v1/deployments' shows them");

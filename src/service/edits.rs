@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use super::authorization::{self, DefinitionCheck};
 use super::change_queue::{Change, ChangeRequest};
 use super::groups::Edits;
 use super::service_ports::FreePorts;
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
+use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
 use crate::domain::group::enclosing_groups;
 use crate::domain::{
-    ANY_ROLE, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion, Violation, validate,
+    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion, Violation, validate,
 };
 use crate::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use crate::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestRow};
@@ -34,6 +35,20 @@ impl ClusterService {
         self.edit_apps_and_kill(edits, InstancesToKill::new(), options).await
     }
 
+    /// Lets a request fail before its changes are merged into definitions that its caller may not see.
+    ///
+    /// # Errors
+    /// `Forbidden`.
+    pub fn authorize_apps<'a>(
+        &self,
+        caller: &Caller,
+        mut apps: impl Iterator<Item = &'a AppId> + Clone,
+    ) -> Result<(), ServiceError> {
+        caller.note_objects(apps.clone());
+        let state = self.store.snapshot();
+        Ok(apps.try_for_each(|app| authorization::app(&caller.access, &state, app))?)
+    }
+
     /// The result of an earlier request with the same idempotency key.
     ///
     /// # Errors
@@ -51,6 +66,7 @@ impl ClusterService {
         instances_to_kill: InstancesToKill,
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
+        options.caller.note_objects(edits.iter().map(|(app, _)| app));
         let change = Change::Apps(edits);
         self.changes.record(ChangeRequest { change, instances_to_kill, options }).await
     }
@@ -89,11 +105,14 @@ pub(super) struct Planned {
 type EditedApp = Option<(RunSpec, SpecSource)>;
 
 pub(super) fn plan(
+    access: &Access,
     state: &ClusterState,
     edits: &Edits,
     instances_to_kill: &InstancesToKill,
     version: SpecVersion,
 ) -> Result<Planned, ServiceError> {
+    authorization::edits(access, state, edits)?;
+    let definition_check = DefinitionCheck::new(access, state);
     check_new_patterns(state, edits)?;
     let mut free_ports = FreePorts::without(edits.apps.iter().flat_map(|(_, edit)| requested_ports(edit)));
     let mut planned = Planned {
@@ -116,6 +135,7 @@ pub(super) fn plan(
             });
             continue;
         };
+        definition_check.check(app, &spec)?;
         planner::fit_to_agents(state, &mut spec);
         let current = state.current(app);
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.
@@ -158,7 +178,9 @@ pub(super) fn plan(
     check_paths(state, &targets, &edits.groups)?;
     planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {
         let marathon_error = Violation::new("/", "Dependency graph has cyclic dependencies.");
-        ServiceError::Violations(vec![marathon_error, Violation::new("/", error.to_string())])
+        // The apps that depend on a cycle may be in other scopes.
+        let apps = access.scope.is_none().then(|| Violation::new("/", error.to_string()));
+        ServiceError::Violations([marathon_error].into_iter().chain(apps).collect())
     })?;
     for action in planned.plan.steps.iter_mut().flat_map(|step| &mut step.actions) {
         if let Some(ids) = instances_to_kill.get(&action.app) {

@@ -1,6 +1,6 @@
 //! Errors of client requests.
 
-use crate::domain::{AppId, DeploymentId, Level, Violation};
+use crate::domain::{AppId, Denial, DeploymentId, Level, Violation};
 use crate::keyring::KeyringError;
 use crate::state::Refusal;
 use crate::store::{ProposeError, ReadError};
@@ -10,6 +10,8 @@ use crate::store::{ProposeError, ReadError};
 pub enum ServiceError {
     #[error("definition is invalid: {0:?}")]
     Violations(Vec<Violation>),
+    #[error(transparent)]
+    Forbidden(#[from] Denial),
     /// A complete sentence that says what does not exist.
     #[error("{0}")]
     NotFound(String),

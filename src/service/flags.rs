@@ -216,7 +216,8 @@ mod tests {
         let service =
             ClusterService::new(Arc::new(InMemoryStore::new(clock.clone())), clock, Strategy::default());
         let set = async |user: &str, update| {
-            let caller = Caller { user: Some(user.into()), client_ip: "10.0.0.1".into() };
+            let caller =
+                Caller { user: Some(user.into()), client_ip: "10.0.0.1".into(), ..Caller::default() };
             service.set_flag(&caller, "beta", update).await
         };
         set("ann", update(FlagType::Bool, json!(true))).await.unwrap();

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::change_queue::{Change, ChangeRequest};
 use super::edits::{InstancesToKill, plan};
-use super::{ClusterService, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{Caller, ClusterService, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions};
 use crate::domain::group::{enclosing_groups, parent_group};
 use crate::domain::{
-    AppId, GroupDefinition, GroupSettings, Plan, ROOT_GROUP, RunSpec, SpecVersion, Timestamp, Violation,
+    AppId, GroupDefinition, GroupSettings, Object, Permission, Plan, ROOT_GROUP, RunSpec, SpecVersion,
+    Timestamp, Violation,
 };
 use crate::env;
 use crate::planner::next_version;
@@ -39,6 +40,20 @@ pub enum GroupEdit {
     },
 }
 
+impl GroupEdit {
+    fn authorize(&self, caller: &Caller) -> Result<(), ServiceError> {
+        let group = match self {
+            Self::Create(definition) | Self::Put(definition) => &definition.id,
+            Self::Scale { group, .. }
+            | Self::Rollback { group, .. }
+            | Self::EnforceRole { group, .. }
+            | Self::Remove { group } => group,
+        };
+        caller.note_object(group.as_str());
+        caller.authorize(Permission::Deploy, Object::Group(group))
+    }
+}
+
 impl ClusterService {
     /// Changes a group in one deployment.
     ///
@@ -49,6 +64,7 @@ impl ClusterService {
         edit: GroupEdit,
         options: WriteOptions,
     ) -> Result<StartedDeployment, ServiceError> {
+        edit.authorize(&options.caller)?;
         let change = Change::Group(edit);
         self.changes
             .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
@@ -59,12 +75,14 @@ impl ClusterService {
     ///
     /// # Errors
     /// The errors of [`Self::edit_group`], except for locked apps.
-    pub async fn plan_group(&self, edit: GroupEdit) -> Result<Plan, ServiceError> {
-        let state = self.store.snapshot();
+    pub async fn plan_group(&self, caller: &Caller, edit: GroupEdit) -> Result<Plan, ServiceError> {
+        caller.note_unchanged();
+        edit.authorize(caller)?;
+        let (state, access) = (self.store.snapshot(), caller.access.clone());
         let version = next_version(&state, Timestamp::from_millis(self.clock.now_millis()));
         let work = move || {
             let edits = Edits::of_group(&state, &edit)?;
-            plan(&state, &edits, &InstancesToKill::new(), version).map(|planned| planned.plan)
+            plan(&access, &state, &edits, &InstancesToKill::new(), version).map(|planned| planned.plan)
         };
         env::blocking(work).await
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Caller, ClusterService, ServiceError};
-use crate::domain::{AppId, InstanceId, JobId, RunCause, RunId, Schedule, Timestamp};
+use super::{Caller, ClusterService, ServiceError, authorization};
+use crate::domain::{AppId, Denial, InstanceId, JobId, Object, RunCause, RunId, Schedule, Timestamp};
 use crate::env::random_uuid;
 use crate::planner::plan_start;
 use crate::state::{ClusterState, Command, JobContent, JobRow, PutJob, Refusal, RequestKey, StartRun};
@@ -42,6 +42,12 @@ pub enum JobError {
     Service(#[from] ServiceError),
 }
 
+impl From<Denial> for JobError {
+    fn from(denial: Denial) -> Self {
+        Self::Service(denial.into())
+    }
+}
+
 /// A run that a client has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartedRun {
@@ -66,6 +72,7 @@ impl ClusterService {
         id: &JobId,
         content: JobContent,
     ) -> Result<Arc<JobRow>, JobError> {
+        caller.note_object(id.as_str());
         let create = |known: Option<&JobRow>| match known {
             Some(_) => Err(JobError::JobExists),
             None => Ok(content.clone()),
@@ -127,13 +134,16 @@ impl ClusterService {
     ) -> Result<Arc<JobRow>, JobError> {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.store.snapshot();
+            authorization::job(&caller.access, &state, id)?;
             let known = state.jobs.get(id).ok_or_else(|| JobError::UnknownJob(id.clone()))?;
             if known.summary.active > 0 && !stop_runs {
                 return Err(JobError::HasRuns);
             }
             let depends = |row: &&Arc<JobRow>| row.definition.dependencies.contains(id);
-            let children: Vec<&str> =
-                state.jobs.values().filter(depends).map(|row| row.id.as_str()).collect();
+            let children = state.jobs.values().filter(depends).map(|row| row.id.as_str());
+            let name =
+                |job| if caller.access.can_see(Object::Job(job)) { job } else { "a job of another scope" };
+            let children: Vec<&str> = children.map(name).collect();
             if !children.is_empty() {
                 return Err(JobError::HasDependents { job: id.clone(), children: children.join(", ") });
             }
@@ -154,6 +164,7 @@ impl ClusterService {
         job: &JobId,
         request: Option<RequestKey>,
     ) -> Result<StartedRun, JobError> {
+        authorization::job(&caller.access, &self.store.snapshot(), job)?;
         let now = Timestamp::from_millis(self.clock.now_millis());
         let mut new_id = |owner: &AppId| InstanceId::new_id(owner, random_uuid());
         let (cause, random) = (RunCause::Request, random_uuid().as_u128());
@@ -187,6 +198,7 @@ impl ClusterService {
     /// # Errors
     /// [`JobError::UnknownRun`] if it has ended, and any error from proposing the command.
     pub async fn stop_run(&self, caller: &Caller, job: &JobId, run: &RunId) -> Result<(), JobError> {
+        authorization::run(&caller.access, &self.store.snapshot(), job, &AppId::of_run(job, run))?;
         let reason = "stopped by request".to_owned();
         let command = Command::StopRun { run: AppId::of_run(job, run), reason, unless_started: false };
         let applied = self.propose(caller, vec![command]).await?;
@@ -206,7 +218,9 @@ impl ClusterService {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.store.snapshot();
             let known = state.jobs.get(id);
+            authorization::job(&caller.access, &state, id)?;
             let content = plan(known.map(|row| &**row))?;
+            authorization::job_definition(&caller.access, &state, id, &content.definition)?;
             check_dependencies(&state, id, &content)?;
             super::level::check(&state, known.map(|row| &row.definition.spec), &content.definition.spec)?;
             if self.put(caller, id, known.map(|row| row.changed_at), Some(content)).await? {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Caller, ClusterService, ServiceError};
+use super::{Caller, ClusterService, ServiceError, authorization};
 use crate::domain::Timestamp;
 use crate::state::{ClusterState, Command, KvFailures, KvOperation, KvResult, KvStore, Refusal, Session};
 use crate::store::SessionRenewals;
@@ -45,11 +45,14 @@ impl ClusterService {
         caller: &Caller,
         operations: Vec<KvOperation>,
     ) -> Result<KvOutcome, ServiceError> {
+        caller.note_objects(operations.iter().map(KvOperation::key));
+        authorization::keys(&caller.access, &self.store.snapshot(), &operations)?;
         let now = Timestamp::from_millis(self.clock.now_millis());
         if outcome_if_noop(&self.store.snapshot(), &operations, now).is_some() {
             // The local snapshot may be stale if another master is the leader now.
             let view = self.store.consistent_snapshot().await?;
             if let Some(outcome) = outcome_if_noop(&view, &operations, now) {
+                caller.note_unchanged();
                 return Ok(outcome);
             }
         }
@@ -70,6 +73,8 @@ impl ClusterService {
                 format!("There are {SESSIONS_MAX} sessions. Destroy some, or create them with a TTL.");
             return Err(ServiceError::Invalid(message));
         }
+        caller.note_object(session.id.as_str());
+        let session = Session { scope: caller.access.scope.clone(), ..session };
         self.propose(caller, vec![Command::CreateSession(Box::new(session))]).await?;
         Ok(())
     }
@@ -79,7 +84,9 @@ impl ClusterService {
     /// # Errors
     /// Any error from proposing the command.
     pub async fn end_session(&self, caller: &Caller, id: &str) -> Result<(), ServiceError> {
-        if self.store.consistent_snapshot().await?.kv.sessions.contains(id) {
+        let state = self.store.consistent_snapshot().await?;
+        authorization::session(&caller.access, &state, id)?;
+        if state.kv.sessions.contains(id) {
             self.propose(caller, vec![Command::EndSessions { sessions: vec![id.to_owned()] }]).await?;
         }
         Ok(())
@@ -89,7 +96,13 @@ impl ClusterService {
     ///
     /// # Errors
     /// If this master cannot confirm that it is the leader.
-    pub async fn renew_session(&self, id: &str) -> Result<Option<Arc<Session>>, ServiceError> {
+    pub async fn renew_session(
+        &self,
+        caller: &Caller,
+        id: &str,
+    ) -> Result<Option<Arc<Session>>, ServiceError> {
+        caller.note_unchanged();
+        authorization::session(&caller.access, &self.store.snapshot(), id)?;
         let is_renewed = self.renewals.renew(id);
         // Confirm leadership after the renewal. A later leader then cannot have started its TTL timer before the renewal.
         let view = self.store.consistent_snapshot().await?;

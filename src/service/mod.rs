@@ -2,6 +2,7 @@
 //!
 //! [`ClusterService`] plans changes of apps one after another, each based on the result of the previous one.
 
+mod authorization;
 mod brake;
 mod caller;
 mod change_queue;
@@ -20,6 +21,7 @@ mod rebalance;
 mod rollouts;
 mod service_ports;
 mod tasks;
+mod tokens;
 mod volumes;
 mod what_if;
 
@@ -34,6 +36,7 @@ use crate::store::{SessionRenewals, StateStore};
 use crate::what_if::ResilienceReport;
 
 pub use crate::planner::unsuccessful_versions;
+pub use authorization::{authorize_output, authorize_task, can_use_session};
 pub use caller::Caller;
 use change_queue::ChangeQueue;
 pub use definitions::{AppPreview, Definitions, Preview};
@@ -47,6 +50,7 @@ pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version};
 pub use tasks::KillMode;
+pub use tokens::{TOKEN_PREFIX, token_digest};
 pub use volumes::{
     PURGED_VOLUMES_MAX, RestoreMode, check_restore, find_volume, is_volume_name, volume_agent,
 };
@@ -159,6 +163,7 @@ impl ClusterService {
     /// `NotFound` if the app has no pending instance.
     pub async fn reset_delay(&self, caller: &Caller, app: &AppId) -> Result<(), ServiceError> {
         let state = self.store.snapshot();
+        authorization::app(&caller.access, &state, app)?;
         if !state.app_instances(app).any(InstanceRow::is_pending) {
             return Err(ServiceError::NotFound(format!("Application {app} not found in tasks queue.")));
         }

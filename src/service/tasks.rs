@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions};
+use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
 use crate::domain::{AppId, Goal, InstanceId, Level, TaskId};
 use crate::state::{ClusterState, Command};
 
@@ -32,6 +32,8 @@ impl ClusterService {
         let mut tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
         tasks.sort();
         tasks.dedup();
+        options.caller.note_objects(&tasks);
+        tasks.iter().try_for_each(|task| authorize_task(&options.caller.access, &state, task))?;
         match kill {
             KillMode::Relaunch => {
                 let reason = "killed by request".to_owned();

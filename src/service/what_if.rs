@@ -11,8 +11,8 @@ use super::groups::Edits;
 use super::{ClusterService, Definitions, ServiceError, find_agent};
 use crate::domain::agent_limits::attributes_error;
 use crate::domain::{
-    AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources, SpecVersion,
-    Timestamp, Violation,
+    Access, AgentId, AgentInfo, Attributes, DeploymentId, Incarnation, PortRanges, Reserved, Resources,
+    SpecVersion, Timestamp, Violation,
 };
 use crate::env;
 use crate::planner::next_version;
@@ -160,7 +160,8 @@ fn apply_scenario(
         return Ok(());
     }
     let edits = Edits::of_definitions(simulation.state(), &scenario.definitions);
-    let planned = plan(simulation.state(), &edits, &InstancesToKill::new(), version)?;
+    // Nothing is recorded, and a viewer may simulate any change.
+    let planned = plan(&Access::default(), simulation.state(), &edits, &InstancesToKill::new(), version)?;
     let start = StartDeployment {
         id: DeploymentId::new("what-if"),
         version,

@@ -53,6 +53,9 @@ pub struct MasterFlags {
     /// File with one line NAME:PASSWORD per API user; required beyond loopback
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
+    /// Append a JSON line to this file for every change and every refused request
+    #[arg(long, env = "PLATFORMD_AUDIT_LOG", value_name = "FILE")]
+    pub audit_log: Option<PathBuf>,
     /// Further names of this master, for its certificate and for browsers, such as '*.example.com'
     #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
     pub http_hosts: Option<String>,
@@ -103,7 +106,7 @@ impl MasterFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: https, advertise_https, tls_cert, tls_key);
-        fill!(self from file: backup_dir, backup_every, backup_keep);
+        fill!(self from file: audit_log, backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
               brake_time, dns, dns_ttl, placement_strategy, log, log_format);

@@ -24,6 +24,7 @@ pub struct MasterSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// File with API users; without it the API needs no password.
     pub http_credentials: Option<PathBuf>,
+    pub audit_log: Option<PathBuf>,
     /// The names in `--http-hosts`, the advertised names, and those of the other masters.
     pub http_hosts: Vec<String>,
     /// `None` if this master writes no scheduled backups.
@@ -95,6 +96,7 @@ impl MasterSettings {
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
+            audit_log: flags.audit_log,
             http_hosts,
             backups: backup::backups(flags.backup_dir, flags.backup_every, flags.backup_keep)?,
             max_connections: flags.max_connections,

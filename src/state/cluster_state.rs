@@ -22,6 +22,7 @@ use super::rows::{
 use super::sealed::DataKey;
 use super::secrets::SecretRow;
 use super::table::Table;
+use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
@@ -88,6 +89,9 @@ pub struct ClusterState {
     pub failures: Table<DeploymentId, DeploymentFailures>,
     /// Results of requests, by idempotency key.
     pub requests: Table<String, RequestRow>,
+    /// API tokens by their digests (`CreateToken`, `RevokeToken`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub tokens: Table<String, TokenRow>,
     /// The latest events.
     pub history: History,
     /// The key/value store (`ChangeKeys`, `CreateSession`, `EndSessions`).

@@ -14,7 +14,7 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
     TaskStatus, Timestamp, Traffic,
 };
-use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, Session};
+use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, Session, TokenRow};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -233,6 +233,12 @@ pub enum Command {
     /// Creates the data key, or changes its seals. Proposed by `controllers::data_key` and `service`, from
     /// [`Level::ACCESS`] on. Refused unless the stored one is `expected`.
     SetDataKey { expected: Option<Arc<DataKey>>, data_key: Arc<DataKey> },
+    /// Proposed by `service`, from [`Level::ACCESS`] on, like the next two. Refused when a token has the same name.
+    CreateToken { digest: String, token: Box<TokenRow> },
+    /// Ignores an unknown token.
+    RevokeToken { digest: String },
+    /// Ignores an unknown token.
+    RecordTokenUse { digest: String, at: Timestamp },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
     /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time was
@@ -453,6 +459,9 @@ impl Command {
             Self::CreateSession(_) => "create_session",
             Self::EndSessions { .. } => "end_sessions",
             Self::SetDataKey { .. } => "set_data_key",
+            Self::CreateToken { .. } => "create_token",
+            Self::RevokeToken { .. } => "revoke_token",
+            Self::RecordTokenUse { .. } => "record_token_use",
             Self::PutJob(_) => "put_job",
             Self::StartRun(_) => "start_run",
             Self::StopRun { .. } => "stop_run",

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::table::Table;
-use crate::domain::{AgentId, AppVersion, FileContent, FileKey, RunSpec, Timestamp};
+use crate::domain::{AgentId, AppVersion, FileContent, FileKey, RunSpec, Scope, Timestamp};
 
 /// Maximum number of tombstones. They keep the index of a prefix from decreasing when a key is deleted.
 const DELETIONS_MAX: usize = 512;
@@ -95,6 +95,9 @@ pub struct Session {
     /// Log index at which it was created. Set by `apply`.
     #[serde(default)]
     pub created: u64,
+    /// Scope of the token that created it, and so never set below level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
 }
 
 /// What happens to the keys that a session holds when it ends.
@@ -180,11 +183,30 @@ impl Session {
             ttl: None,
             ttl_text: String::new(),
             created: 0,
+            scope: None,
         }
     }
 }
 
 impl KvOperation {
+    /// The key or the prefix that the operation reads or changes.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Set(write)
+            | Self::SetIfUnchanged(write, _)
+            | Self::Lock(write, _)
+            | Self::Unlock(write, _) => &write.key,
+            Self::Delete(key)
+            | Self::DeleteIfUnchanged(key, _)
+            | Self::DeletePrefix(key)
+            | Self::Get(key)
+            | Self::GetPrefix(key)
+            | Self::CheckIndex(key, _)
+            | Self::CheckSession(key, _)
+            | Self::CheckMissing(key) => key,
+        }
+    }
+
     /// What the operation writes; `None` if it sets no value.
     pub fn written(&self) -> Option<&KvWrite> {
         match self {

@@ -23,10 +23,12 @@ pub mod kv;
 pub mod packed;
 pub mod refusal;
 pub mod rows;
+mod scoped;
 mod sealed;
 mod secrets;
 mod started_times;
 pub mod table;
+mod tokens;
 mod volumes;
 
 pub use apply::{Applied, apply};
@@ -53,8 +55,10 @@ pub use rows::{
     AgentAvailability, AgentRow, AppChangeRecord, AppRow, DeploymentOutcome, DeploymentRow, DrainRow,
     EndedDeployment, InstanceRow, LaunchDelay, RequestRow, TaskDrain, TaskFailure, TaskRow,
 };
+pub use scoped::ScopedState;
 pub use sealed::{DataKey, Sealed};
 pub use secrets::SecretRow;
 pub use started_times::StartedTimes;
 pub use table::Table;
+pub use tokens::TokenRow;
 pub use volumes::{PersistentVolume, VolumeRow};

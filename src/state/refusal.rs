@@ -69,6 +69,8 @@ pub enum Refusal {
     /// Operations on the key/value store that failed, with their positions.
     #[error("key/value operations failed: {0:?}")]
     KvFailed(KvFailures),
+    #[error("token '{0}' exists")]
+    TokenExists(String),
     /// The job changed since the command was planned.
     #[error("job {0} has changed")]
     JobChanged(JobId),

@@ -247,7 +247,11 @@ impl<K: Ord + Clone, V> Table<K, V> {
 
     /// Returns the previous row.
     pub fn insert(&mut self, key: K, row: V) -> Option<Arc<V>> {
-        let row = Arc::new(row);
+        self.insert_shared(key, Arc::new(row))
+    }
+
+    /// Inserts a row that another table has under the same key.
+    pub(super) fn insert_shared(&mut self, key: K, row: Arc<V>) -> Option<Arc<V>> {
         let root = Arc::make_mut(&mut self.root);
         if root.items.is_empty() {
             // Only a new table has an empty page or leaf: `remove` deletes them.

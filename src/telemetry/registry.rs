@@ -86,6 +86,22 @@ impl Registry {
     pub fn render(&self, accept: Option<&str>) -> RenderedMetrics {
         encode::render(&self.inner, accept, self.started.elapsed())
     }
+
+    /// As [`Registry::render`], with nothing but the series of the apps that `is_shown` accepts.
+    pub fn render_apps(
+        &self,
+        accept: Option<&str>,
+        is_shown: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> RenderedMetrics {
+        let sources = Arc::clone(&self.sources);
+        let of_apps: Source = Box::new(move |samples| {
+            sources.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(|source| source(samples));
+            samples.retain_apps(&is_shown);
+        });
+        let mut registry = PrometheusRegistry::default();
+        registry.register_collector(Box::new(SourceCollector(Arc::new(RwLock::new(vec![of_apps])))));
+        encode::render(&registry, accept, self.started.elapsed())
+    }
 }
 
 fn register(inner: &mut PrometheusRegistry, metric: &Metric, value: impl PrometheusMetric) {

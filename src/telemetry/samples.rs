@@ -47,6 +47,17 @@ impl Samples {
         self.histograms.insert(metric.name, histogram);
     }
 
+    /// Keeps only the series whose label `app` has a value that `is_kept` accepts.
+    pub(super) fn retain_apps(&mut self, is_kept: impl Fn(&str) -> bool) {
+        let position =
+            |metric: &Metric| Some((metric.name, metric.labels.iter().position(|it| *it == "app")?));
+        let positions: BTreeMap<&str, usize> = TABLE.iter().filter_map(position).collect();
+        self.values.retain(|(name, labels), _| {
+            positions.get(name).and_then(|at| labels.get(*at)).is_some_and(|app| is_kept(app))
+        });
+        self.histograms.clear();
+    }
+
     pub(super) fn series(&self, metric: &Metric) -> impl Iterator<Item = (&Vec<String>, f64)> {
         let from = (metric.name, Vec::new());
         let name = metric.name;

@@ -282,6 +282,7 @@ pub fn add_master(
                 liveness: LivenessLimits::default(),
                 raft_runtime: None,
                 credentials: None,
+                audit_log: None,
                 max_connections: open_files::api_connections_default(),
                 default_user: None,
                 ready: Arc::new(AlwaysReady),

@@ -15,6 +15,7 @@ use crate::api::context::Context;
 use crate::api::extract::Query;
 use crate::endpoints::Catalog;
 use crate::protocol::{DATACENTER, EndpointStatus};
+use crate::service::Caller;
 use crate::state::ClusterState;
 use crate::store::View;
 
@@ -28,16 +29,20 @@ const MEMBER_PORT: u16 = 8301;
 const REGISTRATION_BLOCKED: &str = "Endpoint is blocked by agent configuration: platformd registers services itself; \
                                     set the labels of the app";
 
-/// This master's copy of the state.
-async fn read(context: &Context, query: &Query) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {
+/// This master's copy of the state, with the services that the caller may see.
+async fn read(
+    context: &Context,
+    caller: &Caller,
+    query: &Query,
+) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {
     check_datacenter(query)?;
     let view = context.read(/* stale */ true).await?;
-    Ok((context.catalog.at(&view), view))
+    Ok((context.catalog.at(&view).within(caller.access.scope.as_ref()), view))
 }
 
 /// `GET /v1/agent/self`
-pub(super) async fn agent_self(State(context): State<Context>, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+pub(super) async fn agent_self(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let node = records::master_node(context.local_master.node, &catalog, &view);
     let config = json!({
         "Datacenter": DATACENTER,
@@ -93,8 +98,8 @@ fn member_json(node: &NodeRecord, is_master: bool) -> Value {
 }
 
 /// `GET /v1/agent/members`
-pub(super) async fn members(State(context): State<Context>, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+pub(super) async fn members(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let masters = records::service(records::CONSUL, &catalog, &view);
     let masters: BTreeSet<&str> = masters.iter().map(|master| master.node.id.as_str()).collect();
     let nodes = records::nodes(&catalog, &view);
@@ -111,8 +116,8 @@ fn local_services(query: &Query, catalog: &Catalog, state: &ClusterState) -> Vec
 }
 
 /// `GET /v1/agent/services`
-pub(super) async fn services(State(context): State<Context>, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+pub(super) async fn services(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let services: Map<String, Value> =
         services.map(|record| (record.id.clone(), record.service_json())).collect();
@@ -122,17 +127,18 @@ pub(super) async fn services(State(context): State<Context>, query: Query) -> Co
 /// `GET /v1/agent/service/ID`
 pub(super) async fn service(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let unknown = || ConsulError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
     Ok(json_response(&query, &find_instance(&id, &catalog, &view).ok_or_else(unknown)?.service_json()))
 }
 
 /// `GET /v1/agent/checks`
-pub(super) async fn checks(State(context): State<Context>, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+pub(super) async fn checks(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let checks: Map<String, Value> =
         services.map(|record| (record.check_id(), record.check_json())).collect();
@@ -142,10 +148,11 @@ pub(super) async fn checks(State(context): State<Context>, query: Query) -> Cons
 /// `GET /v1/agent/health/service/name/NAME`: the worst health of the instances. The status code reflects it, too.
 pub(super) async fn service_health(
     State(context): State<Context>,
+    caller: Caller,
     Path(name): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+    let (catalog, view) = read(&context, &caller, &query).await?;
     Ok(health_response(
         &query,
         records::service(&records::service_name(&name), &catalog, &view),
@@ -156,10 +163,11 @@ pub(super) async fn service_health(
 /// `GET /v1/agent/health/service/id/ID`: as [`service_health`] for one instance.
 pub(super) async fn instance_health(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let records = find_instance(&id, &catalog, &view).into_iter().collect();
     Ok(health_response(&query, records, |mut instances| instances.pop().unwrap_or_default()))
 }
@@ -198,8 +206,8 @@ pub(super) async fn leader(State(context): State<Context>, query: Query) -> Cons
 }
 
 /// `GET /v1/status/peers`: the addresses of the masters, in the same format as in [`leader`].
-pub(super) async fn peers(State(context): State<Context>, query: Query) -> ConsulResult {
-    let (catalog, _) = read(&context, &query).await?;
+pub(super) async fn peers(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+    let (catalog, _) = read(&context, &caller, &query).await?;
     let address = |master: &crate::protocol::MasterAddress| match master.host.contains(':') {
         true => format!("[{}]:{}", master.host, master.port),
         false => format!("{}:{}", master.host, master.port),
@@ -211,9 +219,13 @@ pub(super) async fn peers(State(context): State<Context>, query: Query) -> Consu
 
 /// `PUT /v1/agent/service/register`: accepted without effect for a task that platformd runs, so that apps that register
 /// themselves keep working. Other registrations are refused, since they would never appear in the catalog.
-pub(super) async fn register(State(context): State<Context>, request: Request) -> ConsulResult {
+pub(super) async fn register(
+    State(context): State<Context>,
+    caller: Caller,
+    request: Request,
+) -> ConsulResult {
     let query = Query::of(request.uri());
-    let (catalog, view) = read(&context, &query).await?;
+    let (catalog, view) = read(&context, &caller, &query).await?;
     let body = Object::of(read_json(request.into_body()).await?)?;
     if body.text("Name")?.is_empty() {
         return Err(ConsulError::bad_request("Missing service name"));
@@ -229,16 +241,18 @@ pub(super) async fn register(State(context): State<Context>, request: Request) -
 /// `PUT /v1/agent/service/deregister/ID`
 pub(super) async fn deregister(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &query).await?;
+    let (catalog, view) = read(&context, &caller, &query).await?;
     if find_instance(&id, &catalog, &view).is_some() { Err(blocked()) } else { Ok(accepted()) }
 }
 
 /// `PUT /v1/agent/check/...`: accepted without effect, so that clients that report their health keep working.
 /// The checks in the app definition determine health.
-pub(super) async fn update_check() -> Response {
+pub(super) async fn update_check(caller: Caller) -> Response {
+    caller.note_unchanged();
     accepted()
 }
 

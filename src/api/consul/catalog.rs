@@ -13,6 +13,7 @@ use super::query::ReadQuery;
 use super::records::{self, CONSUL, NodeRecord, ServiceRecord};
 use crate::api::context::Context;
 use crate::api::extract::JSON;
+use crate::domain::Scope;
 use crate::endpoints::{Catalog, SharedCatalog};
 use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
@@ -20,6 +21,7 @@ use crate::state::ClusterState;
 /// The catalog for one request. The index in a response must match its content, so both come from the same catalog.
 struct CatalogReader<'a> {
     shared: &'a SharedCatalog,
+    scope: Option<&'a Scope>,
     /// The catalog of the latest state that the request has read.
     latest: Mutex<Option<(u64, Arc<Catalog>)>>,
 }
@@ -29,7 +31,7 @@ impl CatalogReader<'_> {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         match &*latest {
             Some((index, catalog)) if *index == state.index => Arc::clone(catalog),
-            _ => Arc::clone(&latest.insert((state.index, self.shared.at(state))).1),
+            _ => Arc::clone(&latest.insert((state.index, self.shared.at(state).within(self.scope))).1),
         }
     }
 }
@@ -42,7 +44,11 @@ async fn answer(
     index: impl Fn(&Catalog) -> u64 + Send + Sync,
     content: impl FnOnce(&Catalog, &ClusterState) -> Value + Send,
 ) -> ConsulResult {
-    let reader = CatalogReader { shared: &context.catalog, latest: Mutex::default() };
+    let reader = CatalogReader {
+        shared: &context.catalog,
+        scope: query.access.scope.as_ref(),
+        latest: Mutex::default(),
+    };
     let index = |state: &ClusterState| index(&reader.at(state));
     let content = |state: &ClusterState| query.json(&content(&reader.at(state), state));
     query.answer(context, topic, index, content).await

@@ -1,9 +1,12 @@
 //! Errors of Consul's endpoints: a status code and one line of plain text, which clients print.
 
+use axum::Extension;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use crate::api::access::Refused;
 use crate::api::error::ApiError;
+use crate::domain::Denial;
 use crate::domain::violation::truncated;
 use crate::service::ServiceError;
 use crate::store::ReadError;
@@ -14,11 +17,12 @@ pub(super) type ConsulResult = Result<Response, ConsulError>;
 pub(super) struct ConsulError {
     status: StatusCode,
     message: String,
+    is_refusal: bool,
 }
 
 impl ConsulError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: truncated(message.into()) }
+        Self { status, message: truncated(message.into()), is_refusal: false }
     }
 
     /// 400: the request is wrong.
@@ -46,16 +50,25 @@ impl From<ApiError> for ConsulError {
     fn from(error: ApiError) -> Self {
         let status = match error.status() {
             StatusCode::UNPROCESSABLE_ENTITY | StatusCode::CONFLICT => StatusCode::BAD_REQUEST,
+            StatusCode::UNAUTHORIZED => StatusCode::FORBIDDEN,
             status if status.is_server_error() => StatusCode::INTERNAL_SERVER_ERROR,
             status => status,
         };
-        Self::new(status, error.message())
+        let is_refusal = error.is_refusal();
+        let prefix = if is_refusal && status == StatusCode::FORBIDDEN { "Permission denied: " } else { "" };
+        Self { is_refusal, ..Self::new(status, format!("{prefix}{}", error.message())) }
     }
 }
 
 impl From<ServiceError> for ConsulError {
     fn from(error: ServiceError) -> Self {
         ApiError::from(error).into()
+    }
+}
+
+impl From<Denial> for ConsulError {
+    fn from(denial: Denial) -> Self {
+        ApiError::from(denial).into()
     }
 }
 
@@ -67,6 +80,8 @@ impl From<ReadError> for ConsulError {
 
 impl IntoResponse for ConsulError {
     fn into_response(self) -> Response {
-        (self.status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], self.message).into_response()
+        let refused = self.is_refusal.then_some(Extension(Refused));
+        (self.status, refused, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], self.message)
+            .into_response()
     }
 }

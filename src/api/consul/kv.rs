@@ -15,6 +15,7 @@ use super::error::{ConsulError, ConsulResult};
 use super::query::{Content, ReadQuery, check_datacenter, json_response};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query, declared_length, read_body};
+use crate::domain::{Object as AccessObject, Permission, Scope, authorize};
 use crate::service::{Caller, KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 use crate::state::{ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite};
 
@@ -71,12 +72,21 @@ fn check_key(key: &str) -> Result<(), ConsulError> {
 /// `GET /v1/kv/KEY`, with `recurse` or `keys` for all keys with a prefix.
 pub(super) async fn get(State(context): State<Context>, query: ReadQuery, uri: Uri) -> ConsulResult {
     let key = parse_key(&uri)?;
-    if query.has("keys") || query.has("recurse") {
-        let index = |state: &ClusterState| state.kv.index_of_prefix(&key);
+    let is_list = query.has("keys") || query.has("recurse");
+    // A list whose prefix is above the scope has the keys of the scope.
+    let own = query.access.scope.as_ref().map(Scope::key_prefix);
+    let listed = own.as_deref().filter(|own| is_list && own.starts_with(&key)).unwrap_or(&key);
+    authorize(&query.access, Permission::View, AccessObject::Key(listed))?;
+    if is_list {
+        let index = |state: &ClusterState| state.kv.index_of_prefix(listed);
         let content = |state: &ClusterState| {
-            if query.has("keys") { keys(&query, &state.kv, &key) } else { entries(&query, &state.kv, &key) }
+            if query.has("keys") {
+                keys(&query, &state.kv, &key, listed)
+            } else {
+                entries(&query, &state.kv, listed)
+            }
         };
-        return query.answer(&context, Topic::Prefix(key.clone()), index, content).await;
+        return query.answer(&context, Topic::Prefix(listed.to_owned()), index, content).await;
     }
     if key.is_empty() {
         return Err(ConsulError::bad_request("Missing key name"));
@@ -95,8 +105,8 @@ fn entries(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
     if entries.is_empty() { Content::Missing } else { query.json(&entries) }
 }
 
-/// Lists keys, each truncated after the first `separator` that follows the prefix.
-fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
+/// Lists the keys that start with `listed`, each truncated after the first `separator` that follows `prefix`.
+fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str, listed: &str) -> Content {
     let parameters = &query.parameters;
     // Consul accepts both spellings.
     let separator = parameters.get("separator").or_else(|| parameters.get("seperator")).unwrap_or_default();
@@ -105,7 +115,7 @@ fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str) -> Content {
         let found = rest.find(separator).filter(|_| !separator.is_empty());
         found.map_or(key.len(), |at| prefix.len() + at + separator.len())
     };
-    let mut keys: Vec<&str> = kv.under(prefix).filter_map(|(key, _)| key.get(..cut(key))).collect();
+    let mut keys: Vec<&str> = kv.under(listed).filter_map(|(key, _)| key.get(..cut(key))).collect();
     keys.dedup();
     if keys.is_empty() && !prefix.is_empty() { Content::Missing } else { query.json(&keys) }
 }

@@ -22,10 +22,12 @@ use tokio_util::sync::CancellationToken;
 use super::blocking_queries::{Topic, Wakeup};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
+use crate::api::access::caller_of;
 use crate::api::connections::{BlockingQueryGuard, Connection};
 use crate::api::context::Context;
 use crate::api::extract::{JSON, Query};
 use crate::api::leader_proxy;
+use crate::domain::Access;
 use crate::env;
 use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
@@ -65,6 +67,7 @@ enum Consistency {
 pub(super) struct ReadQuery {
     /// All query parameters, so that endpoints can read their own.
     pub(super) parameters: Query,
+    pub(super) access: Access,
     /// The client has seen this index and waits for a later one. With 0, the query does not block.
     index: u64,
     wait: Duration,
@@ -114,6 +117,7 @@ impl ReadQuery {
             consistency: consistency(&parameters)?,
             is_pretty: parameters.has("pretty"),
             parameters,
+            access: caller_of(parts)?.access,
             index,
             wait: if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) },
             credentials: parts.headers.get(header::AUTHORIZATION).cloned(),
@@ -325,7 +329,8 @@ mod tests {
     use super::*;
 
     fn parse(target: &str) -> Result<ReadQuery, ConsulError> {
-        ReadQuery::of(&Request::get(target).body(()).unwrap().into_parts().0)
+        let request = Request::get(target).extension(crate::service::Caller::default());
+        ReadQuery::of(&request.body(()).unwrap().into_parts().0)
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::api::context::Context;
 use crate::api::extract::Query;
 use crate::domain::AgentId;
 use crate::env;
-use crate::service::{Caller, find_agent};
+use crate::service::{Caller, can_use_session, find_agent};
 use crate::state::kv::LOCK_DELAY_MAX;
 use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
 
@@ -166,11 +166,12 @@ fn watched_agent(
 /// `PUT /v1/session/renew/ID`.
 pub(super) async fn renew(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
     check_datacenter(&query)?;
-    match context.service.renew_session(&id).await? {
+    match context.service.renew_session(&caller, &id).await? {
         Some(session) => Ok(json_response(&query, &[session_json(&session)])),
         None => Err(ConsulError::new(StatusCode::NOT_FOUND, format!("Session id '{id}' not found"))),
     }
@@ -217,7 +218,9 @@ async fn answer(
     is_wanted: impl Fn(&Session) -> bool + Send + Sync,
 ) -> ConsulResult {
     let content = |state: &ClusterState| {
-        let sessions = state.kv.sessions.values().filter(|session| is_wanted(session));
+        let sessions = state.kv.sessions.values();
+        let sessions =
+            sessions.filter(|session| is_wanted(session) && can_use_session(&query.access, session));
         query.json(&sessions.map(|session| session_json(session)).collect::<Vec<_>>())
     };
     query.answer(context, Topic::Sessions, |state| state.kv.sessions_changed_at, content).await

@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{JobRequest as Job, without_prefix};
 use crate::api::route::Permission::{Deploy, View};
-use crate::api::route::{Route, route, unlisted};
+use crate::api::route::{Route, Scoping, route, unlisted};
 use crate::api::router::{Resource, Selection, Unmatched, Wildcard};
 
 const PATTERNS: &[&str] = &[
@@ -25,25 +25,40 @@ pub(in crate::api) const WILDCARDS: &[Wildcard] = &[Wildcard { prefix: "/", patt
 
 pub(in crate::api) fn all() -> Vec<Route> {
     vec![
-        route("GET /v1/jobs", View, Job::list, "List jobs").query("embed stale").ok("Jobs"),
-        route("POST /v1/jobs", Deploy, Job::create, "Create a job").body("Job").responds(201, "Job"),
-        route("GET /v1/jobs/{job}", View, Job::show, "Show a job").query("embed stale").ok("Job"),
+        route("GET /v1/jobs", View, Job::list, "List jobs")
+            .scoped(Scoping::Filtered)
+            .query("embed stale")
+            .ok("Jobs"),
+        route("POST /v1/jobs", Deploy, Job::create, "Create a job")
+            .scoped(Scoping::Handler)
+            .body("Job")
+            .responds(201, "Job"),
+        route("GET /v1/jobs/{job}", View, Job::show, "Show a job")
+            .scoped(Scoping::Job)
+            .query("embed stale")
+            .ok("Job"),
         route("PUT /v1/jobs/{job}", Deploy, Job::update, "Change a job, and keep its schedules")
+            .scoped(Scoping::Job)
             .body("Job")
             .ok("Job"),
         route("DELETE /v1/jobs/{job}", Deploy, Job::delete, "Delete a job")
+            .scoped(Scoping::Job)
             .query("stopCurrentJobRuns")
             .ok("Job"),
         route("GET /v1/jobs/{job}/schedules", View, Job::schedules, "List schedules")
+            .scoped(Scoping::Job)
             .query("stale")
             .ok("Schedules"),
         route("POST /v1/jobs/{job}/schedules", Deploy, Job::add_schedule, "Add a schedule")
+            .scoped(Scoping::Job)
             .body("Schedule")
             .responds(201, "Schedule"),
         route("GET /v1/jobs/{job}/schedules/{schedule}", View, Job::schedule, "Show a schedule")
+            .scoped(Scoping::Job)
             .query("stale")
             .ok("Schedule"),
         route("PUT /v1/jobs/{job}/schedules/{schedule}", Deploy, Job::replace_schedule, "Replace a schedule")
+            .scoped(Scoping::Job)
             .body("Schedule")
             .ok("Schedule"),
         route(
@@ -52,22 +67,40 @@ pub(in crate::api) fn all() -> Vec<Route> {
             Job::remove_schedule,
             "Remove a schedule",
         )
+        .scoped(Scoping::Job)
         .ok(""),
-        route("GET /v1/jobs/{job}/runs", View, Job::runs, "List active runs").query("stale").ok("Runs"),
-        route("POST /v1/jobs/{job}/runs", Deploy, Job::start_run, "Start a run").responds(201, "Run"),
-        route("GET /v1/jobs/{job}/runs/{run}", View, Job::run, "Show an active run").query("stale").ok("Run"),
-        route("POST /v1/jobs/{job}/runs/{run}/actions/stop", Deploy, Job::stop_run, "Stop a run").ok("Run"),
+        route("GET /v1/jobs/{job}/runs", View, Job::runs, "List active runs")
+            .scoped(Scoping::Job)
+            .query("stale")
+            .ok("Runs"),
+        route("POST /v1/jobs/{job}/runs", Deploy, Job::start_run, "Start a run")
+            .scoped(Scoping::Job)
+            .responds(201, "Run"),
+        route("GET /v1/jobs/{job}/runs/{run}", View, Job::run, "Show an active run")
+            .scoped(Scoping::Job)
+            .query("stale")
+            .ok("Run"),
+        route("POST /v1/jobs/{job}/runs/{run}/actions/stop", Deploy, Job::stop_run, "Stop a run")
+            .scoped(Scoping::Job)
+            .ok("Run"),
         route("GET /v1/jobs/{job}/history", View, Job::history, "List runs with their results")
+            .scoped(Scoping::Job)
             .query("run stale")
             .ok("JobHistory"),
         route("GET /v1/jobs/{job}/explain", View, Job::explain, "Explain why runs wait")
+            .scoped(Scoping::Job)
             .query("run stale")
             .ok("JobExplanation"),
         route("GET /v1/queue", View, Job::queue, "List runs that wait for an agent")
+            .scoped(Scoping::Filtered)
             .query("stale")
             .ok("JobQueue"),
-        route("GET /v1/metrics", View, Job::metrics, "Show metrics of job runs").query("stale").ok("Metrics"),
+        route("GET /v1/metrics", View, Job::metrics, "Show metrics of job runs")
+            .scoped(Scoping::Filtered)
+            .query("stale")
+            .ok("Metrics"),
         route("POST /v0/scheduled-jobs", Deploy, Job::create, "Create a job with its schedule")
+            .scoped(Scoping::Handler)
             .body("Job")
             .responds(201, "Job"),
         route(
@@ -76,11 +109,16 @@ pub(in crate::api) fn all() -> Vec<Route> {
             Job::update_with_schedules,
             "Change a job and its schedule",
         )
+        .scoped(Scoping::Job)
         .body("Job")
         .ok("Job"),
-        route("GET /info", View, Job::info, "Show the version of Metronome's API").ok("JobInfo"),
-        route("GET /leader", View, Job::leader, "Show the address of the leader").ok("Leader"),
-        unlisted("GET /service/metronome/ping", View, || async { "pong" }),
+        route("GET /info", View, Job::info, "Show the version of Metronome's API")
+            .scoped(Scoping::Open)
+            .ok("JobInfo"),
+        route("GET /leader", View, Job::leader, "Show the address of the leader")
+            .scoped(Scoping::Open)
+            .ok("Leader"),
+        unlisted("GET /service/metronome/ping", View, || async { "pong" }).scoped(Scoping::Open),
     ]
 }
 

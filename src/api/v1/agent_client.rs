@@ -15,10 +15,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{sleep, timeout};
 
 use crate::api::context::Context;
+use crate::api::credentials::Presented;
 use crate::api::error::ApiError;
 use crate::api::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
 use crate::domain::{AgentInfo, Level, TaskId};
 use crate::env::net::TcpStream;
+use crate::service::{Caller, authorize_output, authorize_task};
 use crate::state::{AgentAvailability, ClusterState};
 use crate::transport::{Io, send_http};
 
@@ -47,8 +49,11 @@ pub(super) async fn request(
     upgrade: Option<&str>,
 ) -> Result<hyper::Response<Incoming>, ApiError> {
     let mut request = Request::builder().method(method).uri(path);
-    // Older agents do not recognize masters, and have the same users.
-    if let Some(authorization) = client_headers.get(header::AUTHORIZATION).filter(|_| !knows_masters(agent)) {
+    // Older agents do not recognize masters, and have the same users. No agent may learn a token.
+    let is_password = |it: Presented| matches!(it, Presented::Password(_)) && it.token().is_none();
+    let is_passed_on =
+        !knows_masters(agent) && Presented::in_headers(client_headers).is_some_and(is_password);
+    if let Some(authorization) = client_headers.get(header::AUTHORIZATION).filter(|_| is_passed_on) {
         request = request.header(header::AUTHORIZATION, authorization);
     }
     if let Some(protocol) = upgrade {
@@ -166,10 +171,21 @@ async fn response_error(agent: &AgentInfo, response: hyper::Response<Incoming>) 
     }
 }
 
-/// The agent of a task, live or ended.
-pub(super) async fn find_agent(context: &Context, task: &TaskId) -> Result<Arc<AgentInfo>, ApiError> {
-    let found = wait_for(context, |state| task_agent(state, task)).await?;
-    found.ok_or_else(|| ApiError::missing(format!("Task '{task}' does not exist")))
+/// The agent of a task, live or ended, whose sandbox the caller wants to access.
+pub(super) async fn find_agent(
+    context: &Context,
+    caller: &Caller,
+    task: &TaskId,
+) -> Result<Arc<AgentInfo>, ApiError> {
+    caller.note_object(task.as_str());
+    authorize_output(&caller.access, task)?;
+    let find = |state: &ClusterState| {
+        let agent = task_agent(state, task)?;
+        Some(authorize_task(&caller.access, state, task).map(|()| agent))
+    };
+    Ok(wait_for(context, find)
+        .await?
+        .ok_or_else(|| ApiError::missing(format!("Task '{task}' does not exist")))??)
 }
 
 /// `task` may also be the id of a container of a pod.

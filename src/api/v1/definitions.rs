@@ -48,7 +48,9 @@ pub(in crate::api) async fn deploy(
     if is_dry_run {
         let (view, service) = (context.read(/* stale */ false).await?, Arc::clone(&context.service));
         let work = move || {
-            let preview = service.preview(&view, &definitions).map_err(|error| refused(error, &warnings))?;
+            let preview = service
+                .preview(&request.caller, &view, &definitions)
+                .map_err(|error| refused(error, &warnings))?;
             let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
             let preview = Some(Preview { changes: changes_of(&view, &preview), locked_by });
             Ok(Json(DeployResponse { apps, warnings, started: None, preview }).into_response())

@@ -1,5 +1,6 @@
 //! `GET /v1/events`: the latest events as a list, or all new ones as a stream.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 
@@ -9,12 +10,13 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
+use crate::api::access::caller_of;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::event_stream::{self, Subscription};
 use crate::api::extract::Query;
 use crate::api::wire::event::{EventKind, event_json, is_about};
-use crate::domain::{AppId, Timestamp};
+use crate::domain::{AppId, Scope, Timestamp};
 use crate::state::{ClusterState, EventId, PastEvent};
 
 /// Number of events in a list if the request has no `limit`.
@@ -91,7 +93,7 @@ pub(in crate::api) async fn list_or_stream(
     let query = Query::of(&request.uri);
     let mut filter = Filter::parse(&query)?;
     if !event_stream::accepts_event_stream(&request.headers) {
-        return list(&context, &query, &filter).await;
+        return list(&context, &query, &filter, caller_of(&request)?.access.scope.as_ref()).await;
     }
     let last = event_stream::last_event_id(&request.headers);
     let mut after = last.and_then(|text| text.parse().ok()).or_else(|| filter.cursor());
@@ -127,7 +129,12 @@ fn missing_events(context: &Context, after: EventId, until: EventId) -> String {
 }
 
 /// The latest events, newest first.
-async fn list(context: &Context, query: &Query, filter: &Filter) -> Result<Response, ApiError> {
+async fn list(
+    context: &Context,
+    query: &Query,
+    filter: &Filter,
+    scope: Option<&Scope>,
+) -> Result<Response, ApiError> {
     let limit = match query.get("limit") {
         None => LIMIT_DEFAULT,
         Some(text) => {
@@ -138,14 +145,20 @@ async fn list(context: &Context, query: &Query, filter: &Filter) -> Result<Respo
     let view = context.read(query.is_stale()).await?;
     let mut latest = VecDeque::new();
     for past in view.history.after(filter.cursor().unwrap_or_default()) {
-        if !filter.matches(&past) {
+        let event = match scope {
+            None => Some(Cow::Borrowed(past.event)),
+            Some(scope) => past.event.within(scope, &view).map(Cow::Owned),
+        };
+        let (id, at) = (past.id, past.at);
+        let Some(event) = event.filter(|event| filter.matches(&PastEvent { id, at, event })) else {
             continue;
-        }
+        };
         if latest.len() == limit {
             latest.pop_front();
         }
-        latest.push_back(past);
+        latest.push_back((id, at, event));
     }
-    let events: Vec<Value> = latest.iter().rev().filter_map(|past| event_json(past, &view)).collect();
+    let latest = latest.iter().rev().map(|(id, at, event)| PastEvent { id: *id, at: *at, event });
+    let events: Vec<Value> = latest.filter_map(|past| event_json(&past, &view)).collect();
     Ok(Json(json!({ "index": view.index, "events": events })).into_response())
 }

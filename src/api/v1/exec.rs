@@ -16,11 +16,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::agent_client;
+use crate::api::access::{Credential, revoked};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::domain::TaskId;
 use crate::env;
 use crate::protocol::{EXEC_PROTOCOL, ExecRequest};
+use crate::service::Caller;
 use crate::transport::Connection;
 
 /// Maximum number of concurrent commands. Each one uses two connections.
@@ -34,6 +36,7 @@ static COMMANDS: Semaphore = Semaphore::const_new(COMMANDS_MAX);
 
 pub(in crate::api) async fn run(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
@@ -47,7 +50,7 @@ pub(in crate::api) async fn run(
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
     let task = TaskId::new(id.as_str());
-    let agent = agent_client::find_agent(&context, &task).await?;
+    let agent = agent_client::find_agent(&context, &caller, &task).await?;
     let response = agent_client::request(
         &context,
         &agent,
@@ -63,7 +66,10 @@ pub(in crate::api) async fn run(
     let stream = hyper::upgrade::on(response.await?).await.map_err(|error| unreachable(&error))?;
     let agent_connection = context.security.authenticate_agent(TokioIo::new(stream)).await;
     let agent_connection = agent_connection.map_err(|error| unreachable(&error))?;
-    env::spawn(forward(hyper::upgrade::on(&mut request), agent_connection, task, permit));
+    let revoked = Box::pin(revoked(context, request.extensions().get::<Credential>().cloned()));
+    let forwarding = Box::pin(forward(hyper::upgrade::on(&mut request), agent_connection, task, permit));
+    // Closing the connection to the agent ends the command.
+    env::spawn(async move { drop(select(revoked, forwarding).await) });
     let headers: [(HeaderName, &str); 2] =
         [(header::CONNECTION, "upgrade"), (header::UPGRADE, EXEC_PROTOCOL)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())

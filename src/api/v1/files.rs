@@ -10,16 +10,18 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::domain::TaskId;
+use crate::service::Caller;
 
 pub(in crate::api) async fn read(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let permit = logs::permit()?;
     let task = TaskId::new(id);
-    let agent = agent_client::find_agent(&context, &task).await?;
+    let agent = agent_client::find_agent(&context, &caller, &task).await?;
     let query = [("path", query.get("path").unwrap_or_default())];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     let path = agent_client::task_path(&task, &format!("files?{query}"));

@@ -34,7 +34,8 @@ pub(in crate::api) async fn list(
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     // The log index alone is not unique: a new or restored cluster reuses indexes.
-    let tag = ETag::of(format!("{:?} {} {}", view.cluster, view.epoch, view.index).as_bytes());
+    let scope = context.access.scope();
+    let tag = ETag::of(format!("{:?} {} {} {scope:?}", view.cluster, view.epoch, view.index).as_bytes());
     if tag.is_known(&headers) {
         return Ok(tag.respond(&headers, || ().into_response()));
     }

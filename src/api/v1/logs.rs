@@ -17,6 +17,7 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::extract::Query;
 use crate::domain::TaskId;
+use crate::service::{Caller, authorize_output};
 
 /// Maximum number of concurrent responses. Each one uses two connections.
 const STREAMS_MAX: usize = 256;
@@ -57,12 +58,14 @@ pub(super) fn agent_query(query: &Query) -> String {
 
 pub(in crate::api) async fn stream(
     State(context): State<Context>,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let permit = permit()?;
     let mut task = TaskId::new(id);
+    authorize_output(&caller.access, &task)?;
     if query.flag("previous", false) {
         let previous = task.previous();
         task = previous

@@ -2,9 +2,10 @@
 
 use super::{
     app_logs, backup, brake, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
-    instances, logs, member_changes, rebalance, resilience, status, usage, what_if,
+    instances, logs, member_changes, rebalance, resilience, status, tokens, usage, what_if,
 };
 use crate::api::route::Permission::{Admin, Deploy, View};
+use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
@@ -18,7 +19,10 @@ pub(in crate::api) const WILDCARDS: &[Wildcard] =
 
 pub(in crate::api) fn all() -> Vec<Route> {
     vec![
-        route("GET /v1/agents", View, super::agents, "List agents").query("stale").ok("AgentList"),
+        route("GET /v1/agents", View, super::agents, "List agents")
+            .scoped(Filtered)
+            .query("stale")
+            .ok("AgentList"),
         route("DELETE /v1/agents/{agent}", Admin, drain::remove, "Remove a lost agent")
             .query("force")
             .ok("Agent"),
@@ -30,6 +34,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .ok("Agent"),
         route("DELETE /v1/agents/{agent}/drain", Admin, drain::end, "End a drain").ok("Agent"),
         route("GET /v1/apps/{app}/logs", View, app_logs::stream, "Read the output of an app")
+            .scoped(Path)
             .query(LOG_QUERY)
             .ok(TEXT)
             .served_by(AnyMaster),
@@ -38,21 +43,26 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query("stale")
             .ok("Authority"),
         route("GET /v1/definitions", View, definitions::show, "Show a definition without its defaults")
+            .scoped(Filtered)
             .query("app stale")
             .ok("DefinitionList"),
         route("POST /v1/definitions", Deploy, definitions::deploy, "Deploy apps, pods and groups together")
+            .scoped(Handler)
             .query("force")
             .body("DeployRequest")
             .ok("DeployResponse"),
         route("GET /v1/brake", View, brake::show, "Show the brake").query("stale").ok("CurrentBrake"),
         route("POST /v1/brake/release", Admin, brake::release, "Release the brake").ok("BrakeRelease"),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
+            .scoped(Filtered)
             .query("ended stale")
             .ok("DeploymentList"),
         route("GET /v1/deployments/{deployment}", View, deployments::show, "Show a deployment")
+            .scoped(Filtered)
             .query("stale")
             .ok("Upgrade"),
         route("POST /v1/deployments/{deployment}/pause", Deploy, deployments::pause, "Pause an upgrade")
+            .scoped(Handler)
             .ok("Upgrade"),
         route(
             "POST /v1/deployments/{deployment}/promote",
@@ -60,6 +70,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             deployments::promote,
             "Promote an upgrade that is in its canary or bake phase",
         )
+        .scoped(Handler)
         .ok("Upgrade"),
         route(
             "POST /v1/deployments/{deployment}/resume",
@@ -67,11 +78,14 @@ pub(in crate::api) fn all() -> Vec<Route> {
             deployments::resume,
             "Resume a paused upgrade",
         )
+        .scoped(Handler)
         .ok("Upgrade"),
         route("GET /v1/endpoints", View, endpoints::list, "List service ports with their instances")
+            .scoped(Filtered)
             .query("app stale")
             .ok("Endpoints"),
         route("GET /v1/events", View, events::list_or_stream, "List events")
+            .scoped(Handler)
             .query("app kind since limit stale")
             .ok("EventList")
             .served_by(LeaderUnlessStream),
@@ -84,15 +98,20 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .ok("Flag"),
         route("DELETE /v1/flags/{flag}", Deploy, flags::delete, "Delete a flag").ok("Flag"),
         route("GET /v1/images", View, images::list, "List digests of images, and pulls")
+            .scoped(Filtered)
             .query("app stale")
             .ok("ImageList"),
         route("GET /v1/index", View, super::index, "Show the index of the latest change")
+            .scoped(Open)
             .query("stale")
-            .ok("StateIndex"),
+            .ok("StateIndex")
+            .open_to_masters(),
         route("GET /v1/instances", View, instances::list, "List all instances in compact form")
+            .scoped(Filtered)
             .query("stale")
             .ok("InstanceTable"),
         route("GET /v1/members", View, super::members, "List masters")
+            .scoped(Open)
             .ok("MemberList")
             .served_by(LeaderIfReachable),
         route("POST /v1/members/add", Admin, member_changes::add, "Add masters")
@@ -121,19 +140,31 @@ pub(in crate::api) fn all() -> Vec<Route> {
         )
         .query("stale")
         .ok("Resilience"),
-        route("GET /v1/status", View, status::show, "Show what needs attention").query("stale").ok("Status"),
+        route("GET /v1/status", View, status::show, "Show what needs attention")
+            .scoped(Filtered)
+            .query("stale")
+            .ok("Status"),
         route("POST /v1/tasks/{task}/exec", Deploy, exec::run, "Run a command in a task")
+            .scoped(Handler)
             .responds(101, "")
             .served_by(AnyMaster),
         route("GET /v1/tasks/{task}/files", Deploy, files::read, "Read a sandbox")
+            .scoped(Handler)
             .parameter("path", STRING, "File or directory in the sandbox")
             .ok(BYTES)
             .served_by(AnyMaster),
         route("GET /v1/tasks/{task}/logs", View, logs::stream, "Read the output of a task")
+            .scoped(Handler)
             .query(LOG_QUERY)
             .ok(TEXT)
             .served_by(AnyMaster),
+        route("GET /v1/tokens", Admin, tokens::list, "List tokens").query("stale").ok("TokenList"),
+        route("POST /v1/tokens", Admin, tokens::create, "Create a token")
+            .body("TokenRequest")
+            .responds(201, "Token"),
+        route("DELETE /v1/tokens/{name}", Admin, tokens::revoke, "Revoke a token").ok("Token"),
         route("GET /v1/usage", View, usage::show, "Show CPU usage, memory usage and HTTP traffic")
+            .scoped(Filtered)
             .query("app stale")
             .ok("Usage"),
         route(
@@ -142,9 +173,11 @@ pub(in crate::api) fn all() -> Vec<Route> {
             definitions::versions,
             "List the versions of an app, and which did not work",
         )
+        .scoped(Filtered)
         .query("app stale")
         .ok("VersionOutcomes"),
         route("GET /v1/volumes", View, volumes::list, "List persistent volumes")
+            .scoped(Filtered)
             .query("app stale")
             .ok("VolumeList"),
         route("POST /v1/volumes", Admin, volumes::import, "Create an unclaimed volume from a tar archive")
@@ -171,5 +204,9 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .body("WhatIf")
             .ok("Outcome")
             .read_only(),
+        route("GET /v1/whoami", View, tokens::whoami, "Show the name, role and scope of the caller")
+            .scoped(Open)
+            .ok("Identity")
+            .served_by(AnyMaster),
     ]
 }

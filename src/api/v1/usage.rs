@@ -128,6 +128,7 @@ pub(in crate::api) async fn show(
     let (mut agents, mut unavailable) = (BTreeMap::new(), BTreeMap::new());
     let mut apps: BTreeMap<AppId, UsageSum> = BTreeMap::new();
     let mut instances = Vec::new();
+    let is_shown = |app: &AppId| context.access.scope().is_none_or(|scope| scope.covers_app(app));
     let (mut proxies, mut traffic) = (BTreeSet::new(), BTreeMap::<AppId, TrafficSum>::new());
     while let Some((agent, response)) = responses.next().await {
         let response = match response {
@@ -142,7 +143,7 @@ pub(in crate::api) async fn show(
             && proxies.insert(proxy)
         {
             for app in received.iter().filter(|it| app_filter.is_none_or(|id| id == it.app)) {
-                if let Ok(id) = AppId::parse(&app.app) {
+                if let Some(id) = AppId::parse(&app.app).ok().filter(is_shown) {
                     traffic.entry(id).or_default().add(app, millis);
                 }
             }

@@ -108,6 +108,7 @@ async fn write_changes(
     changes: Vec<ParsedChange>,
     may_create: bool,
 ) -> Result<StartedDeployment, ApiError> {
+    context.service.authorize_apps(&request.caller, changes.iter().map(|change| &change.app))?;
     let options = request.options(false);
     let changes = Arc::new(changes);
     let mut attempts = 0;

@@ -8,9 +8,10 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+use crate::api::access::caller_of;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
-use crate::api::event_stream::{self, Subscription, accepts_event_stream, client_ip};
+use crate::api::event_stream::{self, Subscription, accepts_event_stream};
 use crate::api::extract::Query;
 use crate::api::wire::marathon_event::{MarathonEvent, marathon_events};
 use crate::state::{ClusterState, EventId, PastEvent};
@@ -77,7 +78,7 @@ pub(in crate::api) async fn stream(
         return Err(ApiError::new(StatusCode::GONE, message));
     }
     let mut initial_events = String::new();
-    let attached = MarathonEvent::stream_attached(context.now(), &client_ip(&request));
+    let attached = MarathonEvent::stream_attached(context.now(), &caller_of(&request)?.client_ip);
     filter.write(&[attached], None, &mut initial_events);
     let name = format!("marathon {filter:?}");
     let encode = move |past: &PastEvent, state: &ClusterState, text: &mut String| {

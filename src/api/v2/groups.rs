@@ -175,7 +175,7 @@ pub(in crate::api) async fn put(
     let GroupUpdate { group, change, warnings } = parse(&id, &request).await?;
     let edit = to_group_edit(group, change);
     let mut response = if request.query.flag("dryRun", false) {
-        let plan = context.service.plan_group(edit).await?;
+        let plan = context.service.plan_group(&request.caller, edit).await?;
         let state = context.store().snapshot();
         let steps: Vec<Value> = plan.steps.iter().map(|step| step_json(&state, step)).collect();
         Json(json!({ "steps": steps })).into_response()

@@ -10,6 +10,7 @@ use crate::api::extract::path_after;
 use crate::api::group_path::GroupPath;
 use crate::api::openapi;
 use crate::api::route::Permission::{Admin, Deploy, View};
+use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::AnyMaster;
 use crate::api::route::{EVENTS, Route, route, unlisted};
 use crate::api::router::{Resource, Selection, Unmatched, Wildcard, by_suffix, find};
@@ -28,93 +29,129 @@ pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
 
 pub(in crate::api) fn all() -> Vec<Route> {
     vec![
-        route("GET /v2/apps", View, apps::list, "List apps").query("id cmd label embed stale").ok("AppList"),
+        route("GET /v2/apps", View, apps::list, "List apps")
+            .scoped(Filtered)
+            .query("id cmd label embed stale")
+            .ok("AppList"),
         route("POST /v2/apps", Deploy, app_writes::create, "Create an app")
+            .scoped(Handler)
             .query("force")
             .body("App")
             .responds(201, "App")
             .reported(),
         route("PUT /v2/apps", Deploy, app_writes::put_all, "Create or change several apps")
+            .scoped(Handler)
             .query("force partialUpdate")
             .body("Apps")
             .ok("Started"),
         route("PATCH /v2/apps", Deploy, app_writes::patch_all, "Change several apps")
+            .scoped(Handler)
             .query("force")
             .body("Apps")
             .ok("Started"),
-        route("GET /v2/apps/{app}", View, apps::show, "Show an app").query("embed stale").ok("OneApp"),
+        route("GET /v2/apps/{app}", View, apps::show, "Show an app")
+            .scoped(Path)
+            .query("embed stale")
+            .ok("OneApp"),
         route("PUT /v2/apps/{app}", Deploy, app_writes::put, "Create or change an app")
+            .scoped(Path)
             .query("force partialUpdate imagesOf keepInstances")
             .body("App")
             .ok("Started")
             .or(201, "The app is new", "Started")
             .reported(),
         route("PATCH /v2/apps/{app}", Deploy, app_writes::patch, "Change an app")
+            .scoped(Path)
             .query("force")
             .body("App")
             .ok("Started")
             .reported(),
         route("DELETE /v2/apps/{app}", Deploy, app_writes::remove, "Delete an app")
+            .scoped(Path)
             .query("force")
             .ok("Started"),
         route("GET /v2/apps/{group}/*", View, apps::list_group, "List the apps in a group")
+            .scoped(Path)
             .query("embed stale")
             .ok("AppsOfGroup"),
         route("GET /v2/apps/{group}/*/tasks", View, app_tasks::list_group, "List the tasks in a group")
+            .scoped(Path)
             .query("stale")
             .ok("Tasks"),
         route("POST /v2/apps/{app}/restart", Deploy, app_writes::restart, "Replace all instances")
+            .scoped(Path)
             .query("force")
             .ok("Started"),
         route("GET /v2/apps/{app}/explain", View, explain::show, "Explain where instances run")
+            .scoped(Path)
             .query("stale")
             .ok("Explanation"),
         route("GET /v2/apps/{app}/versions", View, apps::versions, "List versions, the latest first")
+            .scoped(Path)
             .query("stale")
             .ok("Versions"),
         route("GET /v2/apps/{app}/versions/{version}", View, apps::version, "Show an earlier version")
+            .scoped(Path)
             .query("stale")
             .ok("App"),
         route("GET /v2/apps/{app}/tasks", View, app_tasks::list, "List the tasks of an app")
+            .scoped(Path)
             .query("stale")
             .ok("Tasks"),
         route("DELETE /v2/apps/{app}/tasks", Deploy, app_tasks::kill_all, "Kill tasks")
+            .scoped(Path)
             .query("host scale wipe force")
             .ok("Tasks"),
         route("DELETE /v2/apps/{app}/tasks/{task}", Deploy, app_tasks::kill_one, "Kill a task")
+            .scoped(Path)
             .query("scale wipe force")
             .ok("OneTask"),
-        route("GET /v2/groups", View, groups::show, "Show the root group").query("embed stale").ok("Group"),
+        route("GET /v2/groups", View, groups::show, "Show the root group")
+            .scoped(Filtered)
+            .query("embed stale")
+            .ok("Group"),
         route("POST /v2/groups", Deploy, groups::post, "Create a group")
+            .scoped(Handler)
             .query("force")
             .body("Group")
             .responds(201, "Started"),
         route("PUT /v2/groups", Deploy, groups::put, "Change the root group")
+            .scoped(Handler)
             .query("force dryRun")
             .body("Group")
             .ok("GroupChange"),
         route("DELETE /v2/groups", Deploy, groups::delete, "Delete all apps and groups")
+            .scoped(Handler)
             .query("force")
             .ok("Started"),
-        route("GET /v2/groups/{group}", View, groups::show, "Show a group").query("embed stale").ok("Group"),
+        route("GET /v2/groups/{group}", View, groups::show, "Show a group")
+            .scoped(Path)
+            .query("embed stale")
+            .ok("Group"),
         route("POST /v2/groups/{group}", Deploy, groups::post, "Create a group in a group")
+            .scoped(Handler)
             .query("force")
             .body("Group")
             .responds(201, "Started"),
         route("PUT /v2/groups/{group}", Deploy, groups::put, "Create or change a group")
+            .scoped(Handler)
             .query("force dryRun")
             .body("Group")
             .ok("GroupChange"),
         route("PATCH /v2/groups/{group}", Deploy, groups::patch, "Set the role of new apps")
+            .scoped(Handler)
             .body("GroupRole")
             .ok(""),
         route("DELETE /v2/groups/{group}", Deploy, groups::delete, "Delete a group and all in it")
+            .scoped(Handler)
             .query("force")
             .ok("Started"),
         route("GET /v2/groups/{group}/apps", View, groups::apps, "List the apps in a group")
+            .scoped(Path)
             .query("embed stale")
             .ok("Apps"),
         route("GET /v2/groups/{group}/versions", View, groups::versions, "List versions of a group")
+            .scoped(Path)
             .query("stale")
             .ok("VersionList"),
         route(
@@ -123,76 +160,102 @@ pub(in crate::api) fn all() -> Vec<Route> {
             groups::show_version,
             "Show an earlier version",
         )
+        .scoped(Path)
         .query("embed stale")
         .ok("Group"),
-        route("GET /v2/pods", View, pods::list, "List pods").query("stale").ok("Pods"),
+        route("GET /v2/pods", View, pods::list, "List pods").scoped(Filtered).query("stale").ok("Pods"),
         route("POST /v2/pods", Deploy, pods::create, "Create a pod")
+            .scoped(Handler)
             .query("force")
             .body("Pod")
             .responds(201, "Pod")
             .reported(),
-        route("GET /v2/pods/{pod}", View, pods::show, "Show a pod").query("stale").ok("Pod"),
+        route("GET /v2/pods/{pod}", View, pods::show, "Show a pod").scoped(Path).query("stale").ok("Pod"),
         route("PUT /v2/pods/{pod}", Deploy, pods::put, "Create or replace a pod")
+            .scoped(Path)
             .query("force imagesOf keepInstances")
             .body("Pod")
             .ok("Pod")
             .reported(),
         route("DELETE /v2/pods/{pod}", Deploy, pods::delete, "Delete a pod")
+            .scoped(Path)
             .query("force")
             .responds(202, "")
             .reported(),
         route("GET /v2/pods/::status", View, pods::statuses, "Show the state of all pods")
+            .scoped(Filtered)
             .query("stale")
             .ok("PodStatuses"),
         route("GET /v2/pods/{pod}::status", View, pods::status, "Show the state of a pod")
+            .scoped(Path)
             .query("stale")
             .ok("PodStatus"),
         route("GET /v2/pods/{pod}::versions", View, pods::versions, "List versions of a pod")
+            .scoped(Path)
             .query("stale")
             .ok("VersionList"),
         route("GET /v2/pods/{pod}::versions/{version}", View, pods::version, "Show an earlier version")
+            .scoped(Path)
             .query("stale")
             .ok("Pod"),
         route("DELETE /v2/pods/{pod}::instances", Deploy, pods::kill_several, "Kill instances")
+            .scoped(Path)
             .query("wipe")
             .body("InstanceIds")
             .ok("PodInstances"),
         route("DELETE /v2/pods/{pod}::instances/{instance}", Deploy, pods::kill_one, "Kill an instance")
+            .scoped(Path)
             .query("wipe")
             .ok("PodInstance"),
-        route("GET /v2/tasks", View, tasks::list, "List tasks").query("status stale").ok("Tasks"),
+        route("GET /v2/tasks", View, tasks::list, "List tasks")
+            .scoped(Filtered)
+            .query("status stale")
+            .ok("Tasks"),
         route("POST /v2/tasks/delete", Deploy, tasks::delete, "Kill tasks by id")
+            .scoped(Handler)
             .query("scale wipe force")
             .body("TaskIds")
             .ok("Tasks"),
         route("GET /v2/deployments", View, deployments::list, "List running deployments")
+            .scoped(Filtered)
             .query("stale")
             .ok("Deployments"),
         route("DELETE /v2/deployments/{deployment}", Deploy, deployments::cancel, "Undo a deployment")
+            .scoped(Handler)
             .query("force")
             .ok("Started")
             .or(202, "With force=true: cancelled, and nothing is undone", ""),
-        route("GET /v2/queue", View, queue::list, "List pending instances").query("embed stale").ok("Queue"),
+        route("GET /v2/queue", View, queue::list, "List pending instances")
+            .scoped(Filtered)
+            .query("embed stale")
+            .ok("Queue"),
         route(
             "DELETE /v2/queue/{app}/delay",
             Deploy,
             queue::reset_delay,
             "Reset the launch backoff of an app",
         )
+        .scoped(Path)
         .responds(204, ""),
         route("GET /v2/events", View, events::stream, "Follow events in Marathon's format")
+            .scoped(Handler)
             .query("event_type plan-format")
             .ok(EVENTS)
             .served_by(AnyMaster),
-        route("GET /v2/info", View, info::info, "Show settings").query("stale").ok("Info"),
-        route("GET /v2/leader", View, leader::get, "Show the address of the leader").ok("Leader"),
+        route("GET /v2/info", View, info::info, "Show settings").scoped(Open).query("stale").ok("Info"),
+        route("GET /v2/leader", View, leader::get, "Show the address of the leader")
+            .scoped(Open)
+            .ok("Leader"),
         route("DELETE /v2/leader", Admin, leader::step_down, "Let another master lead").ok("Message"),
-        route("GET /v2/plugins", View, info::plugins, "List plugins; there are none").ok("Plugins"),
+        route("GET /v2/plugins", View, info::plugins, "List plugins; there are none")
+            .scoped(Open)
+            .ok("Plugins"),
         route("GET /v2/openapi.json", View, openapi::document, "Show this document")
+            .scoped(Open)
             .ok("Document")
             .served_by(AnyMaster),
-        unlisted("DELETE /v2/pods/{pod}::{other}", Deploy, pods::unknown_part),
-        unlisted("* /v2/plugins/{plugin}/{*rest}", View, info::plugin),
+        unlisted("DELETE /v2/pods/{pod}::{other}", Deploy, pods::unknown_part).scoped(Path),
+        unlisted("* /v2/plugins/{plugin}/{*rest}", View, info::plugin).scoped(Open),
     ]
 }
 

@@ -19,7 +19,7 @@ use crate::api::wire::task::{AppTasks, TaskContext, state_name, tasks_text};
 use crate::api::write_request::{WriteRequest, change_response, deployment_response, unknown_value, warn};
 use crate::domain::{AppVersion, TaskId, Violation};
 use crate::env::blocking;
-use crate::service::KillMode;
+use crate::service::{KillMode, authorize_output};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 const TEXT: &str = "text/plain";
@@ -101,6 +101,8 @@ pub(in crate::api) async fn delete(
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
     let (ids, warnings) = decode_json(request.json_bytes()?, |body| parse_ids(&body)).await?;
+    request.caller.note_objects(&ids);
+    ids.iter().try_for_each(|id| authorize_output(&request.caller.access, id))?;
     let view = context.read(/* stale */ false).await?;
     let is_shown = |id: &TaskId| view.task(id).is_some_and(|(instance, _)| !instance.expunged);
     let known = ids.into_iter().filter(is_shown).collect();

@@ -2,6 +2,7 @@
 //!
 //! Marathon's peculiarities, such as aliases and legacy fields, are handled here and nowhere else.
 
+pub mod access;
 pub mod app;
 pub mod authority;
 pub mod brake;

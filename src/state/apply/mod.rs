@@ -213,6 +213,11 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::SetDataKey { expected, data_key } => {
             secrets::set_data_key(state, expected.as_ref(), data_key, record)
         }
+        Command::CreateToken { digest, token } => {
+            state.create_token(digest, token).unwrap_or_else(|refusal| record.refuse(refusal));
+        }
+        Command::RevokeToken { digest } => drop(state.tokens.remove(digest)),
+        Command::RecordTokenUse { digest, at } => state.record_token_use(digest, *at),
         Command::PutJob(put) => jobs::put(state, put, record),
         Command::StartRun(start) => jobs::start_run(state, start, record),
         Command::StopRun { run, reason, unless_started } => {

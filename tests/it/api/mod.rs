@@ -1,5 +1,6 @@
 //! Tests of the HTTP API over an in-memory store.
 
+mod access;
 mod agent_access;
 mod app_list;
 mod apps;

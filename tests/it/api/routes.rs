@@ -1,10 +1,9 @@
 //! Properties of every row in the route table.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use axum::http::Method;
-use platformd::api::{Credentials, Dialect, Permission, Route, require_credentials, routes};
+use platformd::api::{Dialect, Permission, Route, routes};
 use regex::Regex;
 use serde_json::json;
 
@@ -34,24 +33,6 @@ fn changes_need_more_than_permission_to_view() {
         let is_read = route.is_read(&Method::from_bytes(method.as_bytes()).unwrap());
         assert!(is_read || route.permission >= Permission::Deploy, "{method} {path}");
     }
-}
-
-#[tokio::test]
-async fn only_public_routes_work_without_credentials() {
-    let mut api = TestApi::default();
-    let credentials = Arc::new(Credentials::parse("ann:secret").unwrap());
-    api.router = require_credentials(api.router.clone(), Some(credentials));
-    let mut public = Vec::new();
-    for (route, method, path) in requests() {
-        let expected = match (route.permission, route.dialect) {
-            (Permission::Public, _) => 200,
-            (_, Dialect::Consul) => 403,
-            _ => 401,
-        };
-        assert_eq!(api.ask(method, &path, &[]).await.status.as_u16(), expected, "{method} {path}");
-        public.extend((expected == 200).then_some(path));
-    }
-    assert_eq!(public, ["/ping", "/ready"]);
 }
 
 #[tokio::test]

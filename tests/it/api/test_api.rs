@@ -8,7 +8,8 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use futures_util::future::{BoxFuture, FutureExt};
 use http_body_util::BodyExt;
 use platformd::api::{
-    ApiState, AvailabilitySource, Member, Members, Readiness, ReplaceError, ReplaceOutcome, StepDown, router,
+    AccessControl, ApiState, AvailabilitySource, Credentials, Member, Members, Readiness, ReplaceError,
+    ReplaceOutcome, StepDown, router,
 };
 use platformd::domain::{
     AgentId, AgentInfo, AppId, Incarnation, InstanceId, PortRanges, Resources, Scalar, TaskId, TaskState,
@@ -231,15 +232,28 @@ impl Response {
 
 impl Default for TestApi {
     fn default() -> Self {
-        let local_master = master(1, "127.0.0.1:8080");
-        let is_leader = Leadership { term: 1, is_leader: true, leader: Some(local_master.clone()) };
-        Self::with(local_master, is_leader)
+        Self::with_access(AccessControl::default())
     }
 }
 
 impl TestApi {
+    /// A leader with these lines of a credentials file.
+    pub fn with_credentials(users: &str) -> Self {
+        Self::with_access(AccessControl::new(Some(Arc::new(Credentials::parse(users).unwrap())), None))
+    }
+
+    pub fn with_access(access: AccessControl) -> Self {
+        let local_master = master(1, "127.0.0.1:8080");
+        let is_leader = Leadership { term: 1, is_leader: true, leader: Some(local_master.clone()) };
+        Self::new(local_master, is_leader, access)
+    }
+
     /// The API of `local_master` with this leadership.
     pub fn with(local_master: Master, leadership: Leadership) -> Self {
+        Self::new(local_master, leadership, AccessControl::default())
+    }
+
+    fn new(local_master: Master, leadership: Leadership, access: AccessControl) -> Self {
         let clock = Arc::new(ManualClock::at(START_MILLIS));
         let store = Arc::new(TestStore {
             inner: InMemoryStore::new(clock.clone() as Arc<dyn Clock>),
@@ -251,6 +265,7 @@ impl TestApi {
         let state = ApiState {
             service: Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default())),
             clock: clock.clone(),
+            access,
             local_master,
             strategy: Default::default(),
             ready: fakes.clone(),

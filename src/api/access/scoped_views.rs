@@ -1,0 +1,71 @@
+//! For each scope that is in use: its copy of the state, and the caches of responses from that copy.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use crate::api::v2::{AppLists, EncodedApps};
+use crate::domain::Scope;
+use crate::env;
+use crate::state::ScopedState;
+use crate::store::View;
+
+/// A view that was not used for this long is dropped, because it keeps the rows of an old state in memory.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+
+/// There are no more scopes than tokens.
+#[derive(Default)]
+pub(super) struct ScopedViews(Mutex<BTreeMap<Scope, Weak<ScopedView>>>);
+
+pub(super) struct ScopedView {
+    scope: Scope,
+    state: Arc<tokio::sync::Mutex<ScopedState>>,
+    pub(super) app_lists: Arc<AppLists>,
+    pub(super) encoded_apps: Arc<EncodedApps>,
+    was_used: AtomicBool,
+}
+
+impl ScopedViews {
+    pub(super) fn get(&self, scope: &Scope) -> Arc<ScopedView> {
+        let mut views = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(view) = views.get(scope).and_then(Weak::upgrade) {
+            view.was_used.store(true, Ordering::Relaxed);
+            return view;
+        }
+        let view = Arc::new(ScopedView {
+            scope: scope.clone(),
+            state: Arc::new(ScopedState::new(scope.clone()).into()),
+            app_lists: Arc::default(),
+            encoded_apps: Arc::default(),
+            was_used: AtomicBool::new(true),
+        });
+        views.retain(|_, view| view.strong_count() > 0);
+        views.insert(scope.clone(), Arc::downgrade(&view));
+        env::spawn(keep_while_used(Arc::clone(&view)));
+        view
+    }
+}
+
+/// Requests that hold the view count as a use, however long they take.
+async fn keep_while_used(view: Arc<ScopedView>) {
+    while view.was_used.swap(false, Ordering::Relaxed) || Arc::strong_count(&view) > 1 {
+        tokio::time::sleep(UNUSED_MAX).await;
+    }
+}
+
+impl ScopedView {
+    pub(super) fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// The scope's part of `whole`, or of a later state.
+    pub(super) async fn of(&self, whole: View) -> View {
+        // Other requests wait here, and then use the updated copy.
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        match state.at(whole.index) {
+            Some(view) => view,
+            None => env::blocking(move || state.update(whole)).await,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! What a deployer may put into a definition: nothing that reaches the host, and nothing of another scope.
+//!
+//! These rules need only the definition. `service::authorization` adds those about names and ports that other apps use.
+
+use super::container::parameter::needs_permission;
+use super::{Access, AccessRole, Network, PodVolumeSource, PortDemand, RunSpec, Scope, Violation};
+
+/// Why a caller with `access` could not submit `spec`. Empty for admins.
+pub fn violations(access: &Access, spec: &RunSpec) -> Vec<Violation> {
+    let mut found = Vec::new();
+    if access.role == AccessRole::Admin {
+        return found;
+    }
+    check_networks(spec, &mut found);
+    match &spec.pod {
+        None => check_container(spec, &mut found),
+        Some(pod) => {
+            let volumes = pod.volumes.iter().enumerate();
+            let of_host = volumes.filter(|(_, volume)| matches!(volume.source, PodVolumeSource::Host(_)));
+            found.extend(of_host.map(|(at, _)| Violation::new(format!("/volumes({at})/host"), HOST_VOLUME)));
+            for (at, container) in pod.containers.iter().enumerate() {
+                let mut own = Vec::new();
+                check_container(&container.spec, &mut own);
+                access.scope.iter().for_each(|scope| check_references(scope, &container.spec, &mut own));
+                found.extend(own.into_iter().map(|it| it.below(&format!("/containers({at})"))));
+            }
+        }
+    }
+    access.scope.iter().for_each(|scope| check_references(scope, spec, &mut found));
+    found
+}
+
+const HOST_VOLUME: &str = "mounts a directory of the host; use a persistent volume";
+
+fn check_networks(spec: &RunSpec, found: &mut Vec<Violation>) {
+    if spec.is_host_network() {
+        found
+            .push(Violation::new("/networks", "uses the network of the host; use the mode container/bridge"));
+    }
+    if spec.networks.iter().any(|network| matches!(network, Network::Named { .. })) {
+        found.push(Violation::new("/networks", "joins a named network; use the mode container/bridge"));
+    }
+}
+
+/// `spec` is an app, a job, or a container of a pod.
+fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
+    let mut add = |path: String, message: &str| found.push(Violation::new(path, message));
+    match spec.container.as_ref().and_then(|container| container.docker.as_ref()) {
+        None => add("/container".into(), "runs as a process on the host; give it an image"),
+        Some(docker) => {
+            if docker.privileged {
+                add("/container/docker/privileged".into(), "must be false");
+            }
+            for (at, _) in docker.parameters.iter().enumerate().filter(|(_, (key, _))| needs_permission(key))
+            {
+                add(format!("/container/docker/parameters({at})"), "must be 'init' or 'stop-signal'");
+            }
+        }
+    }
+    if spec.port_demands().iter().any(|port| matches!(port, PortDemand::Exactly(_))) {
+        add("/container/portMappings".into(), "has a fixed host port; set hostPort to 0");
+    }
+    // A relative path names a directory in the sandbox, and the agent keeps it there.
+    for (at, volume) in spec.container.iter().flat_map(|container| &container.volumes).enumerate() {
+        if volume.is_host() && volume.host_path.starts_with('/') {
+            add(format!("/container/volumes({at})/hostPath"), HOST_VOLUME);
+        }
+    }
+    for (at, _) in spec.fetch.iter().enumerate().filter(|(_, artifact)| artifact.local_path().is_some()) {
+        add(format!("/fetch({at})/uri"), "reads a file of the host; use an http or https URL");
+    }
+}
+
+fn check_references(scope: &Scope, spec: &RunSpec, found: &mut Vec<Violation>) {
+    // A source names the same secret with and without the first slash.
+    let is_covered = |source: &str| scope.covers_secret(&format!("/{}", source.trim_start_matches('/')));
+    for (name, _) in spec.secrets.iter().filter(|(_, source)| !is_covered(source)) {
+        found.push(Violation::new(format!("/secrets/{name}/source"), format!("must start with {scope}/")));
+    }
+    let variables = spec.env_keys.iter().map(|(name, source)| (format!("/env/{name}/kv"), &source.key));
+    let files = spec.file_keys().map(|(at, file)| (format!("/container/volumes({at})/kv"), &file.key));
+    for (path, _) in variables.chain(files).filter(|(_, key)| !scope.covers_key(key)) {
+        found.push(Violation::new(path, format!("must start with {}", scope.key_prefix())));
+    }
+}

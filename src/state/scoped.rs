@@ -1,0 +1,195 @@
+//! The state as a token with a scope sees it.
+//!
+//! The copy starts empty, so a table that this file does not name is hidden. It has no history: readers of events use
+//! [`Event::within`].
+
+use std::sync::Arc;
+
+use super::event::{AppEvent, DeploymentChange, DeploymentEvent, LivePlan};
+use super::index::ServicePorts;
+use super::{
+    AppChangeRecord, ClusterState, DeploymentFailures, DeploymentOutcome, DeploymentRow, EndedDeployment,
+    Event, GroupVersionRow, Table,
+};
+use crate::domain::{AppId, Plan, Scope, Step, TaskId};
+
+/// Replaces the reason why a deployment failed, if that may be about an app of another scope.
+const SHARED_FAILURE: &str = "a deployment of several scopes failed";
+
+pub struct ScopedState {
+    scope: Scope,
+    /// The whole state from which `view` was derived.
+    source: Arc<ClusterState>,
+    view: Arc<ClusterState>,
+}
+
+impl ScopedState {
+    pub fn new(scope: Scope) -> Self {
+        Self { scope, source: Arc::default(), view: Arc::default() }
+    }
+
+    /// The copy, if it is that of the log index `index` or a later one.
+    pub fn at(&self, index: u64) -> Option<Arc<ClusterState>> {
+        (self.view.index >= index).then(|| Arc::clone(&self.view))
+    }
+
+    /// Updates the copy to `new`. The cost depends on the rows that have changed.
+    pub fn update(&mut self, new: Arc<ClusterState>) -> Arc<ClusterState> {
+        let (view, old) = (Arc::make_mut(&mut self.view), &self.source);
+        copy_shared_parts(view, &new);
+        follow_apps(&self.scope, view, old, &new);
+        follow_deployments(&self.scope, view, old, &new);
+        self.source = new;
+        Arc::clone(&self.view)
+    }
+}
+
+/// Agents belong to no scope. Keys are there for the apps that use them; they are not read from this copy.
+fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
+    (view.index, view.now, view.epoch, view.level) = (new.index, new.now, new.epoch, new.level);
+    (view.cluster, view.brake) = (new.cluster.clone(), new.brake.clone());
+    (view.agents, view.drains, view.proxies) = (new.agents.clone(), new.drains.clone(), new.proxies);
+    (view.by_agent, view.agents_changed_at) = (new.by_agent.clone(), new.agents_changed_at);
+    view.kv = new.kv.clone();
+}
+
+fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: &ClusterState) {
+    let has_changed_versions = follow(&mut view.versions, &old.versions, &new.versions, |(app, _), row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.apps, &old.apps, &new.apps, |app, row| scope.covers_app(app).then(|| Arc::clone(row)));
+    follow(&mut view.images, &old.images, &new.images, |(app, _), row| {
+        scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.runs, &old.runs, &new.runs, |run, row| scope.covers_app(run).then(|| Arc::clone(row)));
+    follow(&mut view.groups, &old.groups, &new.groups, |group, row| {
+        scope.covers_path(group).then(|| Arc::clone(row))
+    });
+    follow(&mut view.instances, &old.instances, &new.instances, |_, row| {
+        scope.covers_app(&row.app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.volumes, &old.volumes, &new.volumes, |_, row| {
+        row.instance.app().filter(|app| scope.covers_app(app)).map(|_| Arc::clone(row))
+    });
+    follow(&mut view.jobs, &old.jobs, &new.jobs, |job, row| {
+        scope.covers_job(job.as_str()).then(|| Arc::clone(row))
+    });
+    follow(&mut view.job_histories, &old.job_histories, &new.job_histories, |job, row| {
+        scope.covers_job(job.as_str()).then(|| Arc::clone(row))
+    });
+    follow(&mut view.unknown_tasks, &old.unknown_tasks, &new.unknown_tasks, |_, tasks| {
+        let is_covered = |task: &&TaskId| task.app().is_some_and(|app| scope.covers_app(&app));
+        Some(Arc::new(tasks.iter().filter(is_covered).cloned().collect()))
+    });
+    if has_changed_versions {
+        view.service_ports = ServicePorts::of(view.all_service_ports());
+    }
+}
+
+/// A deployment of several scopes has only the apps of this one, in the same steps.
+fn follow_deployments(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: &ClusterState) {
+    follow(&mut view.deployments, &old.deployments, &new.deployments, |_, row| {
+        deployment_within(scope, row).map(Arc::new)
+    });
+    follow(&mut view.ended_deployments, &old.ended_deployments, &new.ended_deployments, |_, ended| {
+        let deployment = deployment_within(scope, &ended.deployment)?;
+        let outcome = match &ended.outcome {
+            DeploymentOutcome::Failed { .. } if deployment != ended.deployment => {
+                DeploymentOutcome::Failed { reason: SHARED_FAILURE.to_owned() }
+            }
+            outcome => outcome.clone(),
+        };
+        let (at, replaced_by) = (ended.at, ended.replaced_by.clone());
+        Some(Arc::new(EndedDeployment { deployment, at, outcome, replaced_by }))
+    });
+    follow(&mut view.failures, &old.failures, &new.failures, |_, all| {
+        let tasks: Vec<_> = all.tasks.iter().filter(|task| scope.covers_app(&task.app)).cloned().collect();
+        let (version, count) = (all.version, all.count);
+        (!tasks.is_empty()).then(|| Arc::new(DeploymentFailures { version, count, tasks }))
+    });
+    follow(&mut view.group_versions, &old.group_versions, &new.group_versions, |_, row| {
+        let apps = changes_within(scope, &row.apps);
+        let groups: Vec<_> = row.groups.iter().filter(|it| scope.covers_path(&it.group)).cloned().collect();
+        (!apps.is_empty() || !groups.is_empty()).then(|| Arc::new(GroupVersionRow { apps, groups }))
+    });
+}
+
+/// Applies the changes from `old` to `new` to `view`. `restrict` returns what `view` gets of a row. Returns whether
+/// `view` has changed.
+fn follow<K: Ord + Clone, V>(
+    view: &mut Table<K, V>,
+    old: &Table<K, V>,
+    new: &Table<K, V>,
+    restrict: impl Fn(&K, &Arc<V>) -> Option<Arc<V>>,
+) -> bool {
+    let mut has_changed = false;
+    for change in new.changes_since(old) {
+        match change.after.and_then(|row| restrict(change.key, row)) {
+            Some(row) => {
+                view.insert_shared(change.key.clone(), row);
+                has_changed = true;
+            }
+            None => has_changed |= view.remove(change.key).is_some(),
+        }
+    }
+    has_changed
+}
+
+fn changes_within(scope: &Scope, changes: &[AppChangeRecord]) -> Vec<AppChangeRecord> {
+    changes.iter().filter(|change| scope.covers_app(&change.app)).cloned().collect()
+}
+
+fn plan_within(scope: &Scope, plan: &Plan) -> Plan {
+    let restrict = |step: &Step| Step {
+        actions: step.actions.iter().filter(|action| scope.covers_app(&action.app)).cloned().collect(),
+    };
+    Plan { steps: plan.steps.iter().map(restrict).collect() }
+}
+
+fn deployment_within(scope: &Scope, row: &DeploymentRow) -> Option<DeploymentRow> {
+    let (plan, changes) = (Arc::new(plan_within(scope, &row.plan)), changes_within(scope, &row.changes));
+    // A request that has changed no app is a deployment, too, for which its client waits.
+    let has_no_apps = row.changes.is_empty() && row.plan.steps.is_empty();
+    let is_visible = has_no_apps || !changes.is_empty() || !plan.affected_apps().is_empty();
+    let DeploymentRow { version, steps_done, started_at, is_rollback, .. } = *row;
+    let id = row.id.clone();
+    is_visible.then_some(DeploymentRow { id, version, plan, steps_done, changes, started_at, is_rollback })
+}
+
+impl Event {
+    /// The part of the event that is about `scope`, if any. `state` is the whole state.
+    pub fn within(&self, scope: &Scope, state: &ClusterState) -> Option<Self> {
+        match self {
+            Self::App(event) => scope.covers_app(&event.app).then(|| app_event_within(scope, event, state)),
+            Self::Deployment(event) => deployment_event_within(scope, event),
+            Self::Instance(event) => scope.covers_app(&event.app).then(|| self.clone()),
+            Self::Job(event) => scope.covers_job(event.job.as_str()).then(|| self.clone()),
+            _ => None,
+        }
+    }
+}
+
+fn app_event_within(scope: &Scope, event: &Arc<AppEvent>, state: &ClusterState) -> Event {
+    let is_own = |row: &Arc<GroupVersionRow>| row.apps.iter().all(|change| scope.covers_app(&change.app));
+    if event.failure.is_none() || state.group_versions.get(&event.version).is_some_and(is_own) {
+        return Event::App(Arc::clone(event));
+    }
+    Event::App(Arc::new(AppEvent { failure: Some("its deployment failed".into()), ..AppEvent::clone(event) }))
+}
+
+fn deployment_event_within(scope: &Scope, event: &DeploymentEvent) -> Option<Event> {
+    let apps: Vec<AppId> = event.apps.iter().filter(|app| scope.covers_app(app)).cloned().collect();
+    let plan = plan_within(scope, &event.plan.0);
+    if apps.is_empty() && plan.affected_apps().is_empty() {
+        return None;
+    }
+    let change = match &event.change {
+        DeploymentChange::Failed { .. } if apps != event.apps => {
+            DeploymentChange::Failed { reason: SHARED_FAILURE.to_owned() }
+        }
+        change => change.clone(),
+    };
+    let (deployment, version, user) = (event.deployment.clone(), event.version, event.user.clone());
+    let plan = LivePlan(Arc::new(plan));
+    Some(Event::Deployment(Arc::new(DeploymentEvent { deployment, version, change, apps, user, plan })))
+}
