@@ -192,7 +192,7 @@ impl MasterClient {
                     return Ok(response);
                 }
                 Err(error) => {
-                    self.url.select(position, false);
+                    self.url.select(position + 1, false);
                     failure.may_have_changed = effect == Effect::Writes;
                     failure.problems.push((url.text.clone(), format!("{error:#}")));
                 }

@@ -89,6 +89,7 @@ impl MasterUrls {
         all.skip(self.0.current.load(Ordering::Relaxed)).take(self.all().len()).collect()
     }
 
+    /// The first URL follows the last.
     pub(super) fn select(&self, position: usize, is_working: bool) {
         self.0.current.store(position, Ordering::Relaxed);
         self.0.is_working.store(is_working, Ordering::Relaxed);

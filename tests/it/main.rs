@@ -48,4 +48,6 @@ mod schedules;
 mod spawned;
 mod tidy;
 #[cfg(not(feature = "sim"))]
+mod tls;
+#[cfg(not(feature = "sim"))]
 mod volumes;
