@@ -68,6 +68,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "install" "docs/operations/install.md"
             "security" "docs/operations/security.md"
+            "tls" "docs/operations/tls.md"
             "maintenance" "docs/operations/maintenance.md"
             "backup" "docs/operations/backup.md"
             "troubleshooting" "docs/operations/troubleshooting.md"

@@ -142,6 +142,9 @@ pub fn save_in(config_home: &Path, name: &str, login: Login) -> Result<PathBuf, 
 
 /// The name of the context that commands without `--url` use.
 pub fn current_name() -> Option<String> {
+    if std::env::var_os("PLATFORMD_URL").is_some() {
+        return None;
+    }
     let named = std::env::var("PLATFORMD_CONTEXT").ok().filter(|name| !name.is_empty());
     named.or_else(|| Contexts::load().ok()?.current)
 }

@@ -111,7 +111,9 @@ async fn with_members(first: &MasterClient) -> MasterClient {
     }
     let members = send_request(first, Method::GET, "/v1/members", None).await.unwrap_or_default();
     let plain = rows(&members, "members").filter(|member| member.get("http") != member.get("https"));
-    let others = plain.map(|member| format!(",http://{}", str_at(member, "http")));
+    let is_first = |http: &&str| first.url.all().iter().any(|url| url.address.as_str() == *http);
+    let others = plain.map(|member| str_at(member, "http")).filter(|http| !is_first(http));
+    let others = others.map(|http| format!(",http://{http}"));
     let mut all = first.clone();
     all.url = MasterUrls::parse(&format!("{}{}", first.url, others.collect::<String>())).unwrap_or(all.url);
     all
