@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
@@ -45,7 +45,7 @@ pub struct Authority {
 impl Authority {
     /// `name` becomes the subject.
     pub fn create(name: &str) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = subject(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -77,10 +77,15 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let issued = params.signed_by(&key, &issuer)?;
         ServerCertificate::new(vec![issued.into(), own], key.into())
     }
+}
+
+/// Every client supports this curve, and its signatures are the cheapest.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn subject(name: &str) -> DistinguishedName {

@@ -83,9 +83,10 @@ fn cluster_without_plain_http_serves_all_commands_and_survives_its_masters() {
     eventually("the output", || home.run("logs web").ok().contains("first").then_some(()));
     let input = "line\n".repeat(2_000);
     assert_eq!(home.run_with_input("exec -i web cat", &input).ok(), input);
-    home.write("rows", &"x".repeat(300_000));
+    std::fs::create_dir(home.path("data")).unwrap();
+    home.write("data/rows", &"x".repeat(300_000));
     let tar = std::process::Command::new("tar")
-        .args(["-cf", "rows.tar", "rows"])
+        .args(["-cf", "rows.tar", "data"])
         .current_dir(home.path(""))
         .status();
     assert!(tar.unwrap().success());
