@@ -120,7 +120,7 @@ impl LeaderConnection {
             }
             ConnectionEnd::ClosedByAgent => self.wait_to_reconnect("connection closed by agent").await,
             ConnectionEnd::Failed(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                tracing::error!(master = address, %error, "authentication failed; check the cluster secret");
+                tracing::error!(master = address, %error, "authentication failed; check the cluster secret or the agent's key");
                 sleep(self.next_refused_delay()).await;
             }
             ConnectionEnd::Failed(error) => {
@@ -132,9 +132,11 @@ impl LeaderConnection {
     }
 
     fn next_address(&mut self) -> Option<String> {
-        let count = self.masters.len().max(1);
-        self.next_master = self.next_master.wrapping_add(1) % count;
-        self.masters.get(self.next_master).cloned()
+        let learned = self.security.learned_masters();
+        let further = learned.iter().filter(|address| !self.masters.contains(address));
+        let all: Vec<&String> = self.masters.iter().chain(further).collect();
+        self.next_master = self.next_master.wrapping_add(1) % all.len().max(1);
+        all.get(self.next_master).copied().cloned()
     }
 
     fn next_refused_delay(&mut self) -> Duration {

@@ -67,6 +67,7 @@ pub fn router(
     let router = router.route("/v1/volumes/{id}", get(volumes::export).put(volumes::import));
     router
         .route("/ping", get(|| async { "pong" }))
+        .route("/ready", get(show_readiness))
         .route("/metrics", get(show_metrics))
         .route("/v1/exec", post(run_command))
         .route("/v1/tasks", get(list_tasks))
@@ -84,6 +85,15 @@ pub fn router(
             #[cfg(not(feature = "sim"))]
             transfers: Arc::default(),
         })
+}
+
+async fn show_readiness(State(context): State<Context>) -> (StatusCode, &'static str) {
+    match context.view.is_registered() {
+        true => (StatusCode::OK, "ready\n"),
+        false => {
+            (StatusCode::SERVICE_UNAVAILABLE, "this agent is not registered with a leader; see its log\n")
+        }
+    }
 }
 
 async fn show_metrics(State(context): State<Context>, headers: HeaderMap) -> Response {

@@ -52,6 +52,8 @@ impl PasswordDigest {
 pub struct Credentials {
     /// Each user's name, and the digest of `NAME:PASSWORD` without and with the blanks around its line.
     users: RwLock<Vec<(Arc<str>, [PasswordDigest; 2])>>,
+    /// The content of the file, for masters that join.
+    text: RwLock<String>,
     /// `Authorization` header of the first user, for clients that read the same file.
     first: String,
     warnings: Vec<String>,
@@ -97,7 +99,7 @@ impl Credentials {
             (name.into(), [pair, written].map(|it| PasswordDigest::of(it.as_bytes())))
         };
         let users = RwLock::new(pairs.into_iter().map(user).collect());
-        Ok(Self { users, first: format!("Basic {first}"), warnings })
+        Ok(Self { users, text: RwLock::new(text.to_owned()), first: format!("Basic {first}"), warnings })
     }
 
     /// Describes lines that probably do not mean what they say.
@@ -110,7 +112,12 @@ impl Credentials {
         let users = other.users.read().unwrap_or_else(PoisonError::into_inner).clone();
         let count = users.len();
         *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
+        *self.text.write().unwrap_or_else(PoisonError::into_inner) = other.expose_text();
         count
+    }
+
+    pub(super) fn expose_text(&self) -> String {
+        self.text.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Value of the `Authorization` header with the first credentials of the file.
@@ -228,7 +235,7 @@ pub fn with_default_user(router: Router, user: Option<Arc<str>>) -> Router {
     }
 }
 
-/// Requires a password for all requests to the `router` of an agent, except `/ping`. Agents know no tokens.
+/// Requires a password for all requests to the `router` of an agent, except `/ping` and `/ready`. Agents know no tokens.
 pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>) -> Router {
     match credentials {
         None => router,
@@ -238,7 +245,7 @@ pub fn require_credentials(router: Router, credentials: Option<Arc<Credentials>>
 
 async fn authenticate(State(credentials): State<Arc<Credentials>>, request: Request, next: Next) -> Response {
     let (code, problem) = match Presented::in_headers(request.headers()) {
-        _ if request.uri().path() == "/ping" => return next.run(request).await,
+        _ if matches!(request.uri().path(), "/ping" | "/ready") => return next.run(request).await,
         Some(Presented::Password(pair)) if credentials.user(&pair).is_some() => {
             return next.run(request).await;
         }

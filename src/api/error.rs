@@ -141,6 +141,7 @@ impl From<ServiceError> for ApiError {
             ServiceError::NotFound(message) => Self::new(StatusCode::NOT_FOUND, message),
             ServiceError::Conflict(message) => Self::new(StatusCode::CONFLICT, message),
             ServiceError::Invalid(message) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, message),
+            ServiceError::Join(refusal) => super::v1::join::refusal(&refusal),
             ServiceError::AppExists(app) => {
                 Self::new(StatusCode::CONFLICT, format!("An app with id [{app}] already exists."))
             }

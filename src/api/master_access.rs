@@ -45,7 +45,7 @@ const NOT_A_MASTER: &str = "only the masters of this agent may send this request
 pub enum AgentClients {
     Anybody,
     Users(Arc<Credentials>),
-    /// Others can use only `/ping`.
+    /// Others can use only `/ping` and `/ready`.
     Nobody,
 }
 
@@ -77,7 +77,10 @@ impl MasterAccess {
                 let text =
                     "this agent answers only masters; for other clients, start it with --http-credentials\n";
                 let refuse = move || std::future::ready((StatusCode::FORBIDDEN, text));
-                Router::new().route("/ping", get(|| async { "pong" })).fallback(refuse)
+                Router::new()
+                    .route("/ping", get(|| async { "pong" }))
+                    .route_service("/ready", router.clone())
+                    .fallback(refuse)
             }
         };
         let connections = Arc::new(Semaphore::new(open_files::api_connections_default()));

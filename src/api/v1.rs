@@ -15,6 +15,7 @@ pub(super) mod files;
 pub(super) mod flags;
 pub(super) mod images;
 pub(super) mod instances;
+pub(super) mod join;
 pub(super) mod logs;
 pub(super) mod member_changes;
 mod notices;

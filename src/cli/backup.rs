@@ -188,7 +188,7 @@ fn recover(dir: &Path, is_confirmed: bool) -> Result<(), ExitError> {
         text +=
             "The cluster was restored or recovered without this master. All changes since then are lost.\n";
     }
-    print(&(text + super::tokens::warning_after_restore(state) + &clock_warning(state.now)))?;
+    print(&(text + &super::tokens::warning_after_restore(state) + &clock_warning(state.now)))?;
     print_broken_invariants(state)?;
     if !is_confirmed {
         if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {

@@ -21,6 +21,8 @@ pub mod exit_code {
     pub const PENDING: u8 = 5;
     /// `deploy` and other changes of apps: the leader accepted the change, but it has not taken effect.
     pub const NOT_RUNNING: u8 = 6;
+    /// `doctor`: nothing is broken, but there are warnings or checks that could not run.
+    pub const WARNINGS: u8 = 7;
 }
 
 /// Start of the last line that a failing process prints.

@@ -8,6 +8,8 @@ pub mod client;
 pub mod commands;
 pub mod contexts;
 mod deploy;
+#[cfg(not(feature = "sim"))]
+pub mod doctor;
 pub mod documents;
 pub mod drain;
 mod events;
@@ -20,9 +22,11 @@ mod follow;
 mod http;
 mod images;
 mod import;
+pub mod install;
 mod job_logs;
 mod job_run;
 pub mod jobs;
+mod join_tokens;
 mod kv;
 mod lists;
 mod lock;
@@ -72,6 +76,7 @@ pub enum Command {
     Master(MasterSettings),
     Agent(AgentSettings),
     Dev(DevSettings),
+    Install(install::InstallCommand),
     App(AppCommand),
     Job(JobCommand),
     Brake(brake::BrakeCommand),
@@ -191,6 +196,8 @@ enum CliCommand {
     Members(members::MembersCommand),
     #[command(flatten)]
     Recovery(backup::RecoveryCommand),
+    #[command(flatten)]
+    Install(install::InstallCommand),
     /// Run a master: serve the API, replicate the state, schedule apps
     Master(MasterFlags),
     /// Run an agent: start tasks on this machine
@@ -362,14 +369,15 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
     let parsed =
         parsed.map_err(|error| other_tools::usage_error(arguments.get(1..).unwrap_or_default(), &error))?;
     let file = match parsed.command {
-        // The proxy must start even if the file has become invalid.
-        CliCommand::Proxy(_) => SettingsFile::default(),
+        // The proxy must start even if the file has become invalid, and `doctor` reports that.
+        CliCommand::Proxy(_) | CliCommand::Install(_) => SettingsFile::default(),
         _ => SettingsFile::load(parsed.config.as_deref())?,
     };
     Ok(match parsed.command {
         CliCommand::Master(flags) => Command::Master(MasterSettings::from_flags(flags.or(file.master))?),
         CliCommand::Agent(flags) => Command::Agent(AgentSettings::from_flags(flags.or(file.agent))?),
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
+        CliCommand::Install(command) => Command::Install(command.with_settings(parsed.config)),
         CliCommand::App(command) => Command::App(command),
         CliCommand::Job(command) => Command::Job(command),
         CliCommand::Brake(command) => Command::Brake(command),

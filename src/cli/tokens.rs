@@ -1,4 +1,4 @@
-//! `platformd token`: creates, lists and revokes API tokens.
+//! `platformd token`: creates, lists and revokes API tokens and join tokens.
 
 use std::time::Duration;
 
@@ -11,11 +11,13 @@ use super::client::{now, print, print_note};
 use super::http::{MasterClient, encode_segment, send_request};
 use super::screen::Screen;
 use super::table::{Column, Width, column, format_table, rounded, text};
-use super::{ExitError, MasterAddress, OutputFormat, exit_code};
+use super::{ExitError, MasterAddress, OutputFormat, exit_code, join_tokens};
 use crate::api::wire::access::{NewToken, TokenInfo, TokenList, TokenRequest};
+use crate::api::wire::join::JoinTokenInfo;
 use crate::domain::{AccessRole, Scope, Timestamp};
 use crate::settings::parse_duration;
 use crate::state::ClusterState;
+use crate::state::joins::JoinRole;
 
 const PATH: &str = "/v1/tokens";
 
@@ -35,21 +37,27 @@ pub enum TokenCommand {
     /// Create a token and print it; it cannot be shown again
     #[command(after_help = "Examples:\n  \
                             platformd token create shop-ci --role deployer --scope /shop --ttl 90d\n  \
-                            platformd token create prometheus --role viewer")]
+                            platformd token create prometheus --role viewer\n  \
+                            platformd token create --join")]
     Create {
         #[command(flatten)]
         master: MasterAddress,
         /// Name of the token in events and in the audit log
-        name: String,
+        #[arg(required_unless_present = "join")]
+        name: Option<String>,
         /// 'viewer' reads, 'deployer' also changes apps, jobs, keys and secrets, 'admin' may do everything
-        #[arg(long, value_name = "ROLE")]
-        role: AccessRole,
+        #[arg(long, value_name = "ROLE", required_unless_present = "join")]
+        role: Option<AccessRole>,
         /// Limit the token to a group, such as /shop: its apps and secrets, jobs shop.* and keys shop/*
         #[arg(long, value_name = "GROUP")]
         scope: Option<Scope>,
-        /// Let the token expire after this time, such as 12h or 90d [default: never]
+        /// Let the token expire after this time, such as 12h or 90d [default: never; 1h with --join]
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         ttl: Option<Duration>,
+        /// Create a token for 'platformd join' instead: for any number of agents, or with 'master' for one master
+        #[arg(long, value_name = "agent|master", num_args = 0..=1, default_missing_value = "agent",
+              value_parser = join_tokens::parse_role, conflicts_with_all = ["name", "role", "scope"])]
+        join: Option<JoinRole>,
     },
     /// List tokens with their last use
     #[command(alias = "ls")]
@@ -73,15 +81,23 @@ pub async fn run(
     connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
 ) -> Result<(), ExitError> {
     match command {
-        TokenCommand::Create { master, name, role, scope, ttl } => {
+        TokenCommand::Create { master, ttl, join: Some(role), .. } => {
+            join_tokens::create(&connect(master)?, role, ttl).await
+        }
+        TokenCommand::Create { master, name, role, scope, ttl, join: None } => {
+            let missing = || ExitError::new(exit_code::USAGE, "expected NAME and --role, or --join");
+            let (name, role) = name.zip(role).ok_or_else(missing)?;
             let ttl_seconds = ttl.map(|ttl| ttl.as_secs());
             create(&connect(master)?, &TokenRequest { name, role, scope, ttl_seconds }).await
         }
         TokenCommand::List { master, output } => list(&connect(master)?, output).await,
         TokenCommand::Revoke { master, name } => {
+            let master = connect(master)?;
+            if join_tokens::revoke(&master, &name).await? {
+                return Ok(());
+            }
             let path = format!("{PATH}/{}", encode_segment(&name));
-            let revoked: TokenInfo =
-                decode(send_request(&connect(master)?, Method::DELETE, &path, None).await?)?;
+            let revoked: TokenInfo = decode(send_request(&master, Method::DELETE, &path, None).await?)?;
             print(&format!("revoked token {}\n", revoked.name))
         }
     }
@@ -108,20 +124,38 @@ async fn create(master: &MasterClient, request: &TokenRequest) -> Result<(), Exi
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let body = send_request(master, Method::GET, PATH, None).await?;
+    let TokenList { tokens } = decode(send_request(master, Method::GET, PATH, None).await?)?;
+    let (for_joins, now) = (join_tokens::list(master).await?, now());
     if format == OutputFormat::Json {
-        return print(&format!("{body:#}\n"));
+        return print(&format!("{:#}\n", json!({ "tokens": tokens, "joinTokens": for_joins })));
     }
-    let (TokenList { tokens }, now) = (decode(body)?, now());
-    let rows: Vec<Value> = tokens.iter().map(|token| json!(cells(token, now))).collect();
+    let rows = tokens
+        .iter()
+        .map(|token| cells(token, now))
+        .chain(for_joins.into_iter().map(|it| join_cells(it, now)));
+    let rows: Vec<Value> = rows.map(|cells| json!(cells)).collect();
     print(&format_table(&rows, COLUMNS, now, format, &Screen::stdout()))
 }
 
+fn ago(at: Option<&str>, now: Timestamp) -> String {
+    at.and_then(Timestamp::parse)
+        .map_or_else(|| "never".to_owned(), |at| format!("{} ago", rounded(now.since(at))))
+}
+
+fn join_cells(token: JoinTokenInfo, now: Timestamp) -> [String; 7] {
+    let expires_at = Timestamp::parse(&token.expires_at).unwrap_or(now);
+    [
+        token.name,
+        format!("join as {}", token.role),
+        "-".to_owned(),
+        format!("in {}", rounded(expires_at.since(now))),
+        ago(token.last_used_at.as_deref(), now),
+        ago(Some(&token.created_at), now),
+        token.created_by.unwrap_or_else(|| "-".to_owned()),
+    ]
+}
+
 fn cells(token: &TokenInfo, now: Timestamp) -> [String; 7] {
-    let time = |at: Option<&str>| match at.and_then(Timestamp::parse) {
-        Some(at) => format!("{} ago", rounded(now.since(at))),
-        None => "never".to_owned(),
-    };
     let expires = match token.expires_at.as_deref().and_then(Timestamp::parse) {
         _ if token.is_expired => "expired".to_owned(),
         Some(at) => format!("in {}", rounded(at.since(now))),
@@ -132,16 +166,18 @@ fn cells(token: &TokenInfo, now: Timestamp) -> [String; 7] {
         token.role.to_string(),
         token.scope.as_ref().map_or("-", Scope::as_str).to_owned(),
         expires,
-        time(token.last_used_at.as_deref()),
-        time(Some(&token.created_at)),
+        ago(token.last_used_at.as_deref(), now),
+        ago(Some(&token.created_at), now),
         token.created_by.clone().unwrap_or_else(|| "-".to_owned()),
     ]
 }
 
-/// What a user must know after the cluster has gone back to `state`. Empty if it has no tokens.
-pub(super) fn warning_after_restore(state: &ClusterState) -> &'static str {
-    if state.tokens.is_empty() {
-        return "";
-    }
-    "Warning: tokens that were revoked since then are valid again, and newer ones are gone. Check 'platformd token list'.\n"
+/// What a user must know after the cluster has gone back to `state`. Empty if it has no tokens and no keys of agents.
+pub(super) fn warning_after_restore(state: &ClusterState) -> String {
+    let tokens = "Warning: tokens that were revoked since then are valid again, and newer ones are gone. Check 'platformd token \
+                  list'.\n";
+    let keys = "Warning: agents that were removed since then have valid keys again. Those that joined since then need \
+                'platformd join' with a new token before you release the brake.\n";
+    let warnings = [(tokens, state.tokens.is_empty()), (keys, state.joins.is_empty())];
+    warnings.into_iter().filter(|(_, is_unused)| !is_unused).map(|(warning, _)| warning).collect()
 }

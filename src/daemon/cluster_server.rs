@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::joined_agents::JoinedAgents;
 use crate::api::ForwardedConnection;
 use crate::dispatcher::Dispatcher;
 use crate::env::net::{TcpListener, TcpStream, peek_byte};
@@ -42,6 +43,7 @@ pub(super) struct ClusterServer {
     /// Runtime for connections of other masters; `None` uses the caller's runtime.
     pub(super) raft_runtime: Option<Handle>,
     pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) joined_agents: JoinedAgents,
     pub(super) api: mpsc::Sender<ForwardedConnection>,
     pub(super) shutdown: CancellationToken,
     pub(super) limits: ConnectionLimits,
@@ -117,7 +119,7 @@ impl ClusterServer {
                 return;
             }
             let handshake = self.limits.handshakes.acquire().await;
-            let accepted = self.security.accept(stream).await;
+            let accepted = self.security.accept_with(stream, self.joined_agents.keys.clone()).await;
             drop(handshake);
             match accepted {
                 Ok((connection, Purpose::Masters)) => self.serve_master(connection).await,
@@ -128,7 +130,10 @@ impl ClusterServer {
                         return;
                     };
                     let dispatcher = Arc::clone(&self.dispatcher);
-                    dispatcher.serve(connection, self.shutdown.clone()).await;
+                    match connection.agent_key() {
+                        Some(_) => self.joined_agents.serve(dispatcher, connection, &self.shutdown).await,
+                        None => dispatcher.serve(connection, self.shutdown.clone()).await,
+                    }
                 }
                 // The sender limits its connections, and so the number that wait here.
                 Ok((connection, Purpose::Api)) => drop(self.api.send((connection.into_stream(), peer)).await),

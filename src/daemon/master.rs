@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::app_metrics::AppMetrics;
 use super::backups::Backups;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
+use super::joined_agents::JoinedAgents;
 use super::{adapters, sources};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
@@ -159,6 +160,7 @@ pub async fn start_for_hosts(
     ];
     let raft_runtime = config.raft_runtime;
     let server = ClusterServer {
+        joined_agents: JoinedAgents::start(&raft, &security),
         security,
         raft: raft.clone(),
         raft_runtime: raft_runtime.clone(),

@@ -24,6 +24,7 @@ mod dev_output;
 mod dns;
 #[cfg(not(feature = "sim"))]
 mod https;
+mod joined_agents;
 #[cfg(not(feature = "sim"))]
 mod listen;
 pub mod master;

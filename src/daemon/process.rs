@@ -21,6 +21,7 @@ use crate::agent::{
     RunningProxy,
 };
 use crate::api;
+use crate::cli::install::InstallCommand;
 use crate::cli::{self, Command, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
 use crate::env::{self, SystemClock, open_files};
@@ -46,6 +47,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             let (main, raft) = (main_runtime()?, raft_runtime()?);
             run_then_exit(main, dev::run(settings, &raft, stop))
         }
+        Command::Install(command) => main_runtime()?.block_on(install(command)),
         Command::App(command) => main_runtime()?.block_on(cli::commands::run(command, master_client)),
         Command::Job(command) => main_runtime()?.block_on(cli::jobs::run(command, master_client)),
         Command::Brake(cli::brake::BrakeCommand::Release { master }) => {
@@ -92,6 +94,22 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             ExitError::new(exit_code::PORT, format!("cannot listen on port {port}: {error}; choose another"))
         }),
     }
+}
+
+async fn install(command: InstallCommand) -> Result<(), ExitError> {
+    match command {
+        InstallCommand::Init(flags) => cli::install::init(&flags, run_master_briefly).await,
+        InstallCommand::Join { token, master, machine } => cli::install::join(&token, master, &machine).await,
+        InstallCommand::Doctor { master, settings } => {
+            cli::doctor::doctor(settings.as_deref(), master_client(master)).await
+        }
+    }
+}
+
+/// Uses a runtime of its own, whose end frees all ports and files of the master.
+fn run_master_briefly(settings: MasterSettings, stop: CancellationToken) -> Result<(), ExitError> {
+    let runtime = main_runtime()?;
+    runtime.block_on(run_master(settings, runtime.handle(), &Stop(stop)))
 }
 
 fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitError> {
@@ -235,6 +253,8 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         advertise_https: ports.advertise_https,
         ..RaftSettings::new(settings.data_dir, masters, advertise_cluster, ports.advertise)
     };
+    let join: Vec<String> = settings.join.iter().map(ToString::to_string).collect();
+    let raft = if join.is_empty() { raft } else { raft.joining(join) };
     let hosts = api::AllowedHosts::of_server(credentials.is_some(), settings.http_hosts);
     let config = MasterConfig {
         raft,

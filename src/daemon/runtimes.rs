@@ -25,10 +25,6 @@ use crate::env::{Clock as _, SystemClock};
 use crate::settings::{Allow, ResourceSettings, Runtime, shadowed_attributes};
 use crate::transport::Security;
 
-/// File that marks an agent which has used Docker, with its socket. Such an agent starts even if Docker does not answer,
-/// and waits for it, since its containers may still run.
-const DOCKER_MARKER: &str = "runtime-docker";
-
 /// Source: `MAXNS` in resolv.conf(5).
 const NAME_SERVERS_MAX: usize = 3;
 
@@ -106,7 +102,7 @@ enum Containers {
 }
 
 async fn containers(options: &RuntimeOptions<'_>) -> Result<Containers, ExitError> {
-    let marker = options.data_dir.join(DOCKER_MARKER);
+    let marker = options.data_dir.join(docker::socket::MARKER);
     if options.runtime == Runtime::Process {
         return Ok(Containers::Disabled);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::api::{AuditLog, Credentials};
 use crate::cli::client::{print, print_note};
 use crate::cli::{ExitError, disk_advice, exit_code};
-use crate::transport::{AgentSecret, ClusterSecret, SecretError, Security};
+use crate::transport::{ClusterSecret, SecretError, Security};
 
 /// Refuses a secret that consists of comments. A master that has run before keeps its keys, however weak they are.
 pub(super) fn check_for_new_master(file: Option<&Path>, data_dir: &Path) -> Result<(), ExitError> {
@@ -28,8 +28,7 @@ pub(super) fn for_master(file: Option<&Path>) -> Result<Security, ExitError> {
 
 pub(super) fn for_agent(file: Option<&Path>) -> Result<Security, ExitError> {
     let Some(path) = file else { return Ok(Security::off()) };
-    let security = AgentSecret::load(path).and_then(|secret| Security::for_agent(&secret));
-    security.map_err(|error| invalid_secret(path, &error))
+    Security::load_for_agent(path).map_err(|error| invalid_secret(path, &error))
 }
 
 pub(super) fn credentials(file: Option<&Path>) -> Result<Option<Arc<Credentials>>, ExitError> {

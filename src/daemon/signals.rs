@@ -18,7 +18,7 @@ const REPEAT_WINDOW: Duration = Duration::from_millis(500);
 
 /// A request to stop the process. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Stop(CancellationToken);
+pub struct Stop(pub(super) CancellationToken);
 
 impl Stop {
     /// Installs the signal handlers.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::registration::{ContactTimes, RegistrationDecision, admit};
+use super::registration::{ContactTimes, RegistrationDecision, admit, key_error};
 use super::sessions::SessionEntry;
 use super::{HEARTBEAT, Sessions, fence};
 use crate::domain::{AgentId, Level};
@@ -33,6 +33,9 @@ pub(super) async fn admit_session(
         return Ok(None);
     }
     let agent = &register.agent.id;
+    if let Some(reason) = key_error(&store.snapshot(), agent, connection.agent_key()) {
+        return refuse(connection, agent, reason).await;
+    }
     let contact = ContactTimes {
         listening_since: sessions.listening_since(leadership.term),
         status: sessions.connection_status(agent),
@@ -73,7 +76,13 @@ pub(super) async fn admit_session(
     tracing::info!(%agent, hostname = register.agent.hostname, "agent registered");
     // Use the state's copy of the id, so that both share memory and comparing them is cheap.
     let agent = view.agents.key(agent).unwrap_or(agent);
-    Ok(Some(AdmittedSession { entry: sessions.open(agent), term: leadership.term, level }))
+    let entry = sessions.open(agent);
+    // A revocation ends only the sessions that are open by then.
+    if key_error(&store.snapshot(), agent, connection.agent_key()).is_some() {
+        sessions.close(agent, entry.generation, true);
+        return Ok(None);
+    }
+    Ok(Some(AdmittedSession { entry, term: leadership.term, level }))
 }
 
 async fn refuse(

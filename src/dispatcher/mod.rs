@@ -135,6 +135,11 @@ impl Dispatcher {
             if previous.is_braked_after_restore() && !current.is_braked_after_restore() {
                 self.sessions.end_all();
             }
+            for change in current.joins.keys().changes_since(previous.joins.keys()) {
+                if change.before.is_some() {
+                    self.sessions.end(change.key);
+                }
+            }
             for change in current.instances.changes_since(&previous.instances) {
                 let lost_volumes = change.before.filter(|row| row.has_volumes && change.after.is_none());
                 if let Some(task) = lost_volumes.and_then(|row| row.task.as_ref()) {

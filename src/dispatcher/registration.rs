@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::ConnectionStatus;
-use crate::domain::{AgentInfo, agent_limits};
+use crate::domain::{AgentId, AgentInfo, agent_limits};
 use crate::protocol::{PROTOCOL_VERSION, Register};
 use crate::state::{AgentAvailability, AgentRow, ClusterState, Command};
+use crate::transport::PublicKey;
 
 /// How long the recorded agent must have been silent before a copy of it can take over its id.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
@@ -72,6 +73,19 @@ pub(super) fn admit(
         && row.held_ports == register.held_ports
         && row.identity_token == identity_token;
     if is_unchanged { RegistrationDecision::Unchanged } else { record(info, register, identity_token) }
+}
+
+/// Why a connection with `own_key`, or else with the shared agent secret, cannot speak for `agent`.
+pub(super) fn key_error(state: &ClusterState, agent: &AgentId, own_key: Option<PublicKey>) -> Option<String> {
+    let problem = match (state.joins.public_key(agent), own_key) {
+        (None, None) => return None,
+        (Some(bound), Some(key)) if bound == key.to_string() => return None,
+        (Some(_), None) => "has joined with a key of its own; use that file as --cluster-secret-file",
+        (_, Some(_)) => {
+            "is not the agent that this key belongs to; delete the key, and run 'platformd join' again"
+        }
+    };
+    Some(format!("agent {agent} {problem}"))
 }
 
 fn record(info: &AgentInfo, register: &Register, identity_token: Option<String>) -> RegistrationDecision {

@@ -216,6 +216,13 @@ impl Sessions {
         self.changes.send_modify(|count| *count += 1);
     }
 
+    /// Closes the connection of an agent.
+    pub(super) fn end(&self, agent: &AgentId) {
+        if let Some(entry) = self.lock().get(agent) {
+            entry.replaced.notify_one();
+        }
+    }
+
     /// Makes all agents register again.
     pub(super) fn end_all(&self) {
         self.lock().values().for_each(|entry| entry.replaced.notify_one());

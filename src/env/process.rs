@@ -46,6 +46,11 @@ fn close_inherited_files() {
 
 /// Describes the process that listens on `port`, if it can be found. Slow: searches all processes.
 pub fn process_on_port(port: u16) -> Option<String> {
+    owner_of_port(port).map(|(name, pid)| format!("{name}, process {pid}"))
+}
+
+/// The name and the id of that process.
+pub fn owner_of_port(port: u16) -> Option<(String, u32)> {
     let inodes = SOCKET_TABLES.iter().filter_map(|table| inode_of(&fs::read_to_string(table).ok()?, port));
     inodes.filter(|inode| *inode != 0).find_map(process_with_socket)
 }
@@ -61,8 +66,8 @@ fn inode_of(table: &str, port: u16) -> Option<u64> {
     })
 }
 
-/// Describes a process that has the socket open. `None` if there is none, or without the permission to read its files.
-fn process_with_socket(inode: u64) -> Option<String> {
+/// Finds a process that has the socket open. `None` if there is none, or without the permission to read its files.
+fn process_with_socket(inode: u64) -> Option<(String, u32)> {
     let target = format!("socket:[{inode}]");
     fs::read_dir("/proc").ok()?.filter_map(Result::ok).find_map(|entry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
@@ -73,7 +78,7 @@ fn process_with_socket(inode: u64) -> Option<String> {
             return None;
         }
         let name = fs::read_to_string(entry.path().join("comm")).ok()?;
-        Some(format!("{}, process {pid}", name.trim()))
+        Some((name.trim().to_owned(), pid))
     })
 }
 

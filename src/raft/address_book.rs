@@ -42,6 +42,15 @@ struct KnownPeer {
     /// Its clock at `last_seen`.
     clock: Option<Timestamp>,
     last_seen: Instant,
+    /// `None` unless it was started with `--join`.
+    joining: Option<JoinProgress>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum JoinProgress {
+    EmptyLog,
+    Copying,
+    Ready,
 }
 
 /// The members of the cluster, as one master reported them.
@@ -79,10 +88,14 @@ impl AddressBook {
         let members = ReportedMembers { version: *membership_version, nodes: members.clone() };
         let last_seen = Instant::now();
         let clock = peer_info.clock.map(Timestamp::from_millis);
+        let joining = peer_info.is_joining.then_some(match peer_info {
+            PeerInfo { empty: true, .. } => JoinProgress::EmptyLog,
+            PeerInfo { is_ready: true, .. } => JoinProgress::Ready,
+            _ => JoinProgress::Copying,
+        });
         let mut peers = self.peers();
         if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == *addresses) {
-            (known.last_seen, known.members, known.release, known.clock) =
-                (last_seen, members, release, clock);
+            *known = KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen, joining };
             return;
         }
         if peers.len() >= MASTERS_MAX && !peers.contains_key(node) {
@@ -90,7 +103,10 @@ impl AddressBook {
         }
         // An address belongs to the master that reported it last.
         peers.retain(|_, known| known.addresses.cluster_address != addresses.cluster_address);
-        peers.insert(*node, KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen });
+        peers.insert(
+            *node,
+            KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen, joining },
+        );
         drop(peers);
         self.notify.notify_waiters();
     }
@@ -102,6 +118,23 @@ impl AddressBook {
 
     pub(crate) fn get(&self, node: u64) -> Option<MasterNode> {
         self.peers().get(&node).map(|peer| peer.addresses.clone())
+    }
+
+    /// The ids and cluster addresses of running masters that wait to be admitted.
+    pub(crate) fn empty_joining_peers(&self) -> Vec<(u64, String)> {
+        let peers = self.peers();
+        let waiting = peers.iter().filter(|(_, peer)| {
+            peer.joining == Some(JoinProgress::EmptyLog) && peer.last_seen.elapsed() < PEER_EXPIRY
+        });
+        waiting.map(|(node, peer)| (*node, peer.addresses.cluster_address.clone())).collect()
+    }
+
+    /// Whether a running master was started with `--join`, and has the cluster's state.
+    pub(crate) fn is_ready_joiner(&self, node: u64) -> bool {
+        let is_ready = |peer: &KnownPeer| {
+            peer.joining == Some(JoinProgress::Ready) && peer.last_seen.elapsed() < PEER_EXPIRY
+        };
+        self.peers().get(&node).is_some_and(is_ready)
     }
 
     /// The release that a master reported last, however long ago.

@@ -105,6 +105,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
             http: settings.advertise_http.clone(),
             https: settings.advertise_https.clone(),
         },
+        is_joining: settings.is_joining,
         raft: raft.clone(),
         published: Arc::clone(&published),
         membership_status,
@@ -143,17 +144,31 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         superseded: Arc::clone(&superseded),
     };
     info!(node = dir.node, cluster = %local_node.addresses.cluster_address, "master started");
+    let membership = Membership {
+        local_node: local_node.clone(),
+        address_book: Arc::clone(&address_book),
+        security: settings.security.clone(),
+        lock: Arc::default(),
+    };
+    let membership_lock = Arc::clone(&membership.lock);
+    let discovering = async move {
+        tokio::select! {
+            biased;
+            () = peer_discovery.run() => {}
+            () = membership.admit_joining_masters() => {}
+        }
+    };
     let running = Running {
         store: Arc::new(RaftStateStore::new(raft, clock, Arc::clone(&published), leadership)),
         data_dir: settings.data_dir,
         published,
         server: Server { local_node, address_book, leader_contact, snapshots, security: settings.security },
         counters,
-        membership_lock: Arc::default(),
+        membership_lock,
         failed,
         superseded,
         leadership_watcher: Mutex::new(Some(env::spawn(leadership_watcher.run()))),
-        peer_discovery: env::spawn(peer_discovery.run()),
+        peer_discovery: env::spawn(discovering),
         log_closed: Mutex::new(Some(log_closed)),
     };
     Ok(RaftHandle { running: Arc::new(running) })

@@ -39,7 +39,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest list that `--masters` accepts.
-const VOTERS_MAX: usize = 5;
+pub(super) const VOTERS_MAX: usize = 5;
 
 const READY_POLL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -208,6 +208,13 @@ impl Membership {
         join_all(new.iter().map(|node| self.wait_until_ready(*node))).await;
         self.check_majority(&voters).await?;
         self.set_voters(voters).await
+    }
+
+    /// Makes `new` a learner.
+    pub(super) async fn add_without_vote(&self, new: u64) -> Result<(), MembershipError> {
+        let _lock = self.lock_changes().await?;
+        self.check_is_leader()?;
+        self.add_learner(new).await
     }
 
     /// Removes voters and learners.

@@ -81,6 +81,9 @@ pub(crate) struct PeerInfo {
     pub(crate) addresses: MasterNode,
     /// Whether its log is empty.
     pub(crate) empty: bool,
+    /// Whether it was started with `--join`, and so asks the leader to admit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_joining: bool,
     /// Members in its log, with their recorded addresses.
     pub(crate) members: BTreeMap<u64, MasterNode>,
     /// Number of log entries up to the latest membership change.

@@ -4,7 +4,7 @@
 //! masters and reports fatal errors.
 //!
 //! * Bootstrap: `peer_discovery`, `address_book`, `data_dir`
-//! * Membership changes: `membership`, `membership_status`
+//! * Membership changes: `membership`, `membership_status`, `admission`
 //! * Backups, restore and recovery: `backup`
 //! * Upgrades of masters: `level`, `way_back`
 //! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `heartbeats`, `handle`
@@ -12,6 +12,7 @@
 //! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
 
 mod address_book;
+mod admission;
 pub mod backup;
 mod clocks;
 mod data_dir;

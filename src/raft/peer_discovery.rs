@@ -76,7 +76,7 @@ impl PeerDiscovery {
                 return self.stop_for_good(address).await;
             }
             self.update_peer_reports(&own, &peers);
-            if own.empty {
+            if own.empty && !own.is_joining {
                 self.initialize_if_complete(&peers).await;
             }
             has_warned = has_warned || self.warn_if_not_member(&own, &peers);
@@ -112,6 +112,11 @@ impl PeerDiscovery {
         for (node, recorded) in members.nodes().filter(|(node, _)| **node != self.local_node.node) {
             addresses
                 .insert(self.address_book.get(*node).unwrap_or_else(|| recorded.clone()).cluster_address);
+        }
+        if own.empty && own.is_joining {
+            // The leader, which admits this master, may not be listed.
+            addresses
+                .extend(self.address_book.latest_members().nodes.into_values().map(|at| at.cluster_address));
         }
         addresses.remove(&self.local_node.addresses.cluster_address);
         let queries = addresses.into_iter().map(|address| async move {
@@ -191,6 +196,10 @@ impl PeerDiscovery {
                 warn!(node, "this master was replaced and its state is outdated; stop it");
             }
             return is_replaced;
+        }
+        if own.is_joining {
+            info!(node, masters = ?self.masters, "waiting for the leader of a running cluster to admit this master");
+            return true;
         }
         // A cluster that is being initialized has no members yet.
         let excludes_this = |peer: &PeerInfo| !peer.members.is_empty() && !peer.members.contains_key(&node);

@@ -44,6 +44,8 @@ pub struct RaftSettings {
     /// Cluster addresses of all masters, as `--masters` lists them. They include this master's
     /// address, unless it joins an existing cluster. Empty for a single master.
     pub masters: Vec<String>,
+    /// Whether this master never creates a cluster, and asks the leader to admit it instead. See [`Self::joining`].
+    pub is_joining: bool,
     /// Address at which masters and agents reach this master.
     pub advertise_cluster: String,
     /// Address at which clients reach this master.
@@ -69,6 +71,7 @@ impl RaftSettings {
         let settings = Self {
             data_dir,
             masters,
+            is_joining: false,
             advertise_cluster,
             advertise_http,
             advertise_https: None,
@@ -82,8 +85,14 @@ impl RaftSettings {
         Self { timing, ..settings }
     }
 
+    /// For a master that finds a running cluster at `masters`.
+    #[must_use]
+    pub fn joining(self, masters: Vec<String>) -> Self {
+        Self { masters, is_joining: true, timing: RaftTiming::default(), ..self }
+    }
+
     pub(super) fn is_single_master(&self) -> bool {
-        self.masters.iter().all(|address| *address == self.advertise_cluster)
+        !self.is_joining && self.masters.iter().all(|address| *address == self.advertise_cluster)
     }
 
     pub(super) fn openraft_config(&self) -> Result<Config, StartError> {

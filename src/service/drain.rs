@@ -8,6 +8,7 @@ use crate::domain::{
     AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
 };
 use crate::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
+use crate::state::joins::JoinCommand;
 use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow};
 
 /// Maximum number of apps per response that get a reason why they cannot move. Each reason requires a check of all
@@ -15,7 +16,7 @@ use crate::state::{AgentAvailability, ClusterState, Command, DrainRow, InstanceR
 const EXPLAINED_APPS_MAX: usize = 20;
 
 /// Minimum length of an id prefix that selects an agent. `platformd agents list` shows prefixes of this length.
-const ID_PREFIX_CHARS_MIN: usize = 8;
+pub(super) const ID_PREFIX_CHARS_MIN: usize = 8;
 
 /// Maximum number of ids that an error lists after the first one.
 const LISTED_IDS_MAX: usize = 10;
@@ -93,6 +94,7 @@ impl ClusterService {
 
     /// Removes an agent that is permanently gone. With `force`, its tasks count as lost and are replaced on other
     /// agents, and its persistent volumes are abandoned. An agent that closed its connection counts as stopped at once.
+    /// An agent with a key of its own loses that key, and with `force` it is removed even while it is connected.
     ///
     /// # Errors
     /// As [`ClusterService::drain_agent`], and `Conflict` if the agent is connected, or has tasks or volumes without `force`.
@@ -108,12 +110,17 @@ impl ClusterService {
         let registered =
             view.agents.get(&agent).filter(|row| row.availability == AgentAvailability::Registered);
         let has_stopped = matches!(ineligible_agents.get(&agent), Some(IneligibleReason::Closed { .. }));
+        let has_key = view.joins.public_key(&agent).is_some();
         let in_service_error = || {
-            let advice = "stop it. If its machine is lost, wait until 'platformd agents list' shows it as \
-                          unreachable";
+            let advice = match has_key {
+                true => "stop it. With force, it is disconnected and its key is revoked",
+                false => {
+                    "stop it. If its machine is lost, wait until 'platformd agents list' shows it as unreachable"
+                }
+            };
             ServiceError::Conflict(format!("agent '{name}' is still in service; {advice}"))
         };
-        if registered.is_some() && !has_stopped {
+        if registered.is_some() && !has_stopped && !(has_key && force) {
             return Err(in_service_error());
         }
         let occupying: Vec<&InstanceRow> = view.instances_occupying(&agent).collect();
@@ -141,13 +148,23 @@ impl ClusterService {
         // If the agent returns, its volumes are unclaimed.
         let forget = (view.level() >= Level::RECOVERY)
             .then(|| Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() });
-        let commands = lost.into_iter().chain(removal).chain(forget).chain([Command::RemoveAgent { agent }]);
+        let revoke =
+            has_key.then(|| Command::Join(Box::new(JoinCommand::RevokeAgentKey { agent: agent.clone() })));
+        let commands = lost
+            .into_iter()
+            .chain(removal)
+            .chain(forget)
+            .chain(revoke)
+            .chain([Command::RemoveAgent { agent }]);
         let applied = self.propose(caller, commands.collect()).await?;
         match applied
             .refusals
             .iter()
             .any(|(_, refusal)| matches!(refusal, Refusal::AgentReturned(_) | Refusal::AgentInUse(..)))
         {
+            true if has_key => Err(ServiceError::Conflict(format!(
+                "the key of agent '{name}' is revoked, but the agent had just changed; remove it again once it is unreachable"
+            ))),
             true => Err(in_service_error()),
             false => Ok(()),
         }

@@ -31,6 +31,8 @@ pub enum ServiceError {
     VersionConflict(AppId),
     #[error("cannot promote deployment {0}: {1}")]
     CannotPromote(DeploymentId, &'static str),
+    #[error(transparent)]
+    Join(crate::state::joins::JoinRefusal),
     #[error("{0} deployments are running")]
     TooManyDeployments(usize),
     /// Not all masters have this level yet. Nothing was recorded.
@@ -85,6 +87,7 @@ impl From<Refusal> for ServiceError {
             Refusal::Locked(ids) => Self::Locked(ids),
             Refusal::IdempotencyKeyReused => Self::IdempotencyKeyReused,
             Refusal::UnknownDeployment(id) => Self::NotFound(format!("DeploymentPlan {id} does not exist")),
+            Refusal::Join(refusal) => Self::Join(refusal),
             Refusal::UnknownApp(app) => Self::NotFound(format!("App '{app}' does not exist")),
             Refusal::UnknownTask(task) => Self::NotFound(format!("Task '{task}' does not exist")),
             other => Self::Unavailable(format!("the state changed while the request was planned: {other}")),

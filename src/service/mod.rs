@@ -14,6 +14,7 @@ mod error;
 mod flags;
 mod groups;
 mod jobs;
+mod joins;
 mod key_status;
 mod kv;
 mod level;
@@ -45,6 +46,9 @@ pub use error::ServiceError;
 pub use flags::{FLAGS_PREFIX, Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 pub use groups::GroupEdit;
 pub use jobs::{JobError, NewSchedules, ScheduleChange, StartedRun};
+pub use joins::{
+    JOIN_TOKEN_PREFIX, JOIN_TOKEN_TTL, find_unregistered_agent, secret_digest, unregistered_agents,
+};
 pub use key_status::{KeyStatus, key_status};
 pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};

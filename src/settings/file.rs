@@ -1,8 +1,10 @@
 //! The optional TOML file: one table per command, with flags without the leading dashes as keys.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::{AgentFlags, BadSetting, DevFlags, MasterFlags};
 use crate::env::text;
@@ -18,7 +20,20 @@ pub struct SettingsFile {
     pub dev: DevFlags,
 }
 
+/// Which servers a file has a table for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Roles {
+    pub has_master: bool,
+    pub has_agent: bool,
+}
+
 impl SettingsFile {
+    /// An invalid text has no roles.
+    pub fn roles(text: &str) -> Roles {
+        let tables: BTreeMap<String, IgnoredAny> = toml::from_str(text).unwrap_or_default();
+        Roles { has_master: tables.contains_key("master"), has_agent: tables.contains_key("agent") }
+    }
+
     /// Loads `path`; without a path, returns empty settings.
     pub fn load(path: Option<&Path>) -> Result<Self, BadSetting> {
         let Some(path) = path else { return Ok(Self::default()) };

@@ -38,6 +38,9 @@ pub struct MasterFlags {
     /// Cluster addresses of all masters, including this one: one, three or five [default: this one]
     #[arg(long, env = "PLATFORMD_MASTERS", value_name = "HOST:PORT,...")]
     pub masters: Option<String>,
+    /// Cluster addresses of a running cluster, whose leader admits this master; instead of --masters
+    #[arg(long, env = "PLATFORMD_JOIN", value_name = "HOST:PORT,...")]
+    pub join: Option<String>,
     /// API address that others connect to; required if --http is 0.0.0.0 [default: --http]
     #[arg(long, env = "PLATFORMD_ADVERTISE_HTTP", value_name = "HOST:PORT")]
     pub advertise_http: Option<String>,
@@ -106,7 +109,7 @@ impl MasterFlags {
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: https, advertise_https, tls_cert, tls_key);
-        fill!(self from file: audit_log, backup_dir, backup_every, backup_keep);
+        fill!(self from file: join, audit_log, backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
               brake_time, dns, dns_ttl, placement_strategy, log, log_format);
@@ -178,7 +181,7 @@ pub struct AgentFlags {
     #[arg(long, env = "PLATFORMD_DNS_FOR_TASKS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub dns_for_tasks: Option<bool>,
-    /// File with the agent secret from 'platformd secret agent'; required beyond loopback
+    /// File with the agent secret from 'platformd secret agent', or the key from 'platformd join'; required beyond loopback
     #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
     /// File with one line NAME:PASSWORD per user of /metrics and task logs; masters need no password

@@ -18,6 +18,8 @@ pub struct MasterSettings {
     pub cluster: Address,
     /// Cluster addresses of all masters, including this one; empty for a single master.
     pub masters: Vec<Address>,
+    /// Cluster addresses of the cluster that is to admit this master. If there are any, `masters` is empty.
+    pub join: Vec<Address>,
     /// Address at which other masters and agents reach this master.
     pub advertise_cluster: Address,
     /// File with the cluster secret; without it connections are not encrypted.
@@ -74,6 +76,13 @@ impl MasterSettings {
             );
             return Err(BadSetting::new("--masters", listed.join(","), problem));
         }
+        let join = match flags.join {
+            None => Vec::new(),
+            Some(raw) if masters.is_empty() => values::cluster_addresses("--join", &raw)?,
+            Some(raw) => {
+                return Err(BadSetting::new("--join", raw, "cannot be used with --masters; remove one"));
+            }
+        };
         let (secret, credentials) = (flags.cluster_secret_file.as_deref(), flags.http_credentials.as_deref());
         let exposure = Exposure::new(secret, credentials, flags.insecure);
         let plain = http.iter().map(|address| ("--http", address));
@@ -83,6 +92,7 @@ impl MasterSettings {
         }
         exposure.check_cluster("--cluster", std::iter::once(&cluster))?;
         exposure.check_cluster("--masters", masters.iter())?;
+        exposure.check_cluster("--join", join.iter())?;
         let own = api.iter().flat_map(|(_, address)| [&address.listen, &address.advertise]);
         let http_hosts = http_hosts(flags.http_hosts, own.chain([&advertise_cluster]).chain(&masters))?;
         let timeout_bounds = (AGENT_TIMEOUT_MIN, DAY);
@@ -93,6 +103,7 @@ impl MasterSettings {
             https,
             cluster,
             masters,
+            join,
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,

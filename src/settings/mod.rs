@@ -22,7 +22,7 @@ pub use api_addresses::{CertificateFiles, HttpsSettings, ListenAddress};
 pub use backup::BackupSettings;
 pub use dev::{AGENTS_MAX, DevSettings};
 pub use dns::DnsSettings;
-pub use file::SettingsFile;
+pub use file::{Roles, SettingsFile};
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
 pub use machine::{ResourceSettings, separator_warning, shadowed_attributes};
 pub use master::MasterSettings;

@@ -46,9 +46,9 @@ pub(super) fn address(
         .ok_or_else(|| BadSetting::new(flag, raw, "expected host:port, such as 127.0.0.1:8080 or [::1]:8080"))
 }
 
-/// Parses `--masters`: one, three or five different addresses that others can connect to.
-pub(super) fn masters(raw: &str) -> Result<Vec<Address>, BadSetting> {
-    let invalid = |problem: String| BadSetting::new("--masters", raw, problem);
+/// Parses a list of different addresses that others can connect to.
+pub(super) fn cluster_addresses(flag: &'static str, raw: &str) -> Result<Vec<Address>, BadSetting> {
+    let invalid = |problem: String| BadSetting::new(flag, raw, problem);
     let mut masters = Vec::new();
     for part in raw.split(',').map(str::trim) {
         let Some(address) = Address::parse(part) else {
@@ -66,6 +66,13 @@ pub(super) fn masters(raw: &str) -> Result<Vec<Address>, BadSetting> {
         }
         masters.push(address);
     }
+    Ok(masters)
+}
+
+/// Parses `--masters`: one, three or five addresses.
+pub(super) fn masters(raw: &str) -> Result<Vec<Address>, BadSetting> {
+    let invalid = |problem: String| BadSetting::new("--masters", raw, problem);
+    let masters = cluster_addresses("--masters", raw)?;
     match masters.len() {
         1 | 3 | 5 => Ok(masters),
         other => Err(invalid(format!(

@@ -14,6 +14,7 @@ use super::groups::GroupVersionRow;
 use super::history::History;
 use super::index::{Index, ServicePorts};
 use super::jobs::{JobHistory, JobRow, RunRow};
+use super::joins::Joins;
 use super::kv::KvStore;
 use super::rows::{
     AgentAvailability, AgentRow, AppRow, DeploymentRow, DrainRow, EndedDeployment, InstanceRow, LaunchDelay,
@@ -62,6 +63,9 @@ pub struct ClusterState {
     /// Agents that are draining or drained (`DrainAgent`, `ActivateAgent`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub drains: Table<AgentId, DrainRow>,
+    /// Join tokens, and the keys of single agents (`Join`).
+    #[serde(skip_serializing_if = "Joins::is_empty")]
+    pub joins: Joins,
     pub apps: Table<AppId, AppRow>,
     /// Current and past versions of apps.
     pub versions: Table<(AppId, SpecVersion), AppVersion>,

@@ -94,6 +94,9 @@ pub enum Command {
     /// Removes an agent that is gone for good. Proposed by `service`. Refused when the agent is unknown, reachable, or has
     /// tasks or volumes.
     RemoveAgent { agent: AgentId },
+    /// Changes join tokens and the keys of single agents. Proposed by `service`, from [`Level::ACCESS`] on. Refused when a
+    /// token does not admit the machine.
+    Join(Box<super::joins::JoinCommand>),
     /// Starts a deployment and makes the new versions of its apps current. Proposed by `service`.
     /// Refused when an app changed since planning, a service port was taken, or an app is locked by
     /// another deployment and `force` is off.
@@ -422,6 +425,7 @@ impl Command {
             Self::RecordUnknownTasks { .. } => "record_unknown_tasks",
             Self::DrainAgent { .. } => "drain_agent",
             Self::RemoveAgent { .. } => "remove_agent",
+            Self::Join(_) => "join",
             Self::ActivateAgent { .. } => "activate_agent",
             Self::StartDeployment(_) => "start_deployment",
             Self::FinishStep { .. } => "finish_step",

@@ -19,6 +19,7 @@ mod index;
 mod instance_state;
 pub mod invariants;
 pub mod jobs;
+pub mod joins;
 pub mod kv;
 pub mod packed;
 pub mod refusal;

@@ -50,6 +50,8 @@ pub enum Refusal {
     /// The id belongs to an agent with another identity token.
     #[error("agent id {0} is taken by another agent")]
     AgentIdTaken(AgentId),
+    #[error(transparent)]
+    Join(super::joins::JoinRefusal),
     /// The instance is not pending, or its next attempt has another number.
     #[error("instance {0} is not pending for this attempt")]
     NotPending(InstanceId),

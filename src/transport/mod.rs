@@ -3,6 +3,7 @@
 //! [`Security::dial`] and [`Security::accept`] open connections. With a secret, both sides authenticate by TLS.
 //! Then the client sends a preamble with the protocol version and the [`Purpose`] of the connection.
 
+mod agent_key;
 mod certificate;
 mod http;
 mod https;
@@ -21,11 +22,12 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
+pub use agent_key::{AgentKeyFile, MasterList, random_text};
 pub use certificate::{Authority, CertificateError, Fingerprint, ServerCertificate};
 pub use http::send_http;
 pub use https::{CA_FILE_BYTES_MAX, HandshakeProblem, HttpsAcceptor, HttpsConnector, presented_certificates};
-pub use secret::{AgentSecret, ClusterSecret, SecretError};
-pub use security::{Security, crypto_provider};
+pub use secret::{AgentSecret, ClusterSecret, PublicKey, SecretError};
+pub use security::{AgentKeys, KeyStatus, Security, crypto_provider};
 pub use unverified_tls::connect_unverified;
 #[cfg(all(test, not(feature = "sim")))]
 pub(crate) use unverified_tls::test_server;
@@ -106,6 +108,7 @@ type Frames = Framed<Box<dyn Io>, LengthDelimitedCodec>;
 
 pub struct Connection {
     frames: Frames,
+    agent_key: Option<PublicKey>,
 }
 
 pub struct ConnectionSender(SplitSink<Frames, Bytes>);
@@ -148,7 +151,12 @@ impl Connection {
 
     fn new(io: Box<dyn Io>, purpose: Purpose) -> Self {
         let codec = LengthDelimitedCodec::builder().max_frame_length(purpose.frame_bytes_max()).new_codec();
-        Self { frames: Framed::with_capacity(io, codec, purpose.buffer_bytes()) }
+        Self { frames: Framed::with_capacity(io, codec, purpose.buffer_bytes()), agent_key: None }
+    }
+
+    /// The key that the peer has proven, if it is an agent with a key of its own.
+    pub fn agent_key(&self) -> Option<PublicKey> {
+        self.agent_key
     }
 
     pub async fn send<T: Serialize>(&mut self, message: &T) -> io::Result<()> {

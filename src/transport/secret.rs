@@ -10,10 +10,9 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::hkdf;
-use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use crate::env::private_file::{PrivateFileError, read_private, read_private_verbatim};
+use crate::env::private_file::{PrivateFileError, read_private_verbatim};
 use crate::env::text;
 
 const SECRET_BYTES_MIN: usize = 32;
@@ -35,11 +34,11 @@ pub enum SecretError {
 }
 
 /// Private key of a role.
-pub(super) struct Seed([u8; 32]);
+pub(super) struct Seed(pub(super) [u8; 32]);
 
-/// Public key of a role.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct PublicKey(pub(super) [u8; 32]);
+/// Public key of a role, or of a single agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicKey(pub(super) [u8; 32]);
 
 /// The secret of masters. Contains the secret in use first, then one that is also accepted during a rotation.
 ///
@@ -49,6 +48,7 @@ pub struct ClusterSecret(Vec<RoleSeeds>);
 struct RoleSeeds {
     /// Number of the line in the file.
     line: usize,
+    text: String,
     is_comment: bool,
     has_byte_order_mark: bool,
     masters: Seed,
@@ -63,11 +63,7 @@ pub struct AgentSecret(Vec<(Seed, PublicKey)>);
 impl ClusterSecret {
     /// Generates the text of a new secret. Uses the system's random numbers even in the simulator.
     pub fn generate() -> Result<String, SecretError> {
-        let mut bytes = [0u8; SECRET_BYTES_MIN];
-        let filled = SystemRandom::new().fill(&mut bytes);
-        filled
-            .map_err(|_| SecretError::Invalid("cannot be created: the system provides no random numbers"))?;
-        Ok(format!("{CLUSTER_PREFIX}{}", BASE64.encode(bytes)))
+        Ok(format!("{CLUSTER_PREFIX}{}", super::random_text::<SECRET_BYTES_MIN>()?))
     }
 
     /// Loads a file with one secret per line.
@@ -98,6 +94,7 @@ impl ClusterSecret {
             }
             Ok(RoleSeeds {
                 line: number,
+                text: line.to_owned(),
                 is_comment: is_comment(line),
                 has_byte_order_mark: line.starts_with(BYTE_ORDER_MARK),
                 masters: derive(line, "masters")?,
@@ -150,6 +147,11 @@ impl ClusterSecret {
         self.0.iter().map(|seeds| seeds.sealing.0).collect()
     }
 
+    /// A file that gives the same keys.
+    pub(super) fn text(&self) -> String {
+        self.0.iter().flat_map(|seeds| [seeds.text.as_str(), "\n"]).collect()
+    }
+
     /// Key that this master authenticates with. Belongs to the first secret.
     pub(super) fn own_key(&self) -> Option<&Seed> {
         self.0.first().map(|seeds| &seeds.masters)
@@ -165,11 +167,6 @@ impl ClusterSecret {
 }
 
 impl AgentSecret {
-    /// Loads a file with one agent secret per line.
-    pub fn load(path: &Path) -> Result<Self, SecretError> {
-        Self::parse(&read_private(path)?)
-    }
-
     /// Parses the text of [`ClusterSecret::agent_secret`].
     pub fn parse(text: &str) -> Result<Self, SecretError> {
         let pairs = check_count(text::lines(text).collect())?.into_iter().map(|(_, line)| {
@@ -219,10 +216,16 @@ impl Seed {
 }
 
 impl PublicKey {
-    /// SubjectPublicKeyInfo encoding, as sent in a handshake. Source: RFC 8410, section 4.
+    /// Source: RFC 8410, section 4.
+    const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
+
+    /// SubjectPublicKeyInfo encoding, as sent in a handshake.
     pub(super) fn spki(&self) -> Vec<u8> {
-        const PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
-        [&PREFIX[..], &self.0].concat()
+        [&Self::SPKI_PREFIX[..], &self.0].concat()
+    }
+
+    pub(super) fn from_spki(spki: &[u8]) -> Option<Self> {
+        spki.strip_prefix(&Self::SPKI_PREFIX)?.try_into().ok().map(Self)
     }
 }
 
@@ -238,7 +241,7 @@ impl fmt::Debug for AgentSecret {
     }
 }
 
-fn derive(secret: &str, role: &str) -> Result<Seed, SecretError> {
+pub(super) fn derive(secret: &str, role: &str) -> Result<Seed, SecretError> {
     let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"platformd cluster secret 1").extract(secret.as_bytes());
     let mut seed = [0u8; 32];
     let info = [role.as_bytes()];

@@ -4,6 +4,8 @@
 //! private key of their role. There are no certificates that could expire. Without a secret, connections use
 //! plain TCP.
 
+mod own_keys;
+
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::own_keys::OwnKey;
+pub use self::own_keys::{AgentKeys, KeyStatus};
 use super::secret::{PublicKey, Seed};
 use super::{AgentSecret, ClusterSecret, Connection, DIAL_TIMEOUT, Io, MAGIC, Purpose, SecretError};
 use crate::env::net::{TcpStream, peek_byte};
@@ -41,12 +45,17 @@ struct Keys {
     /// `None` on agents, which accept no connections.
     acceptor: Option<Acceptor>,
     sealing: Vec<[u8; 32]>,
+    /// Set on agents that have joined with a token.
+    own_key: Option<OwnKey>,
 }
 
 struct Acceptor {
-    tls: TlsAcceptor,
+    own: Arc<CertifiedKey>,
+    master_keys: Vec<PublicKey>,
     masters: KnownKeys,
     agents: KnownKeys,
+    /// The text of the cluster secret.
+    secret: String,
 }
 
 impl Security {
@@ -63,27 +72,25 @@ impl Security {
         let own = certified_key(secret.own_key())?;
         let (masters, agents) =
             (KnownKeys::new(&secret.master_keys()?), KnownKeys::new(&secret.agent_keys()?));
-        let all = KnownKeys([&masters.0[..], &agents.0[..]].concat());
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|_| UNUSABLE_KEYS)?
-            .with_client_cert_verifier(Arc::new(all))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-        // Connections are long-lived, so session resumption would save little.
-        config.send_tls13_tickets = 0;
-        let acceptor =
-            Acceptor { tls: TlsAcceptor::from(Arc::new(config)), masters: masters.clone(), agents };
+        let acceptor = Acceptor {
+            own: Arc::clone(&own),
+            master_keys: secret.master_keys()?,
+            masters: masters.clone(),
+            agents,
+            secret: secret.text(),
+        };
         Ok(Self::with(Keys {
             connector: connector(own, masters)?,
             acceptor: Some(acceptor),
             sealing: secret.sealing_keys(),
+            own_key: None,
         }))
     }
 
     pub fn for_agent(secret: &AgentSecret) -> Result<Self, SecretError> {
         let masters = KnownKeys::new(&secret.master_keys());
         let connector = connector(certified_key(secret.own_key())?, masters)?;
-        Ok(Self::with(Keys { connector, acceptor: None, sealing: Vec::new() }))
+        Ok(Self::with(Keys { connector, acceptor: None, sealing: Vec::new(), own_key: None }))
     }
 
     fn with(keys: Keys) -> Self {
@@ -125,15 +132,17 @@ impl Security {
             stream.set_nodelay(true)?;
             self.authenticate(stream, purpose).await
         };
-        timeout(DIAL_TIMEOUT, connect).await.map_err(|_| timed_out())?
+        let mut connection = timeout(DIAL_TIMEOUT, connect).await.map_err(|_| timed_out())??;
+        self.receive_masters(&mut connection).await?;
+        Ok(connection)
     }
 
     async fn authenticate(&self, stream: impl Io + 'static, purpose: Purpose) -> io::Result<Connection> {
         let Some(keys) = self.keys() else { return Connection::send_preamble(stream, purpose).await };
         // rustls requires a name, but it is neither sent nor checked.
         let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
-        let stream =
-            keys.connector.connect(name, stream).await.map_err(|error| handshake_rejected(&error))?;
+        let rejected = if keys.own_key.is_some() { own_keys::unknown_master } else { handshake_rejected };
+        let stream = keys.connector.connect(name, stream).await.map_err(|error| rejected(&error))?;
         Connection::send_preamble(stream, purpose).await
     }
 
@@ -146,17 +155,22 @@ impl Security {
         timeout(DIAL_TIMEOUT, self.authenticate(stream, Purpose::Exec)).await.map_err(|_| timed_out())?
     }
 
-    /// The master's side of [`Security::authenticate_master`].
+    /// The master's side of [`Security::authenticate_master`]. `own_key` is that of the expected agent, if it has one.
     ///
     /// # Errors
     /// `PermissionDenied` if the peer is not an agent of this cluster.
-    pub async fn authenticate_agent(&self, stream: impl Io + 'static) -> io::Result<Connection> {
+    pub async fn authenticate_agent(
+        &self,
+        stream: impl Io + 'static,
+        own_key: Option<PublicKey>,
+    ) -> io::Result<Connection> {
         let handshake = async {
             let (connection, purpose) = match self.keys() {
                 None => Connection::read_preamble(stream).await?,
-                Some(keys) => keys.acceptor()?.read_preamble(stream).await?,
+                Some(keys) => keys.acceptor()?.read_preamble(stream, AgentKeys::only(own_key)).await?,
             };
-            if purpose == Purpose::Exec { Ok(connection) } else { Err(refused("the peer is not an agent")) }
+            let is_expected = purpose == Purpose::Exec && (!self.is_on() || connection.agent_key == own_key);
+            if is_expected { Ok(connection) } else { Err(refused("the peer is not the expected agent")) }
         };
         timeout(DIAL_TIMEOUT, handshake).await.map_err(|_| timed_out())?
     }
@@ -165,7 +179,17 @@ impl Security {
     ///
     /// # Errors
     /// `PermissionDenied` if the peer has no key of the role that its purpose requires.
-    pub async fn accept(&self, mut stream: TcpStream) -> io::Result<(Connection, Purpose)> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<(Connection, Purpose)> {
+        self.accept_with(stream, AgentKeys::only(None)).await
+    }
+
+    /// As [`Security::accept`], and also accepts agents with keys of their own. These expect a
+    /// [`MasterList`](super::MasterList) as the first message.
+    pub async fn accept_with(
+        &self,
+        mut stream: TcpStream,
+        own_keys: AgentKeys,
+    ) -> io::Result<(Connection, Purpose)> {
         let handshake = async {
             stream.set_nodelay(true)?;
             let Some(keys) = self.keys() else { return Connection::read_preamble(stream).await };
@@ -173,7 +197,7 @@ impl Security {
             if peek_byte(&mut stream).await? == MAGIC.first().copied() {
                 return Err(refused("the peer has no cluster secret; set --cluster-secret-file there"));
             }
-            acceptor.read_preamble(stream).await
+            acceptor.read_preamble(stream, own_keys).await
         };
         timeout(DIAL_TIMEOUT, handshake).await.map_err(|_| timed_out())?
     }
@@ -186,19 +210,44 @@ impl Keys {
 }
 
 impl Acceptor {
-    async fn read_preamble(&self, stream: impl Io + 'static) -> io::Result<(Connection, Purpose)> {
-        let stream = self.tls.accept(stream).await;
+    fn tls(&self, own_keys: AgentKeys) -> io::Result<TlsAcceptor> {
+        let listed = [&self.masters.listed[..], &self.agents.listed[..]].concat();
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(io::Error::other)?
+            .with_client_cert_verifier(Arc::new(KnownKeys { listed, own_keys: Some(own_keys) }))
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.own))));
+        // Connections are long-lived, so session resumption would save little.
+        config.send_tls13_tickets = 0;
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+
+    async fn read_preamble(
+        &self,
+        stream: impl Io + 'static,
+        own_keys: AgentKeys,
+    ) -> io::Result<(Connection, Purpose)> {
+        let stream = self.tls(own_keys)?.accept(stream).await;
         let stream = stream.map_err(|error| {
-            refused(format!("the peer has another cluster secret, or left during the handshake: {error}"))
+            refused(format!(
+                "the peer has another cluster secret or the key of a removed agent, or left during the handshake: {error}"
+            ))
         })?;
         let peer_key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        let (connection, purpose) = Connection::read_preamble(stream).await?;
-        let expected = match purpose {
-            Purpose::Masters | Purpose::Api => &self.masters,
-            Purpose::Agent | Purpose::Exec => &self.agents,
+        let peer_key = peer_key.ok_or_else(|| refused("the peer has no key"))?;
+        let (mut connection, purpose) = Connection::read_preamble(stream).await?;
+        let is_master = self.masters.is_known(&peer_key);
+        let is_for_masters = match purpose {
+            Purpose::Masters | Purpose::Api => true,
+            Purpose::Agent | Purpose::Exec => false,
         };
-        if !peer_key.is_some_and(|key| expected.is_known(&key)) {
+        if is_master != is_for_masters {
             return Err(refused(format!("the peer's secret is not for the role {purpose:?}")));
+        }
+        if !is_master && !self.agents.is_known(&peer_key) {
+            let key =
+                PublicKey::from_spki(&peer_key).ok_or_else(|| refused("the peer has an unknown key"))?;
+            connection.agent_key = Some(key);
         }
         Ok((connection, purpose))
     }
@@ -249,22 +298,33 @@ fn handshake_rejected(error: &io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, text)
 }
 
-/// Accepts peers with one of these public keys, in SubjectPublicKeyInfo encoding.
+/// Accepts peers with one of these public keys.
 #[derive(Clone, Debug)]
-struct KnownKeys(Vec<Vec<u8>>);
+struct KnownKeys {
+    /// In SubjectPublicKeyInfo encoding.
+    listed: Vec<Vec<u8>>,
+    own_keys: Option<AgentKeys>,
+}
 
 impl KnownKeys {
     fn new(keys: &[PublicKey]) -> Self {
-        Self(keys.iter().map(PublicKey::spki).collect())
+        Self { listed: keys.iter().map(PublicKey::spki).collect(), own_keys: None }
     }
 
     fn is_known(&self, key: &CertificateDer<'_>) -> bool {
-        self.0.iter().any(|known| known.as_slice() == key.as_ref())
+        self.listed.iter().any(|known| known.as_slice() == key.as_ref())
     }
 
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let unknown = CertificateError::ApplicationVerificationFailure;
-        if self.is_known(key) { Ok(()) } else { Err(unknown.into()) }
+        if self.is_known(key) {
+            return Ok(());
+        }
+        // The two errors reach the peer as different alerts.
+        match self.own_keys.as_ref().map_or(KeyStatus::Unknown, |keys| keys.status(key)) {
+            KeyStatus::Valid => Ok(()),
+            KeyStatus::Unknown => Err(CertificateError::ApplicationVerificationFailure.into()),
+            KeyStatus::Undecided => Err(CertificateError::UnknownIssuer.into()),
+        }
     }
 }
 
@@ -424,7 +484,7 @@ mod tests {
     async fn open_to_agent(master: Security, agent: Security) -> (bool, bool) {
         let (one, other) = tokio::io::duplex(1 << 10);
         let accept = async move { agent.authenticate_master(one).await?.receive::<u64>().await };
-        let request = async move { master.authenticate_agent(other).await?.send(&1u64).await };
+        let request = async move { master.authenticate_agent(other, None).await?.send(&1u64).await };
         let (accepted, requested) = tokio::join!(accept, request);
         (accepted.is_ok_and(|message| message == Some(1)), requested.is_ok())
     }

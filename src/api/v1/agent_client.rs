@@ -110,8 +110,18 @@ async fn connect(context: &Context, agent: &AgentInfo) -> Result<Box<dyn Io>, Ap
         status => return Err(refused(agent, &status)),
     }
     let stream = hyper::upgrade::on(response).await.map_err(|error| refused(agent, &error))?;
-    let connection = context.security.authenticate_agent(TokioIo::new(stream)).await;
+    let connection = authenticate(context, agent, stream).await;
     Ok(connection.map_err(|error| refused(agent, &error))?.into_stream())
+}
+
+/// An agent with a key of its own must prove that key.
+pub(super) async fn authenticate(
+    context: &Context,
+    agent: &AgentInfo,
+    stream: hyper::upgrade::Upgraded,
+) -> std::io::Result<crate::transport::Connection> {
+    let own_key = context.store().snapshot().joins.public_key(&agent.id).map(str::parse).transpose();
+    context.security.authenticate_agent(TokioIo::new(stream), own_key.map_err(std::io::Error::other)?).await
 }
 
 async fn exchange(

@@ -10,8 +10,9 @@ use crate::api::decoding::decode_json;
 use crate::api::error::ApiError;
 use crate::api::extract::{JsonBytes, Query};
 use crate::api::wire::drain::DrainRequest;
+use crate::api::wire::join::UnregisteredAgent;
 use crate::domain::AgentId;
-use crate::service::{Caller, find_agent};
+use crate::service::{Caller, ServiceError, find_agent, find_unregistered_agent};
 use crate::store::View;
 
 /// `POST`: drains an agent, or changes the deadline of an agent that is already draining.
@@ -59,7 +60,15 @@ pub(in crate::api) async fn remove(
     query: Query,
 ) -> Result<Response, ApiError> {
     let view = context.read(/* stale */ false).await?;
-    let agent = find_agent(&view, &name)?;
+    let found = find_agent(&view, &name);
+    if let (Err(ServiceError::NotFound(_)), Some((id, hostname))) =
+        (&found, find_unregistered_agent(&view, &name))
+    {
+        let agent = UnregisteredAgent { id: id.clone(), hostname: hostname.to_owned() };
+        context.service.revoke_agent_key(&caller, agent.id.clone()).await?;
+        return Ok(Json(agent).into_response());
+    }
+    let agent = found?;
     let ineligible_agents = context.ineligible_agents(&view);
     let response = show_agent(&context, view, agent).await?;
     context.service.remove_agent(&caller, &name, query.flag("force", false), &ineligible_agents).await?;

@@ -64,7 +64,7 @@ pub(in crate::api) async fn run(
         ApiError::new(StatusCode::BAD_GATEWAY, message)
     };
     let stream = hyper::upgrade::on(response.await?).await.map_err(|error| unreachable(&error))?;
-    let agent_connection = context.security.authenticate_agent(TokioIo::new(stream)).await;
+    let agent_connection = agent_client::authenticate(&context, &agent, stream).await;
     let agent_connection = agent_connection.map_err(|error| unreachable(&error))?;
     let revoked = Box::pin(revoked(context, request.extensions().get::<Credential>().cloned()));
     let forwarding = Box::pin(forward(hyper::upgrade::on(&mut request), agent_connection, task, permit));

@@ -1,4 +1,5 @@
-//! What needs attention in `GET /v1/status` besides agents and apps: clocks of masters, and runs on unreachable agents.
+//! What needs attention in `GET /v1/status` besides agents and apps: clocks of masters, runs on unreachable agents, and
+//! keys that no agent uses.
 
 use serde::Serialize;
 
@@ -6,13 +7,14 @@ use crate::api::wire::job::waiting_for_agent;
 use crate::domain::{CLOCK_TOLERANCE, Timestamp};
 use crate::state::ClusterState;
 
-/// Maximum number of runs that are listed.
-const RUNS_MAX: usize = 20;
+/// Maximum number of notices of one kind.
+const NOTICES_MAX: usize = 20;
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(super) enum Notice {
     Master { master: String, message: String },
+    Agent { agent: String, message: String },
     Job { job: String, message: String },
 }
 
@@ -37,5 +39,13 @@ pub(super) fn unreachable_runs(state: &ClusterState) -> Vec<Notice> {
         let message = format!("run {}: {}", run.id, waiting_for_agent(state, run)?);
         Some(Notice::Job { job: run.job.to_string(), message })
     });
-    notices.take(RUNS_MAX).collect()
+    notices.take(NOTICES_MAX).collect()
+}
+
+pub(super) fn unused_keys(state: &ClusterState) -> Vec<Notice> {
+    let notice = |(id, hostname): (_, &str)| Notice::Agent {
+        agent: hostname.to_owned(),
+        message: format!("has joined but never registered; start it, or run 'platformd agents remove {id}'"),
+    };
+    crate::service::unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
 }

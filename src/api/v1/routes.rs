@@ -4,12 +4,12 @@ use super::{
     app_logs, backup, brake, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
     instances, logs, member_changes, rebalance, resilience, status, tokens, usage, what_if,
 };
-use crate::api::route::Permission::{Admin, Deploy, View};
+use crate::api::route::Permission::{Admin, Deploy, Public, View};
 use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::{authority, volumes};
+use crate::api::v1::{authority, join, volumes};
 use crate::api::wire::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
@@ -110,6 +110,17 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("stale")
             .ok("InstanceTable"),
+        route("POST /v1/join", Public, join::join, "Add a machine, with a join token")
+            .body("JoinRequest")
+            .ok("JoinResponse"),
+        route("GET /v1/join-tokens", Admin, join::list_tokens, "List join tokens")
+            .query("stale")
+            .ok("JoinTokenList"),
+        route("POST /v1/join-tokens", Admin, join::create_token, "Create a join token")
+            .body("JoinTokenRequest")
+            .responds(201, "JoinToken"),
+        route("DELETE /v1/join-tokens/{name}", Admin, join::revoke_token, "Revoke a join token")
+            .ok("JoinToken"),
         route("GET /v1/members", View, super::members, "List masters")
             .scoped(Open)
             .ok("MemberList")

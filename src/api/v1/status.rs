@@ -113,7 +113,7 @@ fn status(
     problems.extend(closed_ports.map(|(app, note)| json!({ "app": app.as_str(), "message": note })));
     let notices =
         super::notices::wrong_clocks(clocks).into_iter().chain(super::notices::unreachable_runs(state));
-    problems.extend(notices.map(|notice| json!(notice)));
+    problems.extend(notices.chain(super::notices::unused_keys(state)).map(|notice| json!(notice)));
     let amounts = |[cpus, mem]: [Scalar; 2]| json!({ "cpus": cpus.to_f64(), "mem": mem.to_f64() });
     json!({
         "index": state.index,

@@ -17,6 +17,7 @@ pub mod explain;
 pub mod failure;
 pub mod group;
 pub mod job;
+pub mod join;
 pub mod limits;
 pub mod marathon_event;
 pub mod members;

@@ -103,6 +103,7 @@ pub(super) fn install(
     let (epoch, index) = next_position(highest(|it| it.epoch), highest(|it| it.index), now)?;
     let last = Some(LogIdRecord { term: highest(|it| it.leader_term).saturating_add(1), index });
     state.engage_brake_after_restore(now);
+    state.joins.revoke_all_tokens();
     (state.epoch, state.index) = (epoch, index);
     let node = data_dir::new_node_id();
     // The addresses are not known yet. The master records them when it gets other members.

@@ -153,6 +153,11 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::DrainAgent { agent, deadline } => agents::drain(state, agent, *deadline, record),
         Command::ActivateAgent { agent } => agents::activate(state, agent, record),
         Command::RemoveAgent { agent } => agents::remove(state, agent, record),
+        Command::Join(command) => {
+            if let Err(refusal) = state.joins.apply(command, &state.agents, state.now) {
+                record.refuse(Refusal::Join(refusal));
+            }
+        }
         Command::StartDeployment(start) => deployments::start(state, start, record),
         Command::FinishStep { deployment, step } => {
             deployments::finish_step(state, deployment, *step, record);

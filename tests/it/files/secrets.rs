@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use platformd::api::Credentials;
-use platformd::transport::AgentSecret;
+use platformd::transport::Security;
 use rustix::process::Signal;
 
 use super::{Ended, Files, saved_forms};
@@ -45,7 +45,7 @@ fn derives_the_same_keys_as_before_and_names_suspicious_lines() {
     derive(b"\xff\xfea\0").1.expect(2, &["UTF-16"]);
     let files = Files::new();
     for (form, bytes) in saved_forms(&format!("{COMMENT}{plain}")) {
-        assert!(AgentSecret::load(Path::new(&files.write("agent", bytes))).is_ok(), "{form}");
+        assert!(Security::load_for_agent(Path::new(&files.write("agent", bytes))).is_ok(), "{form}");
     }
 }
 

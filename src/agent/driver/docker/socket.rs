@@ -4,6 +4,10 @@ use std::path::{Path, PathBuf};
 
 use super::DEFAULT_SOCKET;
 
+/// File that marks an agent which has used Docker, with its socket. Such an agent starts even if Docker does not answer,
+/// and waits for it, since its containers may still run.
+pub const MARKER: &str = "runtime-docker";
+
 /// The socket of Podman for root.
 const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
 /// Sockets of rootless engines, below `XDG_RUNTIME_DIR`.

@@ -1,0 +1,147 @@
+//! `/v1/join-tokens` and `/v1/join`: lets new machines in.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use crate::api::context::Context;
+use crate::api::credentials::Credentials;
+use crate::api::error::ApiError;
+use crate::api::extract::{JsonBytes, Query};
+use crate::api::wire::join::{
+    CreatedJoinToken, JoinRequest, JoinResponse, JoinToken, JoinTokenInfo, JoinTokenList, JoinTokenRequest,
+    MasterFiles,
+};
+use crate::domain::agent_limits::NAME_BYTES_MAX;
+use crate::service::{Caller, JOIN_TOKEN_TTL, secret_digest};
+use crate::state::joins::{JoinRefusal, JoinRole, JoiningMachine};
+use crate::store::Master;
+use crate::transport::{Fingerprint, MasterList, random_text};
+
+const BODY_BYTES_MAX: usize = 4 << 10;
+
+/// `POST /v1/join-tokens`
+pub(in crate::api) async fn create_token(
+    State(context): State<Context>,
+    caller: Caller,
+    JsonBytes(bytes): JsonBytes,
+) -> Result<(StatusCode, Json<CreatedJoinToken>), ApiError> {
+    let JoinTokenRequest { role, ttl_seconds } = decode(&bytes)?;
+    if role == JoinRole::Master {
+        master_files(&context)?;
+    }
+    let view = context.read(/* stale */ false).await?;
+    let fingerprint = view.authority().and_then(|authority| Fingerprint::of_pem(&authority.certificate));
+    let addresses: Vec<String> =
+        masters(&context).await.into_iter().filter_map(|master| master.https).collect();
+    let Some(fingerprint) = fingerprint.filter(|_| !addresses.is_empty() && context.security.is_on()) else {
+        let text = "Machines can only join masters that have --cluster-secret-file and --https. Set both.";
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    };
+    let secret = random_text::<18>()
+        .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("The token {error}.")))?;
+    let ttl = ttl_seconds.map_or(JOIN_TOKEN_TTL, Duration::from_secs);
+    let row = context.service.create_join_token(&caller, &secret, role, ttl).await?;
+    caller.note_object(&row.name);
+    let token = JoinToken { role, fingerprint, secret, addresses }.encode();
+    Ok((StatusCode::CREATED, Json(CreatedJoinToken { token, info: JoinTokenInfo::from(&row) })))
+}
+
+/// `GET /v1/join-tokens`: those that have not expired, oldest first.
+pub(in crate::api) async fn list_tokens(
+    State(context): State<Context>,
+    query: Query,
+) -> Result<Json<JoinTokenList>, ApiError> {
+    let (view, now) = (context.read(query.is_stale()).await?, context.now());
+    let mut rows: Vec<_> = view.joins.tokens().values().filter(|row| now < row.expires_at).collect();
+    rows.sort_by_key(|row| row.created_at);
+    Ok(Json(JoinTokenList { join_tokens: rows.into_iter().map(|row| JoinTokenInfo::from(&**row)).collect() }))
+}
+
+/// `DELETE /v1/join-tokens/{name}`
+pub(in crate::api) async fn revoke_token(
+    State(context): State<Context>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> Result<Json<JoinTokenInfo>, ApiError> {
+    Ok(Json(JoinTokenInfo::from(&context.service.revoke_join_token(&caller, &name).await?)))
+}
+
+/// `POST /v1/join`. The token in the body is the only credential. A machine may repeat its request.
+pub(in crate::api) async fn join(
+    State(context): State<Context>,
+    caller: Caller,
+    JsonBytes(bytes): JsonBytes,
+) -> Result<Json<JoinResponse>, ApiError> {
+    let JoinRequest { secret, role, agent, hostname, public_key, proof } = decode(&bytes)?;
+    for (field, name) in [("agent", agent.as_str()), ("hostname", &hostname)] {
+        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(super::invalid(format!(
+                "/{field}: expected 1 to {NAME_BYTES_MAX} visible ASCII characters"
+            )));
+        }
+    }
+    let machine = JoiningMachine {
+        role,
+        agent,
+        hostname,
+        public_key: public_key.to_string(),
+        proof_digest: secret_digest(&proof),
+    };
+    let token = context.service.check_join(&secret, &machine).await?;
+    caller.note_object(format!("{role} {} with {token}", machine.hostname));
+    let files = (role == JoinRole::Master).then(|| master_files(&context)).transpose()?;
+    let (agent, hostname) = (machine.agent.clone(), machine.hostname.clone());
+    context.service.join(&secret, machine).await?;
+    tracing::info!(token, %role, %agent, hostname, "machine joined");
+    let addresses = masters(&context).await.into_iter().map(|master| master.cluster).collect();
+    Ok(Json(JoinResponse { masters: MasterList { addresses, keys: context.security.master_keys() }, files }))
+}
+
+pub(in crate::api) fn refusal(refusal: &JoinRefusal) -> ApiError {
+    let status = match refusal {
+        JoinRefusal::UnknownToken
+        | JoinRefusal::Expired(_)
+        | JoinRefusal::Used(_)
+        | JoinRefusal::OtherRole(_) => StatusCode::FORBIDDEN,
+        JoinRefusal::AgentIdTaken(_)
+        | JoinRefusal::KeyTaken
+        | JoinRefusal::TooManyTokens
+        | JoinRefusal::TooManyAgents => StatusCode::CONFLICT,
+    };
+    ApiError::new(status, refusal.to_string())
+}
+
+/// The voters, and this master first.
+async fn masters(context: &Context) -> Vec<Master> {
+    let own = context.local_master.clone();
+    let others =
+        context.members.list().await.into_iter().filter(|it| it.is_voter && it.master.node != own.node);
+    let others: Vec<Master> = others.map(|member| member.master).collect();
+    std::iter::once(own).chain(others).collect()
+}
+
+fn master_files(context: &Context) -> Result<MasterFiles, ApiError> {
+    let files = context
+        .security
+        .expose_cluster_secret()
+        .zip(context.access.credentials().map(Credentials::expose_text));
+    let files = files.map(|(cluster_secret, credentials)| MasterFiles { cluster_secret, credentials });
+    files.ok_or_else(|| {
+        let text = "A master can only join masters that have --cluster-secret-file and --http-credentials. Set both.";
+        ApiError::new(StatusCode::CONFLICT, text)
+    })
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    if bytes.len() > BODY_BYTES_MAX {
+        return Err(super::invalid(format!("expected at most {BODY_BYTES_MAX} bytes")));
+    }
+    serde_json::from_slice(bytes).map_err(|error| match error.is_data() {
+        true => super::invalid(error),
+        false => ApiError::new(StatusCode::BAD_REQUEST, format!("invalid JSON: {error}")),
+    })
+}

@@ -1,0 +1,208 @@
+//! Checks the clock, disks, cgroups, Docker and the limit of open files.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Resource, getrlimit};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::{Check, Finding, Setup};
+use crate::agent::driver::docker::socket;
+use crate::env;
+use crate::settings::{AgentSettings, Runtime};
+
+const FSYNC_SAMPLES: usize = 15;
+/// No further sample is taken after this time.
+const FSYNC_TIME_MAX: Duration = Duration::from_secs(3);
+/// A commit waits for one sync. Masters send heartbeats every 60 ms.
+const FSYNC_SLOW: Duration = Duration::from_millis(25);
+
+const FREE_MIB_MIN: u64 = 1_024;
+
+/// A master needs one for each agent and client.
+const OPEN_FILES_MIN: u64 = 65_536;
+
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+const DOCKER_RESPONSE_BYTES_MAX: u64 = 1 << 20;
+
+const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+
+pub(super) fn check(setup: &Setup) -> Vec<Finding> {
+    let mut findings = vec![clock()];
+    if let Some(master) = &setup.master {
+        findings.extend([fsync(&master.data_dir), free_space(&master.data_dir), open_files(setup, "master")]);
+    }
+    if let Some(agent) = &setup.agent {
+        findings.extend([free_space(&agent.data_dir), open_files(setup, "agent"), cgroups(), docker(agent)]);
+    }
+    findings
+}
+
+#[expect(unsafe_code, reason = "adjtimex has no safe interface")]
+fn clock() -> Finding {
+    let check = Check("clock");
+    // SAFETY: `timex` consists of integers. With `modes` 0, the call only writes to it.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    match state {
+        -1 => check.not_checked(
+            format!("cannot ask the kernel: {}", io::Error::last_os_error()),
+            "run this command outside of a container",
+        ),
+        libc::TIME_ERROR => check.warning(
+            "is not synchronized; schedules, certificates and tokens depend on it",
+            "run 'timedatectl set-ntp true', or install chrony",
+        ),
+        _ => check.ok("is synchronized"),
+    }
+}
+
+/// The directory itself, or the one in which it will be created.
+fn nearest_existing(dir: &Path) -> &Path {
+    dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
+}
+
+fn fsync(data_dir: &Path) -> Finding {
+    let (check, dir) = (Check("fsync"), nearest_existing(data_dir));
+    let shown = dir.display();
+    if rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC) {
+        return check
+            .warning(format!("{shown} is in memory, so a reboot loses the state"), "set data-dir to a disk");
+    }
+    match median_fsync(dir) {
+        Ok(time) if time <= FSYNC_SLOW => check.ok(format!("takes {time:.1?} in {shown}")),
+        Ok(time) => check.warning(
+            format!("takes {time:.1?} in {shown}; every change waits that long"),
+            "set data-dir to an SSD that tasks do not keep busy",
+        ),
+        Err(error) => check.not_checked(
+            format!("cannot write to {shown}: {error}"),
+            "run this command as the user of the master",
+        ),
+    }
+}
+
+fn median_fsync(dir: &Path) -> io::Result<Duration> {
+    // The file has no name, so nothing is left behind.
+    let mut file =
+        File::from(rustix::fs::open(dir, OFlags::TMPFILE | OFlags::WRONLY, Mode::RUSR | Mode::WUSR)?);
+    let (mut times, until) = (Vec::new(), Instant::now() + FSYNC_TIME_MAX);
+    while times.is_empty() || (times.len() < FSYNC_SAMPLES && Instant::now() < until) {
+        let started = Instant::now();
+        file.write_all(&[1; 4096])?;
+        file.sync_data()?;
+        times.push(started.elapsed());
+    }
+    times.sort();
+    Ok(times.get(times.len() / 2).copied().unwrap_or_default())
+}
+
+fn free_space(data_dir: &Path) -> Finding {
+    let (check, shown) = (Check("disk"), data_dir.display());
+    match env::fs::free_bytes(nearest_existing(data_dir)).map(|bytes| bytes >> 20) {
+        Ok(mib) if mib >= FREE_MIB_MIN => check.ok(format!("{} GiB are free for {shown}", mib >> 10)),
+        Ok(mib) => check.warning(format!("only {mib} MiB are free for {shown}"), "free space on its disk"),
+        Err(error) => check.not_checked(format!("cannot read {shown}: {error}"), "run this command as root"),
+    }
+}
+
+fn open_files(setup: &Setup, server: &str) -> Finding {
+    let check = Check("open files");
+    let (limit, whose) = match setup.file.as_ref().and_then(|file| limit_of_running(file, server)) {
+        Some(limit) => (limit, format!("the running {server}")),
+        None => (
+            getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX),
+            format!("the {server}, if started from here,"),
+        ),
+    };
+    if limit >= OPEN_FILES_MIN {
+        return check.ok(format!("{whose} may open {limit}"));
+    }
+    check.warning(
+        format!("{whose} may open only {limit}"),
+        "set LimitNOFILE=524288 in its unit, or raise 'ulimit -Hn'",
+    )
+}
+
+/// The hard limit of the process that runs `server` with this settings file.
+fn limit_of_running(file: &Path, server: &str) -> Option<u64> {
+    let expected = [file.as_os_str().as_encoded_bytes(), server.as_bytes()];
+    fs::read_dir("/proc").ok()?.filter_map(Result::ok).find_map(|process| {
+        let line = fs::read(process.path().join("cmdline")).ok()?;
+        let has = |word: &&[u8]| line.split(|byte| *byte == 0).any(|argument| argument == *word);
+        let limits =
+            expected.iter().all(has).then(|| fs::read_to_string(process.path().join("limits")))?.ok()?;
+        let values = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
+        values.split_whitespace().nth(1)?.parse().ok()
+    })
+}
+
+fn cgroups() -> Finding {
+    let check = Check("cgroups");
+    let mounts = match fs::read_to_string("/proc/self/mounts") {
+        Ok(mounts) => mounts,
+        Err(error) => return check.not_checked(format!("cannot read the mounts: {error}"), "mount /proc"),
+    };
+    let mut available = Vec::new();
+    for mount in mounts.lines() {
+        let names = match *mount.split(' ').collect::<Vec<_>>() {
+            [_, _, _, options, ..] if !options.starts_with("rw") => continue,
+            [_, _, "cgroup", options, ..] => options.replace(',', " "),
+            [_, dir, "cgroup2", ..] => {
+                fs::read_to_string(Path::new(dir).join("cgroup.controllers")).unwrap_or_default()
+            }
+            _ => continue,
+        };
+        available.extend(names.split_whitespace().map(str::to_owned));
+    }
+    let missing: Vec<&str> =
+        CONTROLLERS.into_iter().filter(|name| !available.iter().any(|it| it == name)).collect();
+    if missing.is_empty() {
+        return check.ok("an agent that runs as root can limit cpu, memory and pids");
+    }
+    check.warning(
+        format!("no writable hierarchy has {}, so tasks run without these limits", missing.join(", ")),
+        "mount /sys/fs/cgroup read-write; on a Raspberry Pi, add cgroup_enable=memory to the kernel's command line",
+    )
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct EngineVersion {
+    version: String,
+}
+
+fn docker(agent: &AgentSettings) -> Finding {
+    let check = Check("Docker");
+    if agent.runtime == Runtime::Process {
+        return check.ok("is not needed: the agent runs only processes");
+    }
+    let path = socket::choose(agent.docker_socket.as_deref(), &agent.data_dir.join(socket::MARKER));
+    let shown = path.display();
+    let fix = "install and start Docker or Podman, then restart the agent; or set runtime = \"process\"";
+    match engine_version(&path) {
+        Ok(version) => check.ok(format!("version {version} answers at {shown}")),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            check.not_checked(format!("cannot connect to {shown}: {error}"), "run this command as root")
+        }
+        Err(error) if agent.runtime == Runtime::Docker => {
+            check.problem(format!("no answer at {shown}: {error}"), fix)
+        }
+        Err(error) => check.warning(format!("no answer at {shown}, so no containers run here: {error}"), fix),
+    }
+}
+
+fn engine_version(socket: &Path) -> io::Result<String> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(DOCKER_TIMEOUT))?;
+    // With HTTP/1.0, the body is not chunked and ends with the connection.
+    stream.write_all(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
+    let mut response = String::new();
+    stream.take(DOCKER_RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    Ok(serde_json::from_str::<EngineVersion>(body)?.version)
+}
