@@ -92,6 +92,7 @@ impl TaskRecord {
             kill_grace: DEFAULT_KILL_GRACE,
             min_ready: crate::domain::MIN_READY,
             reload_index: 0,
+            secret_values: Default::default(),
             containers: Vec::new(),
         };
         Self::accepted(launch, boot_id, now)

@@ -22,7 +22,7 @@ use super::wire::job::{
 use super::write_request::{request_key, warn};
 use crate::domain::{AccessRole, AppId, JobId, RunId, Timestamp, Violation};
 use crate::env::blocking;
-use crate::service::{Caller, JobError, NewSchedules, ScheduleChange};
+use crate::service::{Caller, JobError, NewSchedules, ScheduleChange, missing_secrets};
 use crate::state::{JobRow, RequestKey, ScheduleRow};
 use crate::store::View;
 
@@ -180,12 +180,17 @@ impl JobRequest {
         (status, Json(job_json(&view, row, Embeds::default(), false, self.context.now()))).into_response()
     }
 
+    fn defined(&self, status: StatusCode, row: &JobRow, mut warnings: Vec<String>) -> Response {
+        warnings.extend(missing_secrets(&self.context.store().snapshot(), &row.definition.spec));
+        let mut response = self.changed(status, row);
+        warn(&mut response, &warnings);
+        response
+    }
+
     async fn create(self) -> JobResponse {
         let job = self.decode_job().await?;
         let row = self.context.service.create_job(&self.caller, &job.id, job.content).await?;
-        let mut response = self.changed(StatusCode::CREATED, &row);
-        warn(&mut response, &job.warnings);
-        Ok(response)
+        Ok(self.defined(StatusCode::CREATED, &row, job.warnings))
     }
 
     async fn update(self) -> JobResponse {
@@ -202,9 +207,7 @@ impl JobRequest {
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row =
             self.context.service.update_job(&self.caller, &id, job.content.definition, schedules).await?;
-        let mut response = self.changed(StatusCode::OK, &row);
-        warn(&mut response, &job.warnings);
-        Ok(response)
+        Ok(self.defined(StatusCode::OK, &row, job.warnings))
     }
 
     async fn delete(self) -> JobResponse {

@@ -22,6 +22,7 @@ mod notices;
 pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod routes;
+mod secrets;
 pub(super) mod status;
 mod tokens;
 pub(super) mod usage;

@@ -1,5 +1,7 @@
 //! Requests that change something, and the responses to them.
 
+use std::collections::BTreeSet;
+
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::request::Parts;
@@ -186,6 +188,8 @@ pub fn deployment_response(status: StatusCode, body: &Value, started: &StartedDe
     if let Ok(id) = HeaderValue::try_from(started.deployment.as_str()) {
         response.headers_mut().insert(DEPLOYMENT, id);
     }
+    let warnings: BTreeSet<&String> = started.warnings.iter().map(|(_, warning)| warning).collect();
+    warn(&mut response, &warnings.into_iter().cloned().collect::<Vec<_>>());
     response
 }
 

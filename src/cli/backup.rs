@@ -1,11 +1,14 @@
 //! `platformd backup` and `platformd recover`.
 
+pub mod secrets;
+
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use self::secrets::{KeyFiles, Purpose};
 use super::client::{now, print};
 use super::http::{MasterClient, get_stream};
 use super::screen::confirm;
@@ -37,6 +40,8 @@ pub enum RecoveryCommand {
     Recover {
         #[command(flatten)]
         dir: DataDir,
+        #[command(flatten)]
+        keys: KeyFiles,
         /// Do not ask
         #[arg(short, long)]
         yes: bool,
@@ -56,7 +61,11 @@ pub enum BackupCommand {
         stale: bool,
     },
     /// Check a backup and show what it holds
-    Verify { file: PathBuf },
+    Verify {
+        file: PathBuf,
+        #[command(flatten)]
+        keys: KeyFiles,
+    },
     /// Make a cluster of one stopped master from a backup
     ///
     /// Keeps a copy of what the directory holds. The cluster starts with the brake on.
@@ -64,6 +73,8 @@ pub enum BackupCommand {
         file: PathBuf,
         #[command(flatten)]
         dir: DataDir,
+        #[command(flatten)]
+        keys: KeyFiles,
     },
 }
 
@@ -82,9 +93,11 @@ pub async fn run(
         RecoveryCommand::Backup(BackupCommand::Save { master, file, stale }) => {
             save(&connect(master)?, &file, stale).await
         }
-        RecoveryCommand::Backup(BackupCommand::Verify { file }) => verify(&file),
-        RecoveryCommand::Backup(BackupCommand::Restore { file, dir }) => restore(&file, &dir.checked()?),
-        RecoveryCommand::Recover { dir, yes } => recover(&dir.checked()?, yes),
+        RecoveryCommand::Backup(BackupCommand::Verify { file, keys }) => verify(&file, &keys),
+        RecoveryCommand::Backup(BackupCommand::Restore { file, dir, keys }) => {
+            restore(&file, &dir.checked()?, &keys)
+        }
+        RecoveryCommand::Recover { dir, keys, yes } => recover(&dir.checked()?, &keys, yes),
     }
 }
 
@@ -142,22 +155,24 @@ fn not_saved(master: &MasterClient, why: &str) -> ExitError {
     ExitError::new(exit_code::FAILED, format!("nothing was saved from master {}: {why}", master.url))
 }
 
-fn verify(file: &Path) -> Result<(), ExitError> {
-    let backup = Backup::load(file)?;
+fn verify(file: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
+    let mut backup = Backup::load(file)?;
     print(&describe_backup(&backup))?;
     if print_broken_invariants(&backup.state)? {
         let text = "the file is intact, but the state in it is inconsistent; please report this with the lines above";
         return Err(ExitError::new(exit_code::FAILED, text));
     }
+    print(&keys.unlock(&mut backup.state, Purpose::Verify)?)?;
     print(&format!("\nThe backup is intact.\n{NO_VOLUMES}"))
 }
 
-fn restore(file: &Path, dir: &Path) -> Result<(), ExitError> {
-    let backup = Backup::load(file)?;
+fn restore(file: &Path, dir: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
+    let mut backup = Backup::load(file)?;
     let (description, created_at) = (describe_backup(&backup), backup.created_at);
     // The cluster ran with this state, and there may be no other.
     print_broken_invariants(&backup.state)?;
     let tokens = super::tokens::warning_after_restore(&backup.state);
+    print(&keys.unlock(&mut backup.state, Purpose::Restore)?)?;
     let restored = backup::restore(backup, dir, now())?;
     let warning = clock_warning(created_at);
     print(&format!(
@@ -167,8 +182,8 @@ fn restore(file: &Path, dir: &Path) -> Result<(), ExitError> {
     ))
 }
 
-fn recover(dir: &Path, is_confirmed: bool) -> Result<(), ExitError> {
-    let survivor = Survivor::open(dir)?;
+fn recover(dir: &Path, keys: &KeyFiles, is_confirmed: bool) -> Result<(), ExitError> {
+    let mut survivor = Survivor::open(dir)?;
     let backup::Contents { state, term, unconfirmed_entries, others, is_superseded } = &survivor.contents;
     let others: Vec<&str> = others.iter().map(|other| other.cluster_address.as_str()).collect();
     let mut text =
@@ -190,6 +205,7 @@ fn recover(dir: &Path, is_confirmed: bool) -> Result<(), ExitError> {
     }
     print(&(text + &super::tokens::warning_after_restore(state) + &clock_warning(state.now)))?;
     print_broken_invariants(state)?;
+    print(&keys.unlock(&mut survivor.contents.state, Purpose::Restore)?)?;
     if !is_confirmed {
         if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
             return Err(ExitError::new(
@@ -236,6 +252,7 @@ fn describe(state: &ClusterState) -> String {
         format!("Deployments:  {} running", state.deployments.len()),
         format!("Jobs:         {}", state.jobs.len()),
         format!("Keys:         {}", state.kv.entries.len()),
+        format!("Secrets:      {}", state.secrets.len()),
     ];
     lines.join("\n") + "\n"
 }

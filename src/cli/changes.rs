@@ -216,7 +216,7 @@ pub(super) async fn accepted(
     if response.status == StatusCode::CONFLICT && !locks.is_empty() {
         return Err(locked(master, &locks, &[app]).await);
     }
-    let body = response.into_result(master)?;
+    let body = response.into_noted_result(master)?;
     let deployment = match str_at(&body, "deploymentId") {
         "" => rows(&body, "deployments").next().map(|it| str_at(it, "id")).unwrap_or_default(),
         id => id,
@@ -448,7 +448,7 @@ enum RollbackTarget<'a> {
     },
 }
 
-/// The latest working version whose definition or images differ from those of `current`. Restarts and scaling create versions, too.
+/// The latest working version whose definition, images or secrets differ from those of `current`. Restarts and scaling create versions, too.
 async fn find_rollback_target<'a>(
     master: &MasterClient,
     id: &AppId,
@@ -458,11 +458,13 @@ async fn find_rollback_target<'a>(
     let latest = definition(master, id, current).await?;
     let unsuccessful = unsuccessful_versions(master, id).await?;
     let images = Images::get(master, id).await;
+    let other_secrets = super::secrets::versions_with_other_values(master, id, &latest).await;
     let mut undone = None;
     let earlier = versions.iter().filter(|version| **version < current);
     for version in earlier.take(COMPARED_VERSIONS_MAX) {
         let earlier = definition(master, id, version).await?;
-        let is_same = earlier == latest && !images.are_different(version, current);
+        let is_same =
+            earlier == latest && !images.are_different(version, current) && !other_secrets.contains(*version);
         match (is_same, unsuccessful.contains(*version), undone) {
             (true, false, Some(undone)) => return Ok(RollbackTarget::AlreadyRolledBack { undone }),
             (true, ..) => {}

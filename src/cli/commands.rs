@@ -345,6 +345,9 @@ pub struct RunFlags {
     /// Environment variable with the value of a key; the app restarts when the key changes
     #[arg(long, value_name = "NAME=KEY")]
     pub env_key: Vec<String>,
+    /// Environment variable with the value of a secret; the app restarts when the secret changes
+    #[arg(long, value_name = "NAME=PATH")]
+    pub secret: Vec<String>,
     /// CPUs of each instance
     #[arg(long, value_name = "COUNT", default_value_t = 0.1, value_parser = parse_cpus)]
     pub cpus: f64,
@@ -391,6 +394,9 @@ pub struct UpdateFlags {
     /// Environment variable with the value of a key; the app restarts when the key changes
     #[arg(long, value_name = "NAME=KEY")]
     pub env_key: Vec<String>,
+    /// Environment variable with the value of a secret; the app restarts when the secret changes
+    #[arg(long, value_name = "NAME=PATH")]
+    pub secret: Vec<String>,
     /// CPUs of each instance
     #[arg(long, value_name = "COUNT", value_parser = parse_cpus)]
     pub cpus: Option<f64>,

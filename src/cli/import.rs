@@ -358,7 +358,10 @@ fn needed_settings(spec: &RunSpec) -> Vec<String> {
     if !spec.secrets.is_empty() {
         let files: BTreeSet<&str> = spec.secrets.values().map(String::as_str).collect();
         let files: Vec<&str> = files.into_iter().collect();
-        notes.push(format!("needs these files in the agents' --secrets-dir: {}", files.join(", ")));
+        notes.push(format!(
+            "needs these secrets, or files in the agents' --secrets-dir: {}",
+            files.join(", ")
+        ));
     }
     notes
 }

@@ -16,7 +16,9 @@ use super::job_logs::logs;
 use super::job_run::start;
 use super::screen::Screen;
 use super::table::{Column, Width, age, column, format_table, number_at, rounded, rows, str_at, text};
-use super::task_flags::{check_not_command, command_field, parse_cpus, parse_mem, quote, variables};
+use super::task_flags::{
+    add_secrets, check_not_command, command_field, parse_cpus, parse_mem, quote, variables,
+};
 use super::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
 use crate::domain::Timestamp;
 use crate::domain::schedule::ParsedSchedule;
@@ -151,6 +153,9 @@ pub struct TaskFlags {
     /// Environment variable
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub env: Vec<String>,
+    /// Environment variable with the value of a secret
+    #[arg(long, value_name = "NAME=PATH")]
+    pub secret: Vec<String>,
     /// CPUs [default: 0.1]
     #[arg(long, value_name = "COUNT", value_parser = parse_cpus)]
     pub cpus: Option<f64>,
@@ -181,6 +186,7 @@ impl TaskFlags {
     /// Applies the given flags to the `run` object of a job.
     fn change(&self, run: &mut Value) -> Result<(), ExitError> {
         let env = variables(&self.env, &[])?;
+        add_secrets(run, &self.secret)?;
         let Some(fields) = run.as_object_mut() else { return Ok(()) };
         if let Some(variables) = fields.entry("env").or_insert_with(|| json!({})).as_object_mut() {
             variables.extend(env);
@@ -293,7 +299,7 @@ fn check_run(name: &str, flags: &TaskFlags, retry: Option<Duration>) -> Result<(
         return Ok(());
     }
     let change = how_to_change(name);
-    let text = format!("--env, --cpus, --mem and --retry are only for new jobs; {change}");
+    let text = format!("--secret, --env, --cpus, --mem and --retry are only for new jobs; {change}");
     Err(ExitError::new(exit_code::USAGE, text))
 }
 
@@ -346,7 +352,7 @@ async fn create(master: &MasterClient, job: &Value) -> Result<(), ExitError> {
             format!("job {name} exists; use another name, run 'platformd job run {name}', or {change}");
         return Err(ExitError::new(exit_code::FAILED, text));
     }
-    response.into_result(master).map(drop)
+    response.into_noted_result(master).map(drop)
 }
 
 async fn delete(master: &MasterClient, name: &str) -> Result<(), ExitError> {
@@ -465,7 +471,7 @@ async fn schedule_job(
         true => (Method::POST, "/v0/scheduled-jobs".to_owned()),
         false => (Method::PUT, format!("/v0/scheduled-jobs/{}", encode_segment(name))),
     };
-    send_request(master, method, &path, Some(job)).await?;
+    send(master, method, &path, Some(job)).await?.into_noted_result(master)?;
     let schedules = send_job_request(master, Method::GET, name, "/schedules", None).await?;
     if schedules.pointer("/0/enabled") == Some(&Value::Bool(false)) {
         return print(&format!("{name}: the schedule is disabled; pass --enable to start runs\n"));

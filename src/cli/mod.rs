@@ -41,6 +41,7 @@ mod ps;
 mod rebalance_output;
 mod run;
 mod screen;
+pub mod secrets;
 mod status;
 mod table;
 mod task_flags;
@@ -67,6 +68,7 @@ pub use jobs::JobCommand;
 pub use lists::OutputFormat;
 pub use master_address::MasterAddress;
 
+use self::secrets::SecretCommand;
 use crate::settings::{
     AgentFlags, AgentSettings, DevFlags, DevSettings, MasterFlags, MasterSettings, SettingsFile,
 };
@@ -119,6 +121,7 @@ pub enum Command {
     /// Write man pages to this directory.
     Man(PathBuf),
     SecretCreate,
+    Secrets(secrets::AppSecretCommand),
     SecretAgent {
         cluster_secret_file: PathBuf,
     },
@@ -204,9 +207,9 @@ enum CliCommand {
     Agent(AgentFlags),
     /// Run a whole cluster on this machine, for development
     Dev(DevFlags),
-    /// Create the secrets that masters and agents authenticate with
+    /// Manage the secrets of apps, and create those that masters and agents authenticate with
     #[command(subcommand)]
-    Secret(Secret),
+    Secret(SecretCommand),
     /// Print completions for a shell, such as: source <(platformd completions bash)
     Completions { shell: clap_complete::Shell },
     /// Write a man page for each command, such as: platformd man /usr/local/share/man/man1
@@ -262,18 +265,6 @@ enum Agents {
         /// Output format; 'wide' adds columns
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum Secret {
-    /// Print a new cluster secret, for masters only
-    Create,
-    /// Print the secret for agents, derived from a cluster secret; masters cannot use it
-    Agent {
-        /// File with the cluster secret
-        #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
-        cluster_secret_file: PathBuf,
     },
 }
 
@@ -396,8 +387,9 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Rebalance { master, flags } => Command::Rebalance { master, flags },
         CliCommand::Completions { shell } => Command::Completions(shell),
         CliCommand::Man { dir } => Command::Man(dir),
-        CliCommand::Secret(Secret::Create) => Command::SecretCreate,
-        CliCommand::Secret(Secret::Agent { cluster_secret_file }) => {
+        CliCommand::Secret(SecretCommand::OfApps(command)) => Command::Secrets(command),
+        CliCommand::Secret(SecretCommand::Create) => Command::SecretCreate,
+        CliCommand::Secret(SecretCommand::Agent { cluster_secret_file }) => {
             Command::SecretAgent { cluster_secret_file }
         }
         CliCommand::Proxy(flags) => Command::Proxy(flags),

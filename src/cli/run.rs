@@ -7,7 +7,7 @@ use super::apps::parse_name;
 use super::changes::accepted;
 use super::follow::{ChangeKind, follow};
 use super::http::{MasterClient, send_change};
-use super::task_flags::{check_not_command, command_field, ports, variables};
+use super::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
 use super::{ExitError, FollowFlags, RunFlags, exit_code};
 use crate::domain::AppId;
 
@@ -44,10 +44,12 @@ fn app_from_flags(flags: &RunFlags) -> Result<(AppId, Value), ExitError> {
     let default_name = default_name.split([':', '@']).next().unwrap_or_default().to_lowercase();
     let id = parse_name(flags.name.as_deref().unwrap_or(&default_name))?;
     let env = variables(&flags.env, &flags.env_key)?;
-    let command = command_field(&flags.command, flags.image.is_some(), &env)?;
     let mut app = json!({
         "id": id.as_str(), "instances": flags.instances, "cpus": flags.cpus, "mem": flags.mem, "env": env,
     });
+    add_secrets(&mut app, &flags.secret)?;
+    let env = app.get("env").and_then(Value::as_object).cloned().unwrap_or_default();
+    let command = command_field(&flags.command, flags.image.is_some(), &env)?;
     let Some(fields) = app.as_object_mut() else { return Ok((id, app)) };
     if let Some(image) = &flags.image {
         let ports = ports(&flags.port, &[], true)?;

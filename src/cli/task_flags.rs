@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{ExitError, PortFlag, exit_code};
+use crate::domain::parse_secret_name;
 
 /// Parses `64`, `64M`, `512MiB` or `1G` to MiB.
 pub(super) fn parse_mem(text: &str) -> Result<u32, String> {
@@ -36,6 +37,29 @@ pub(super) fn variables(values: &[String], keys: &[String]) -> Result<Map<String
     let values = values.iter().map(|it| parse(it, "--env NAME=VALUE", |value| json!(value)));
     let keys = keys.iter().map(|it| parse(it, "--env-key NAME=KEY", |key| json!({ "kv": key })));
     values.chain(keys).collect()
+}
+
+/// Adds the variables of `--secret NAME=PATH` to the definition of an app, or to the `run` of a job.
+pub(super) fn add_secrets(definition: &mut Value, flags: &[String]) -> Result<(), ExitError> {
+    let Some(fields) = definition.as_object_mut() else { return Ok(()) };
+    for flag in flags {
+        // The flag is not repeated in errors, since it may hold the value by mistake.
+        let parts = flag.split_once('=').filter(|(variable, _)| !variable.is_empty());
+        let Some((variable, Ok(source))) = parts.map(|(variable, path)| (variable, parse_secret_name(path)))
+        else {
+            let text =
+                "--secret takes a variable and the path of a secret, such as DB_PASSWORD=/shop/db-password";
+            return Err(ExitError::new(exit_code::USAGE, text));
+        };
+        for (field, value) in
+            [("env", json!({ "secret": variable })), ("secrets", json!({ "source": source }))]
+        {
+            if let Some(entries) = fields.entry(field).or_insert_with(|| json!({})).as_object_mut() {
+                entries.insert(variable.to_owned(), value);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Builds `portMappings` if `is_mapped`, otherwise `portDefinitions` (for a process, or a container in the host's network).

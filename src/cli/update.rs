@@ -8,7 +8,7 @@ use super::deploy::is_stuck;
 use super::follow::follow;
 use super::http::MasterClient;
 use super::table::{rows, str_at};
-use super::task_flags::{command_field, ports, variables};
+use super::task_flags::{add_secrets, command_field, ports, variables};
 use super::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code};
 
 pub(super) async fn update(
@@ -20,7 +20,7 @@ pub(super) async fn update(
 ) -> Result<(), ExitError> {
     let id = parse_name(name)?;
     if *flags == UpdateFlags::default() {
-        let text = "nothing to change; pass --image, --port, --env, --env-key, --cpus, --mem or a command after '--'";
+        let text = "nothing to change; pass --image, --port, --env, --env-key, --secret, --cpus, --mem or a command after '--'";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     let app = apps::find(master, &id).await?;
@@ -47,6 +47,7 @@ fn change(definition: &mut Value, flags: &UpdateFlags) -> Result<(), ExitError> 
         (None, _) => {}
     }
     change_ports(definition, &flags.port)?;
+    add_secrets(definition, &flags.secret)?;
     let Some(fields) = definition.as_object_mut() else { return Ok(()) };
     let mut all_env = env.clone();
     if let Some(variables) = fields.entry("env").or_insert_with(|| json!({})).as_object_mut() {

@@ -1,4 +1,4 @@
-//! Starts deployments of apps whose variables or files refer to changed keys of the key/value store.
+//! Starts deployments of apps whose variables or files refer to changed keys or secrets.
 
 mod key_users;
 

@@ -1,4 +1,5 @@
-//! Creates the cluster's data key, and keeps it sealed for the leader's cluster secrets.
+//! Creates the cluster's data key, keeps it sealed for the leader's cluster secrets, and encrypts secrets that were set
+//! before the cluster had one.
 
 use std::sync::Arc;
 
@@ -7,18 +8,23 @@ use tokio::time::Instant;
 
 use super::{Controller, ControllerError, LeaderStore};
 use crate::keyring::{Keyring, KeyringError};
-use crate::state::Command;
+use crate::state::{ClusterState, Command, Sealed, SecretChange, Table};
+
+/// Maximum number of values that one pass encrypts.
+const VALUES_PER_PASS_MAX: usize = 16;
 
 pub(super) struct DataKeySealer {
     store: LeaderStore,
     keyring: Keyring,
     /// The error of the last pass, so that it is logged once.
     logged: Option<KeyringError>,
+    /// The values at the last pass that found none in the clear.
+    encrypted: Table<(String, u64), Sealed>,
 }
 
 impl DataKeySealer {
     pub(super) fn new(store: LeaderStore, keyring: Keyring) -> Self {
-        Self { store, keyring, logged: None }
+        Self { store, keyring, logged: None, encrypted: Table::default() }
     }
 
     async fn seal(&mut self) -> Result<(), ControllerError> {
@@ -35,6 +41,39 @@ impl DataKeySealer {
             if self.store.propose(vec![command]).await?.iter().all(|applied| applied.refusal().is_none()) {
                 tracing::info!(seals, "data key sealed");
             }
+            return Ok(());
+        }
+        self.encrypt_values(&view).await
+    }
+
+    async fn encrypt_values(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+        if state.data_key().is_none() {
+            return Ok(());
+        }
+        let changed = state.secret_values.keys_changed_since(&self.encrypted);
+        let is_clear = |(name, revision): &(String, u64)| {
+            state.secret_value(name, *revision).is_some_and(Sealed::is_clear)
+        };
+        let clear: Vec<(String, u64)> =
+            changed.into_iter().filter(is_clear).take(VALUES_PER_PASS_MAX).collect();
+        if clear.is_empty() {
+            self.encrypted = state.secret_values.clone();
+            return Ok(());
+        }
+        let encrypt = |(name, revision): (String, u64)| {
+            let value = self.keyring.open_secret(state, &name, state.secret_value(&name, revision)?).ok()?;
+            let value =
+                self.keyring.seal_secret(state, &name, &value).ok().filter(|value| !value.is_clear())?;
+            Some(Command::ChangeSecret { name, change: SecretChange::Encrypt { revision, value } })
+        };
+        let commands: Vec<Command> = clear.into_iter().filter_map(encrypt).collect();
+        let values = commands.len();
+        if values > 0 {
+            self.store.propose(commands).await?;
+            tracing::warn!(
+                values,
+                "secrets encrypted; earlier log entries and backups have them in the clear"
+            );
         }
         Ok(())
     }

@@ -34,26 +34,35 @@ pub(super) struct GarbageCollector {
 
 impl GarbageCollector {
     pub(super) fn new(store: LeaderStore) -> Self {
-        let versions_left = store.snapshot().0.versions.len();
+        let versions_left = stored_versions(&store.snapshot().0);
         Self { store, due: Instant::now() + COLLECT_INTERVAL, versions_left }
     }
 
     async fn collect_garbage(&mut self) -> Result<Option<Instant>, ControllerError> {
         let (view, now) = self.store.snapshot();
-        let grown = view.versions.len().saturating_sub(self.versions_left);
+        let grown = stored_versions(&view).saturating_sub(self.versions_left);
         let growth_max = VERSIONS_GROWTH_MIN.max(self.versions_left / VERSIONS_GROWTH_DIVISOR);
         if Instant::now() < self.due && grown < growth_max && view.requests.len() <= REQUESTS_MAX {
             return Ok(Some(self.due));
         }
         self.due = Instant::now() + COLLECT_INTERVAL;
-        self.versions_left = view.versions.len();
+        self.versions_left = stored_versions(&view);
         let requests_before = retention_start(now).max(oldest_kept(&view));
-        if grown > 0 || has_requests_before(&view, requests_before) || view.kv.has_garbage(now) {
+        if grown > 0
+            || has_requests_before(&view, requests_before)
+            || view.kv.has_garbage(now)
+            || view.has_earlier_secret_values()
+        {
             self.store.propose(vec![Command::CollectGarbage { requests_before }]).await?;
-            self.versions_left = self.store.snapshot().0.versions.len();
+            self.versions_left = stored_versions(&self.store.snapshot().0);
         }
         Ok(Some(self.due))
     }
+}
+
+/// Versions of apps, and values of secrets.
+fn stored_versions(state: &ClusterState) -> usize {
+    state.versions.len() + state.secret_values.len()
 }
 
 fn retention_start(now: Timestamp) -> Timestamp {

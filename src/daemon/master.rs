@@ -94,7 +94,8 @@ pub async fn start_for_hosts(
     let reloaded = keyring.clone();
     let reloading = security.clone().follow_sealing_keys(move |keys| reloaded.set_keys(keys));
     drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reloading)));
-    let dispatcher = Dispatcher::new(Arc::clone(&store), adapters::master_addresses(&raft));
+    let dispatcher =
+        Dispatcher::with_keyring(Arc::clone(&store), adapters::master_addresses(&raft), keyring.clone());
     let catalog = dispatcher.catalog();
     let service = ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy);
     let service = Arc::new(service.with_keyring(keyring.clone()));

@@ -80,6 +80,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         }
         Command::Completions(shell) => cli::print_completions(shell),
         Command::Man(dir) => cli::write_man_pages(&dir),
+        Command::Secrets(command) => main_runtime()?.block_on(cli::secrets::run(command, master_client)),
         Command::SecretCreate => secrets::create(),
         Command::SecretAgent { cluster_secret_file } => secrets::agent(&cluster_secret_file),
         Command::Shim { dir } => std::process::exit(crate::agent::shim::main(&dir)),

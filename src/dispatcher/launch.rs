@@ -45,6 +45,7 @@ pub(super) fn launch(
             .and_then(|container| launch_container(spec, container, state.instance_images(row))),
         env: BTreeMap::new(),
         secrets: secrets(spec),
+        secret_values: BTreeMap::new(),
         fetch: spec.fetch.clone(),
         volumes: process_volumes(spec),
         agent_volumes: agent_volumes(state, spec)?,
@@ -97,7 +98,7 @@ fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolum
         .collect()
 }
 
-/// Maps each environment variable whose value is a secret to the file of that secret.
+/// Maps each environment variable whose value is a secret to the source of that secret.
 fn secrets(spec: &RunSpec) -> BTreeMap<String, String> {
     let source =
         |(variable, name): (&String, &String)| Some((variable.clone(), spec.secrets.get(name)?.clone()));

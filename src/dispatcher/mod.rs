@@ -17,6 +17,7 @@ mod registration;
 mod reports;
 mod restored;
 mod routes;
+mod secrets;
 mod session;
 pub mod sessions;
 mod task_env;
@@ -33,6 +34,7 @@ use self::recorder::{Recorder, RecorderTask};
 use self::routes::PublishedRoutes;
 use crate::endpoints::SharedCatalog;
 use crate::env;
+use crate::keyring::Keyring;
 use crate::protocol::Fence;
 use crate::store::StateStore;
 use crate::transport::Connection;
@@ -53,6 +55,7 @@ pub struct Dispatcher {
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
     masters: MasterAddresses,
+    keyring: Keyring,
     catalog: Arc<SharedCatalog>,
     /// Index of the latest change of the catalog.
     catalog_changed_at: Arc<watch::Sender<u64>>,
@@ -64,6 +67,11 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// `masters` are listed in the service catalog.
     pub fn new(store: Arc<dyn StateStore>, masters: MasterAddresses) -> Arc<Self> {
+        Self::with_keyring(store, masters, Keyring::default())
+    }
+
+    /// `keyring` opens the secrets of tasks.
+    pub fn with_keyring(store: Arc<dyn StateStore>, masters: MasterAddresses, keyring: Keyring) -> Arc<Self> {
         let (recorder, recorder_task) = recorder::new();
         Arc::new(Self {
             store,
@@ -72,6 +80,7 @@ impl Dispatcher {
             proxies: Arc::default(),
             pulls: Arc::default(),
             masters,
+            keyring,
             catalog: Arc::default(),
             catalog_changed_at: Arc::default(),
             recorder,
@@ -126,12 +135,19 @@ impl Dispatcher {
     async fn watch_changes(self: Arc<Self>, shutdown: CancellationToken) {
         let mut applied = self.store.applied_index();
         let mut previous = self.store.snapshot();
+        let mut reloads = self.keyring.changes();
+        let mut was_locked = false;
         loop {
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
+                _ = reloads.changed() => {}
                 () = shutdown.cancelled() => return,
             }
             let current = self.store.snapshot();
+            let is_locked = self.keyring.is_locked(&current);
+            if std::mem::replace(&mut was_locked, is_locked) && !is_locked {
+                self.sessions.end_all(); // Agents then get the assignments that were omitted.
+            }
             if previous.is_braked_after_restore() && !current.is_braked_after_restore() {
                 self.sessions.end_all();
             }

@@ -57,6 +57,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 agent: agent.clone(),
                 incarnation: register.agent.incarnation.clone(),
                 store: Arc::clone(store),
+                keyring: dispatcher.keyring.clone(),
                 leadership: store.leadership(),
                 recorder: recorder.clone(),
                 entry,
@@ -99,6 +100,7 @@ struct Session {
     /// The session ends once another incarnation of the agent is recorded.
     incarnation: Incarnation,
     store: Arc<dyn StateStore>,
+    keyring: crate::keyring::Keyring,
     leadership: watch::Receiver<Leadership>,
     recorder: Recorder,
     entry: SessionEntry,
@@ -288,9 +290,10 @@ impl Session {
     async fn assign(
         &mut self,
         view: &View,
-        assignments: Vec<Assignment>,
+        mut assignments: Vec<Assignment>,
         is_complete: bool,
     ) -> Result<(), ClosedBy> {
+        super::secrets::add_values(&self.keyring, view, &mut assignments);
         if assignments.is_empty() && !is_complete {
             return Ok(());
         }

@@ -34,6 +34,7 @@ impl RunSpec {
         let levels = docker
             .flat_map(|docker| &docker.parameters)
             .map(|(key, _)| super::container::parameter::level(key));
+        let levels = levels.chain((!self.secret_revisions.is_empty()).then_some(Level::ACCESS));
         let level =
             levels.chain(self.unpublished_readiness_port().map(|_| Level::V0_2)).max().unwrap_or_default();
         Capabilities { containers: self.image().is_some(), processes, level }

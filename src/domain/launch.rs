@@ -12,7 +12,7 @@ use super::file_content::FileContent;
 use super::health_check::HealthCheck;
 use super::readiness_check::ReadinessCheck;
 use super::resources::{ResourceLimits, Resources};
-use super::{MIN_READY, TaskId};
+use super::{LaunchSecret, MIN_READY, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskLaunch {
@@ -26,9 +26,13 @@ pub struct TaskLaunch {
     /// The complete environment.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// Maps each environment variable whose value is a secret to the file of that secret.
+    /// Maps each environment variable whose value is a secret to the source of that secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// Those sources that are secrets of the cluster, by [`super::secret_name`]. All others are files of the agent. Sent
+    /// only to agents of [`super::Level::ACCESS`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_values: BTreeMap<String, LaunchSecret>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fetch: Vec<Artifact>,
     /// Host directories that are linked into the sandbox of a plain process.
@@ -101,6 +105,11 @@ impl TaskLaunch {
             VolumeSource::File(content) => content.as_bytes().len(),
             VolumeSource::Persistent | VolumeSource::Secret(_) | VolumeSource::Pod(_) => 0,
         });
+        let secrets = self.secret_values.values().map(|secret| match secret {
+            LaunchSecret::Value(value) => value.as_bytes().len(),
+            LaunchSecret::Unavailable(why) => why.len(),
+        });
+        let files = files.chain(secrets);
         let own: usize = self.env.iter().map(|(name, value)| name.len() + value.len()).chain(files).sum();
         own + self.containers.iter().map(|container| container.launch.values_bytes()).sum::<usize>()
     }

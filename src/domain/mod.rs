@@ -38,6 +38,7 @@ pub mod rollout;
 pub mod routed_port;
 pub mod run_spec;
 pub mod schedule;
+pub mod secret;
 pub mod service_name;
 pub mod stored_volume;
 pub mod task;
@@ -87,6 +88,7 @@ pub use rollout::{
 pub use routed_port::RoutedPort;
 pub use run_spec::{AppVersion, EnvKey, PortDemand, RunSpec, SpecChange};
 pub use schedule::{ParsedSchedule, Schedule, ScheduleError};
+pub use secret::{LaunchSecret, SECRET_BYTES_MAX, parse_secret_name, secret_name};
 pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use stored_volume::{
     AGENT_VOLUMES_MAX, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION, VolumeAction, VolumeContent,

@@ -32,9 +32,13 @@ pub struct RunSpec {
     /// Maps each environment variable whose value is a secret to the name of that secret.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env_secrets: BTreeMap<String, String>,
-    /// Maps the name of each secret to its file on the agents.
+    /// Maps the name of each secret to its source: a secret of the cluster, or else a file on the agents.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// The revision that instances get of each source that is a secret of the cluster, by [`super::secret_name`]. Empty
+    /// until the definition is recorded, and below [`super::Level::ACCESS`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_revisions: BTreeMap<String, u64>,
     /// Variables whose values are in the key/value store.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env_keys: BTreeMap<String, EnvKey>,
@@ -104,6 +108,7 @@ impl Default for RunSpec {
             env: BTreeMap::new(),
             env_secrets: BTreeMap::new(),
             secrets: BTreeMap::new(),
+            secret_revisions: BTreeMap::new(),
             env_keys: BTreeMap::new(),
             fetch: Vec::new(),
             instances: 1,
@@ -231,8 +236,9 @@ impl RunSpec {
         variables.chain(self.file_keys().map(|(_, file)| file.key.as_str()))
     }
 
-    /// Clears the stored values of all keys, so that the app gets the current ones.
+    /// Clears the stored values of all keys and secrets, so that the app gets the current ones.
     pub fn reset_keys(&mut self) {
+        self.secret_revisions.clear();
         self.env_keys.values_mut().for_each(|source| source.value = None);
         self.file_keys_mut().for_each(|(_, file)| file.index = None);
     }
@@ -276,7 +282,7 @@ pub struct AppVersion {
     pub last_scaling: super::SpecVersion,
     /// The version that last changed anything else. Older instances are replaced.
     pub last_config_change: super::SpecVersion,
-    /// Log index up to which changes of [`RunSpec::keys`] were considered. Later ones start a deployment.
+    /// Log index up to which changes of [`RunSpec::keys`] and secrets were considered. Later ones start a deployment.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub keys_index: u64,
 }

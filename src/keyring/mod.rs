@@ -20,6 +20,9 @@ use crate::state::{ClusterState, DataKey, Sealed};
 /// Associated data of seals.
 const DATA_KEY_NAME: &str = "data-key";
 
+/// Start of the associated data of secrets.
+const SECRET_PREFIX: &str = "secret:";
+
 /// Maximum number of cluster secrets that a master remembers after reloads, and so of seals.
 const SEALING_KEYS_MAX: usize = 64;
 
@@ -106,18 +109,20 @@ impl Keyring {
         self.data_key(state).is_ok()
     }
 
-    /// Whether the cluster has a data key that this master cannot open.
+    /// Whether the cluster needs a data key that this master cannot open.
     pub fn is_locked(&self, state: &ClusterState) -> bool {
-        matches!(self.data_key(state), Err(KeyringError::Locked))
+        matches!(self.data_key(state), Err(KeyringError::Locked)) && state.needs_data_key()
     }
 
-    /// Encrypts a value, which then opens only under the same `name`. Leaves it in the clear if the cluster has never
-    /// had a cluster secret.
+    /// Encrypts a value, which then opens only under the same `name`. Leaves it in the clear if there is no cluster
+    /// secret, and nothing else is encrypted.
     pub fn seal(&self, state: &ClusterState, name: &str, value: &Plaintext) -> Result<Sealed, KeyringError> {
-        if state.data_key().is_none() && !self.has_keys() {
+        if !self.has_keys() && !state.needs_data_key() {
             return Ok(Sealed::Clear(FileContent::new(value.expose())));
         }
-        let (stored, key) = self.data_key(state)?;
+        // The leader is about to replace a data key that it cannot open and that nothing needs.
+        let why = |error| if state.needs_data_key() { error } else { KeyringError::NotReady };
+        let (stored, key) = self.data_key(state).map_err(why)?;
         Ok(Sealed::Encrypted { key: stored.id, bytes: key.encrypt(name, value.expose())? })
     }
 
@@ -128,6 +133,24 @@ impl Keyring {
                 self.data_key(state)?.1.decrypt(name, bytes).map(Plaintext).ok_or(KeyringError::Damaged)
             }
         }
+    }
+
+    pub fn seal_secret(
+        &self,
+        state: &ClusterState,
+        name: &str,
+        value: &Plaintext,
+    ) -> Result<Sealed, KeyringError> {
+        self.seal(state, &format!("{SECRET_PREFIX}{name}"), value)
+    }
+
+    pub fn open_secret(
+        &self,
+        state: &ClusterState,
+        name: &str,
+        sealed: &Sealed,
+    ) -> Result<Plaintext, KeyringError> {
+        self.open(state, &format!("{SECRET_PREFIX}{name}"), sealed)
     }
 
     /// The data key that the leader should record. `None` if the stored one needs no change.
@@ -141,7 +164,7 @@ impl Keyring {
         let keys = self.keys();
         let (stored, key) = match self.data_key(state) {
             Ok(opened) => opened,
-            Err(KeyringError::Locked) if is_needed(state) => return Err(KeyringError::Locked),
+            Err(KeyringError::Locked) if state.needs_data_key() => return Err(KeyringError::Locked),
             Err(_) if keys.current.is_empty() || state.level() < Level::ACCESS => return Ok(None),
             Err(_) => return Ok(Some(self.generate()?.0)),
         };
@@ -157,15 +180,16 @@ impl Keyring {
     }
 
     /// The data key with a seal for `recovery`, in place of that for an earlier recovery key. A data key that cannot be
-    /// opened is replaced if it encrypts nothing.
+    /// opened is replaced if it encrypts nothing, or with `may_discard`.
     pub fn with_recovery_key(
         &self,
         state: &ClusterState,
         recovery: &RecoveryKey,
+        may_discard: bool,
     ) -> Result<DataKey, KeyringError> {
         let (stored, key) = match self.data_key(state) {
             Ok((stored, key)) => (stored.clone(), key),
-            Err(_) if self.has_keys() && !state.has_encrypted_values() => self.generate()?,
+            Err(_) if self.has_keys() && (may_discard || !state.has_encrypted_values()) => self.generate()?,
             Err(error) => return Err(error),
         };
         Ok(DataKey { recovery: Some(recovery.0.encrypt(DATA_KEY_NAME, &key.0)?), ..stored })
@@ -198,11 +222,6 @@ impl Keyring {
     fn keys(&self) -> SealingKeys {
         self.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
-}
-
-/// Whether values or a recovery key depend on the data key.
-fn is_needed(state: &ClusterState) -> bool {
-    state.has_encrypted_values() || state.data_key().is_some_and(|stored| stored.recovery.is_some())
 }
 
 fn unseal(own: &Key, seal: &FileContent) -> Option<Key> {

@@ -112,11 +112,14 @@ fn config_to_keep(state: &ClusterState, app: &AppId, spec: &RunSpec, restored: S
 fn keys_index(state: &ClusterState, app: &AppId, spec: &RunSpec) -> u64 {
     match state.current(app) {
         Some(current)
-            if current.spec.env_keys == spec.env_keys && current.spec.file_keys().eq(spec.file_keys()) =>
+            if current.spec.env_keys == spec.env_keys
+                && current.spec.file_keys().eq(spec.file_keys())
+                && current.spec.secrets == spec.secrets
+                && current.spec.secret_revisions == spec.secret_revisions =>
         {
             current.keys_index
         }
-        _ => spec.keys().map(|key| state.kv.index_of_key(key)).max().unwrap_or(0),
+        _ => spec.keys().map(|key| state.kv.index_of_key(key)).fold(state.index_of_secrets(spec), u64::max),
     }
 }
 

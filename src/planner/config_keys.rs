@@ -5,6 +5,7 @@
 
 use std::cell::LazyCell;
 
+use super::secrets::changed_secrets;
 use super::{SpecSource, change_app, images, next_version, plan_deployment};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FileKey, KeyChangeAction, RunSpec, SpecChange, Timestamp, Violation,
@@ -105,7 +106,7 @@ fn file_index(state: &ClusterState, key: &str, known: Option<u64>) -> Result<u64
     Ok(known.unwrap_or(entry.modified))
 }
 
-/// Returns the log index of the change for each key that has changed since the current version.
+/// Returns the log index of the change for each key or secret that has changed since the current version.
 ///
 /// An error says why instances keep the earlier value. Deleted keys do not count.
 pub fn changed_keys(state: &ClusterState, current: &AppVersion) -> Vec<(u64, Result<(), String>)> {
@@ -120,10 +121,10 @@ pub fn changed_keys(state: &ClusterState, current: &AppVersion) -> Vec<(u64, Res
         let index = state.kv.entries.get(key)?.modified;
         (index > current.keys_index && is_changed != Ok(false)).then(|| (index, is_changed.map(|_| ())))
     });
-    later.collect()
+    later.chain(changed_secrets(state, current).into_values().map(|(index, _)| (index, Ok(())))).collect()
 }
 
-/// The deployment that gives an app the values of its changed keys. `None` if there is nothing to change.
+/// The deployment that gives an app the values of its changed keys and secrets. `None` if there is nothing to change.
 pub fn update_keys(
     state: &ClusterState,
     app: &AppId,
@@ -141,13 +142,17 @@ pub fn update_keys(
     for (_, file) in spec.file_keys_mut().filter(|(_, file)| is_changed(&file.key)) {
         file.index = file_index(state, &file.key, file.index).ok().or(file.index);
     }
+    let secrets = changed_secrets(state, current).into_iter();
+    spec.secret_revisions.extend(secrets.map(|(name, (_, revision))| (name, revision)));
+    // Instances that use files of their agents may run on agents that know no secrets of the cluster.
+    let has_same_sources = spec.secret_revisions.len() == current.spec.secret_revisions.len();
     let version = next_version(state, now);
     let mut change = change_app(state, app, spec.clone(), version, SpecSource::Edited)?;
     // Nobody has asked for another image.
     change.images = state.pinned_images(current).cloned();
     change.same_as =
         change.same_as.filter(|it| images::runs_same(state, app, current.last_config_change, *it));
-    if spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal) {
+    if spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal) && has_same_sources {
         // The running instances stay. `dispatcher` tells their agents to signal them.
         change.same_as = Some(current.last_config_change);
     }

@@ -23,6 +23,7 @@ mod relocate;
 mod rollback;
 mod rollout;
 pub mod scheduled_backups;
+mod secrets;
 mod spread_victims;
 mod unhealthy;
 mod unreachable;
@@ -42,6 +43,7 @@ pub use reconcile::{Reconciler, Reconciliation, reconcile};
 pub use relocate::starts_replacement_first;
 pub use rollback::{NewIds, advance_deployments, rollback_target, rollout_failure};
 pub use rollout::{RolloutCounts, is_blue_green, promote, rollout_counts};
+pub use secrets::resolve_secrets;
 pub use unready::unready_reason;
 pub use unsuccessful::{record_unsuccessful, unsuccessful_versions};
 

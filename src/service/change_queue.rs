@@ -247,8 +247,11 @@ fn plan_request(
         let steps = finish_without_instances(state, &row);
         commands.extend(try_apply(state, now, steps)?);
     }
-    let (created, app) = (planned.created, planned.requested);
-    Ok((commands, StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app }))
+    let (created, app, warnings) = (planned.created, planned.requested, planned.warnings);
+    Ok((
+        commands,
+        StartedDeployment { deployment: deployment.clone(), version, created, index: 0, app, warnings },
+    ))
 }
 
 fn check_size(start: &StartDeployment) -> Result<(), ServiceError> {

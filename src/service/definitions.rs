@@ -40,6 +40,8 @@ pub struct Preview {
     pub groups: GroupChanges,
     /// Running deployments that it could only replace by force.
     pub locked_by: Vec<DeploymentId>,
+    /// See [`StartedDeployment::warnings`].
+    pub warnings: Vec<(AppId, String)>,
 }
 
 pub struct AppPreview {
@@ -93,6 +95,7 @@ impl ClusterService {
         Ok(Preview {
             apps: planned.changes.into_iter().map(preview).collect(),
             groups: edits.groups,
+            warnings: planned.warnings,
             locked_by: locks.map(|row| row.id.clone()).collect(),
         })
     }

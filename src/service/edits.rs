@@ -87,7 +87,7 @@ pub(super) fn idempotent_result(
 impl From<RequestRow> for StartedDeployment {
     fn from(row: RequestRow) -> Self {
         let RequestRow { deployment, version, created, index, .. } = row;
-        Self { deployment, version, created, index, app: None }
+        Self { deployment, version, created, index, app: None, warnings: Vec::new() }
     }
 }
 
@@ -99,6 +99,7 @@ pub(super) struct Planned {
     pub(super) created: bool,
     /// See [`StartedDeployment::app`].
     pub(super) requested: Option<AppVersion>,
+    pub(super) warnings: Vec<(AppId, String)>,
 }
 
 /// The new definition and its source, or `None` to remove the app.
@@ -121,6 +122,7 @@ pub(super) fn plan(
         assigned_ports: Vec::new(),
         created: false,
         requested: None,
+        warnings: Vec::new(),
     };
     let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
     for (app, edit) in &edits.apps {
@@ -136,6 +138,9 @@ pub(super) fn plan(
             continue;
         };
         definition_check.check(app, &spec)?;
+        planner::resolve_secrets(state, app, source, &mut spec);
+        let warnings = requested_spec(edit).map(|_| super::missing_secrets(state, &spec)).unwrap_or_default();
+        planned.warnings.extend(warnings.into_iter().map(|warning| (app.clone(), warning)));
         planner::fit_to_agents(state, &mut spec);
         let current = state.current(app);
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.

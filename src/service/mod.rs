@@ -20,6 +20,7 @@ mod kv;
 mod level;
 mod rebalance;
 mod rollouts;
+mod secrets;
 mod service_ports;
 mod tasks;
 mod tokens;
@@ -53,6 +54,7 @@ pub use key_status::{KeyStatus, key_status};
 pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use rollouts::{RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version};
+pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_users};
 pub use tasks::KillMode;
 pub use tokens::{TOKEN_PREFIX, token_digest};
 pub use volumes::{
@@ -89,6 +91,8 @@ pub struct StartedDeployment {
     pub index: u64,
     /// After [`Edit::Create`]: the app as requested, without assigned service ports.
     pub app: Option<AppVersion>,
+    /// About the definitions in the request, each with its app.
+    pub warnings: Vec<(AppId, String)>,
 }
 
 /// A change of one app.

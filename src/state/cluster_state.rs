@@ -20,7 +20,7 @@ use super::rows::{
     AgentAvailability, AgentRow, AppRow, DeploymentRow, DrainRow, EndedDeployment, InstanceRow, LaunchDelay,
     RequestRow, TaskRow,
 };
-use super::sealed::DataKey;
+use super::sealed::{DataKey, Sealed};
 use super::secrets::SecretRow;
 use super::table::Table;
 use super::tokens::TokenRow;
@@ -103,9 +103,12 @@ pub struct ClusterState {
     pub kv: KvStore,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) data_key: Option<Arc<DataKey>>,
-    /// The current value of each secret, by name.
+    /// By name (`ChangeSecret`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub secrets: Table<String, SecretRow>,
+    /// Current and earlier values of secrets, by name and revision.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub secret_values: Table<(String, u64), Sealed>,
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub jobs: Table<JobId, JobRow>,
     /// Active job runs, by [`RunRow::owner`].

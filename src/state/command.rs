@@ -14,7 +14,7 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
     TaskStatus, Timestamp, Traffic,
 };
-use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, Session, TokenRow};
+use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -242,6 +242,8 @@ pub enum Command {
     RevokeToken { digest: String },
     /// Ignores an unknown token.
     RecordTokenUse { digest: String, at: Timestamp },
+    /// Sets, deletes or encrypts a secret. Proposed by `service` and `controllers::data_key`, from [`Level::ACCESS`] on.
+    ChangeSecret { name: String, change: SecretChange },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
     /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time was
@@ -466,6 +468,7 @@ impl Command {
             Self::CreateToken { .. } => "create_token",
             Self::RevokeToken { .. } => "revoke_token",
             Self::RecordTokenUse { .. } => "record_token_use",
+            Self::ChangeSecret { .. } => "change_secret",
             Self::PutJob(_) => "put_job",
             Self::StartRun(_) => "start_run",
             Self::StopRun { .. } => "stop_run",

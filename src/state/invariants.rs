@@ -13,6 +13,7 @@ pub fn broken_invariants(state: &ClusterState) -> Vec<String> {
     check_indexes(state, &mut broken);
     check_references(state, &mut broken);
     broken.extend(state.kv.broken_invariants());
+    broken.extend(state.broken_secret_invariants());
     check_runs(state, &mut broken);
     broken
 }

@@ -58,7 +58,7 @@ pub use rows::{
 };
 pub use scoped::ScopedState;
 pub use sealed::{DataKey, Sealed};
-pub use secrets::SecretRow;
+pub use secrets::{SecretChange, SecretRow};
 pub use started_times::StartedTimes;
 pub use table::Table;
 pub use tokens::TokenRow;

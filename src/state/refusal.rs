@@ -17,7 +17,7 @@ pub enum Refusal {
     /// Another app took the service port since the command was planned.
     #[error("service port {port} was taken by app '{by}'")]
     ServicePortTaken { port: u16, by: AppId },
-    /// A key whose value the app uses has changed since the command was planned.
+    /// A key or secret whose value the app uses has changed since the command was planned.
     #[error("key '{0}' has changed")]
     KeyChanged(String),
     #[error("the data key has changed")]

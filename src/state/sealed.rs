@@ -47,7 +47,21 @@ impl ClusterState {
     /// Whether another data key would make a value unreadable.
     pub fn has_encrypted_values(&self) -> bool {
         self.authority.iter().any(|row| !row.key.is_clear())
-            || self.secrets.values().any(|row| !row.value.is_clear())
+            || self.secret_values.values().any(|value| !value.is_clear())
+    }
+
+    pub fn has_recovery_key(&self) -> bool {
+        self.data_key.as_ref().is_some_and(|stored| stored.recovery.is_some())
+    }
+
+    /// Whether values or a recovery key depend on the data key.
+    pub fn needs_data_key(&self) -> bool {
+        self.has_recovery_key() || self.has_encrypted_values()
+    }
+
+    /// Whether a value is encrypted with a data key that has been replaced.
+    pub fn has_lost_key_of(&self, value: &Sealed) -> bool {
+        matches!(value, Sealed::Encrypted { key, .. } if self.data_key.as_ref().is_none_or(|stored| stored.id != *key))
     }
 
     /// Gives a state that is about to be restored its data key with other seals.

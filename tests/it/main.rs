@@ -45,6 +45,8 @@ mod quorum;
 mod releases;
 mod schedules;
 #[cfg(not(feature = "sim"))]
+mod secrets;
+#[cfg(not(feature = "sim"))]
 mod spawned;
 mod tidy;
 #[cfg(not(feature = "sim"))]

@@ -395,6 +395,7 @@ mod tests {
             kill_grace: Duration::ZERO,
             min_ready: Duration::ZERO,
             reload_index: 0,
+            secret_values: Default::default(),
             containers: Vec::new(),
         }
     }

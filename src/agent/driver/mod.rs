@@ -36,6 +36,8 @@ mod process_output;
 #[cfg(not(feature = "sim"))]
 mod process_usage;
 #[cfg(not(feature = "sim"))]
+mod secrets;
+#[cfg(not(feature = "sim"))]
 pub(crate) mod task_dir;
 #[cfg(not(feature = "sim"))]
 pub mod task_inputs;

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
+use super::secrets::{self, SECRETS};
 use super::task_dir::{create_parents, create_task_dir, walk};
 use crate::agent::shim::user::User;
 use crate::domain::{
@@ -16,10 +17,6 @@ use crate::domain::{
 
 /// Other users can access files by path but not list the directory.
 const TRAVERSABLE: u32 = 0o711;
-
-/// Subdirectory of a task's directory, for secret files. They are outside the sandbox because the API exposes the
-/// sandbox.
-const SECRETS: &str = "secrets";
 
 /// Subdirectory of a pod's directory, for the volumes that its containers share.
 const SHARED: &str = "volumes";
@@ -52,7 +49,7 @@ impl VolumeDirs {
                 VolumeSource::Persistent => self.create(launch, volume),
                 VolumeSource::Pod(name) => create_shared(task_dir, &launch.task, name),
                 VolumeSource::Secret(name) => {
-                    copy_secret(&secret_path(self.secrets.as_ref(), name)?, &task_dir.join(SECRETS), at)
+                    secrets::provide_file(self.secrets.as_ref(), launch, name, task_dir, at)?
                 }
                 VolumeSource::File(_) => continue,
             };
@@ -170,23 +167,6 @@ fn is_plain_name(name: &str) -> bool {
 fn owner(launch: &TaskLaunch) -> Result<Option<(u32, u32)>, String> {
     let Some(name) = launch.user.as_ref().filter(|_| launch.container.is_none()) else { return Ok(None) };
     User::find(name).map(|user| Some((user.uid.as_raw(), user.gid.as_raw())))
-}
-
-/// Path of the file of a secret. In Marathon, `source` may begin with a slash.
-pub(super) fn secret_path(dir: Option<&PathBuf>, source: &str) -> Result<PathBuf, String> {
-    let dir = dir.ok_or("this agent has no secrets; start it with --secrets-dir DIR")?;
-    Ok(dir.join(source.trim_start_matches('/')))
-}
-
-/// The copy is readable for every user of a container, but on the host only the owner of `dir` can open it.
-fn copy_secret(secret: &Path, dir: &Path, at: usize) -> io::Result<PathBuf> {
-    fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-    let file = dir.join(at.to_string());
-    let _copy_of_earlier_attempt = fs::remove_file(&file);
-    fs::copy(secret, &file)?;
-    fs::set_permissions(&file, Permissions::from_mode(0o444))?;
-    Ok(file)
 }
 
 /// Writes the key files, and links them into the sandbox. The Docker driver creates links with absolute paths.

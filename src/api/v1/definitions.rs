@@ -1,5 +1,6 @@
 //! `/v1/definitions` and `/v1/versions`: what `platformd deploy`, `status -o yaml` and `rollback` ask for.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -26,6 +27,9 @@ use crate::service::{ServiceError, unsuccessful_versions};
 use crate::state::ClusterState;
 use crate::store::View;
 
+/// Maximum number of warnings about missing secrets in one response.
+const APP_WARNINGS_MAX: usize = 100;
+
 /// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment.
 pub(in crate::api) async fn deploy(
     State(context): State<Context>,
@@ -51,14 +55,17 @@ pub(in crate::api) async fn deploy(
             let preview = service
                 .preview(&request.caller, &view, &definitions)
                 .map_err(|error| refused(error, &warnings))?;
+            let warnings = add_warnings(warnings, &preview.warnings, &definitions.paths);
             let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
             let preview = Some(Preview { changes: changes_of(&view, &preview), locked_by });
             Ok(Json(DeployResponse { apps, warnings, started: None, preview }).into_response())
         };
         return blocking(work).await;
     }
+    let paths = definitions.paths.clone();
     let result = context.service.define(definitions, request.options(false)).await;
     let deployment = result.map_err(|error| refused(error, &warnings))?;
+    let warnings = add_warnings(warnings, &deployment.warnings, &paths);
     let started = Some(Started {
         deployment_id: deployment.deployment.to_string(),
         version: deployment.version.to_string(),
@@ -66,6 +73,19 @@ pub(in crate::api) async fn deploy(
     });
     let body = json!(DeployResponse { apps, warnings, started, preview: None });
     Ok(deployment_response(StatusCode::OK, &body, &deployment))
+}
+
+/// `paths` has the place of each app in the request.
+fn add_warnings(
+    mut warnings: Vec<Warning>,
+    of_apps: &[(AppId, String)],
+    paths: &BTreeMap<AppId, String>,
+) -> Vec<Warning> {
+    warnings.extend(of_apps.iter().take(APP_WARNINGS_MAX).map(|(app, message)| Warning {
+        path: format!("{}/secrets", paths.get(app).map_or("", String::as_str)),
+        message: message.clone(),
+    }));
+    warnings
 }
 
 fn deleted_by(state: &ClusterState, id: &DeploymentId) -> Vec<AppId> {
@@ -106,7 +126,9 @@ pub(in crate::api) async fn versions(
 ) -> Result<Response, ApiError> {
     let (view, app) = read_for_app(&context, &query).await?;
     let unsuccessful = unsuccessful_versions(&view, &app);
-    let outcomes = view.app_versions(&app).map(|(version, _)| VersionOutcome {
+    let secrets = view.current(&app).map(|current| &current.spec.secret_revisions);
+    let outcomes = view.app_versions(&app).map(|(version, content)| VersionOutcome {
+        has_other_secrets: Some(&content.spec.secret_revisions) != secrets,
         version: version.to_string(),
         is_unsuccessful: unsuccessful.contains(&version),
     });

@@ -9,13 +9,15 @@ use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::{authority, join, volumes};
+use crate::api::v1::{authority, join, secrets, volumes};
 use crate::api::wire::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
 
-pub(in crate::api) const WILDCARDS: &[Wildcard] =
-    &[Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix }];
+pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
+    Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix },
+    secrets::WILDCARD,
+];
 
 pub(in crate::api) fn all() -> Vec<Route> {
     vec![
@@ -151,6 +153,24 @@ pub(in crate::api) fn all() -> Vec<Route> {
         )
         .query("stale")
         .ok("Resilience"),
+        route("POST /v1/recovery-key", Admin, secrets::create_recovery_key, "Create a recovery key")
+            .parameter("replace", FLAG, "Replace the cluster's recovery key")
+            .parameter("discardSecrets", FLAG, "Also replace a data key that the leader cannot open")
+            .responds(201, "NewRecoveryKey")
+            .or(200, "The cluster has one already", "NewRecoveryKey"),
+        route("GET /v1/secrets", View, secrets::list, "List secrets without their values")
+            .query("stale")
+            .ok("SecretList")
+            .scoped(Handler),
+        route("PUT /v1/secrets/{secret}", Deploy, secrets::put, "Create or change a secret")
+            .body(BYTES)
+            .ok("SecretResult")
+            .or(201, "Created", "SecretResult")
+            .scoped(Handler),
+        route("DELETE /v1/secrets/{secret}", Deploy, secrets::delete, "Delete a secret")
+            .parameter("force", FLAG, "Delete it although apps or jobs use it")
+            .ok("SecretResult")
+            .scoped(Handler),
         route("GET /v1/status", View, status::show, "Show what needs attention")
             .scoped(Filtered)
             .query("stale")

@@ -37,10 +37,10 @@ pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -
     let clocks = context.members.clocks();
     let work = move || status(&view, &ineligible_agents, closed_ports, clocks, now, strategy);
     let mut body = blocking(work).await;
-    if let (Some(message), Some(Value::Array(problems))) =
-        (context.backups.problem(), body.get_mut("problems"))
-    {
-        problems.push(json!({ "master": context.local_master.http, "message": message }));
+    if let Some(Value::Array(problems)) = body.get_mut("problems") {
+        let own = context.backups.problem().into_iter().chain(super::secrets::problem(&context));
+        problems
+            .extend(own.map(|message| json!({ "master": context.local_master.http, "message": message })));
     }
     Ok(Json(body).into_response())
 }

@@ -42,7 +42,7 @@ pub(super) async fn show(
         explanation.notes.extend(proxy_notes);
         let keys = key_status(&view, &app);
         if keys.is_pending {
-            explanation.notes.push("a changed key is not deployed yet".to_owned());
+            explanation.notes.push("a changed key or secret is not deployed yet".to_owned());
         }
         explanation
             .notes

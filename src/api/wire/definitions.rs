@@ -107,6 +107,9 @@ pub struct VersionOutcome {
     pub version: String,
     /// Whether its deployment is known to have failed or to have been cancelled.
     pub is_unsuccessful: bool,
+    /// Whether its instances get other values of secrets than those of the current version.
+    #[serde(default)]
+    pub has_other_secrets: bool,
 }
 
 /// The definition of an app or pod, without the fields that repeat others for older clients.

@@ -241,13 +241,22 @@ fn update_message(event: &AppEvent, state: &ClusterState) -> String {
     let by = by(event.user.as_ref());
     let Some((before, after)) = versions(event, state) else { return format!("was changed{by}") };
     let (fields, keys) = (changed_fields(&event.app, before, after), changed_keys(before, after));
-    if !fields.is_empty() || keys.is_empty() {
+    let revisions = after.spec.secret_revisions.iter();
+    let secrets =
+        revisions.filter(|(name, revision)| before.spec.secret_revisions.get(*name) != Some(*revision));
+    let secrets: BTreeSet<&str> = secrets.map(|(name, _)| name.as_str()).collect();
+    if !fields.is_empty() || (keys.is_empty() && secrets.is_empty()) {
         return with_cause(&format!("was changed{by}"), &fields);
     }
-    let is_signalled = after.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal);
+    let is_signalled = after.spec.upgrade.options.on_key_change == Some(KeyChangeAction::Signal)
+        && before.spec.secret_revisions.len() == after.spec.secret_revisions.len();
     let what = if is_signalled { "got SIGHUP" } else { "restarted" };
-    let (noun, keys) = (if keys.len() > 1 { "keys" } else { "key" }, Vec::from_iter(keys).join(", "));
-    format!("{what}{by}, because {noun} {keys} changed")
+    let lists = [("key", keys), ("secret", secrets)].into_iter().filter(|(_, names)| !names.is_empty());
+    let lists = lists.map(|(noun, names)| {
+        let plural = if names.len() > 1 { "s" } else { "" };
+        format!("{noun}{plural} {}", Vec::from_iter(names).join(", "))
+    });
+    format!("{what}{by}, because {} changed", lists.collect::<Vec<_>>().join(" and "))
 }
 
 fn app(event: &AppEvent, state: &ClusterState) -> EventParts {

@@ -27,6 +27,7 @@ pub mod pod;
 pub mod queue;
 mod reader;
 pub mod rollout;
+pub mod secrets;
 pub mod selector;
 pub mod task;
 pub mod volumes;

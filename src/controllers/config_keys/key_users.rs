@@ -1,17 +1,24 @@
-//! Which apps use each key of the key/value store.
+//! Which apps use each key of the key/value store, and each secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::domain::{AppId, AppVersion, SpecVersion};
-use crate::state::{AppRow, ClusterState, KvEntry, Table};
+use crate::state::{AppRow, ClusterState, KvEntry, SecretRow, Table};
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Entry(String),
+    Secret(String),
+}
 
 #[derive(Default)]
 pub(super) struct KeyUsers {
-    apps_by_key: BTreeMap<String, BTreeSet<AppId>>,
+    apps_by_key: BTreeMap<Key, BTreeSet<AppId>>,
     /// Keys in the current version of each app that has any.
-    keys_by_app: BTreeMap<AppId, BTreeSet<String>>,
+    keys_by_app: BTreeMap<AppId, BTreeSet<Key>>,
     /// This and the following tables are those of the last update.
     entries: Table<String, KvEntry>,
+    secrets: Table<String, SecretRow>,
     apps: Table<AppId, AppRow>,
     versions: Table<(AppId, SpecVersion), AppVersion>,
 }
@@ -26,11 +33,13 @@ impl KeyUsers {
         let mut changed: BTreeSet<AppId> =
             apps.map(|change| change.key).chain(of_versions).cloned().collect();
         changed.retain(|app| self.update_app(state, app));
-        for change in state.kv.entries.changes_since(&self.entries) {
-            changed.extend(self.apps_by_key.get(change.key).into_iter().flatten().cloned());
+        let entries = state.kv.entries.keys_changed_since(&self.entries).into_iter().map(Key::Entry);
+        let secrets = state.secrets.keys_changed_since(&self.secrets).into_iter().map(Key::Secret);
+        for key in entries.chain(secrets) {
+            changed.extend(self.apps_by_key.get(&key).into_iter().flatten().cloned());
         }
         (self.entries, self.apps) = (state.kv.entries.clone(), state.apps.clone());
-        self.versions = state.versions.clone();
+        (self.versions, self.secrets) = (state.versions.clone(), state.secrets.clone());
         changed
     }
 
@@ -39,8 +48,8 @@ impl KeyUsers {
         let before = self.keys_by_app.remove(app).unwrap_or_default();
         let mut keys = BTreeSet::new();
         if let Some(AppVersion { spec, .. }) = state.current(app) {
-            keys.extend(spec.env_keys.values().map(|source| source.key.clone()));
-            keys.extend(spec.file_keys().map(|(_, file)| file.key.clone()));
+            keys.extend(spec.keys().map(|key| Key::Entry(key.to_owned())));
+            keys.extend(spec.secret_names().into_iter().map(Key::Secret));
         }
         for key in before.difference(&keys) {
             let Some(apps) = self.apps_by_key.get_mut(key) else { continue };

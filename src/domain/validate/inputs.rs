@@ -39,7 +39,7 @@ pub(super) fn check_secrets(spec: &RunSpec, violations: &mut Violations) {
         let relative = source.strip_prefix('/').unwrap_or(source);
         let is_plain =
             relative.split('/').all(|part| !["", ".", ".."].contains(&part)) && !source.contains('\0');
-        let message = "must be the path of a file in the agents' --secrets-dir, without '..'";
+        let message = "must be the path of a secret, or of a file in the agents' --secrets-dir, without '..'";
         violations.require(is_plain, &format!("/secrets/{name}/source"), message);
     }
     for (variable, secret) in &spec.env_secrets {

@@ -133,7 +133,8 @@ fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<Deployment
     }
     check_ports(state, start)?;
     let app_versions = start.changes.iter().filter_map(|change| change.content.as_ref());
-    match app_versions.filter_map(|app_version| state.kv.missing_file(&app_version.spec)).next() {
+    let mut specs = app_versions.map(|app_version| &app_version.spec);
+    match specs.find_map(|spec| state.kv.missing_file(spec).or_else(|| state.missing_secret(spec))) {
         Some(key) => Err(Refusal::KeyChanged(key.to_owned())),
         None => Ok(conflicts),
     }

@@ -219,6 +219,8 @@ fn create_run(
     let (now, owner) = (state.now, AppId::of_run(&start.job, id));
     let version = SpecVersion(now);
     let mut spec = job.definition.spec.clone();
+    // Empty below `Level::ACCESS`, so earlier logs give the same state as before.
+    spec.secret_revisions = state.current_secrets(&spec);
     if let Some(host) = host {
         spec.pin_to_host(host);
     }

@@ -215,6 +215,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
                 state.kv.end_session(session, state.index, state.now);
             }
         }
+        Command::ChangeSecret { name, change } => secrets::change(state, name, change, record),
         Command::SetDataKey { expected, data_key } => {
             secrets::set_data_key(state, expected.as_ref(), data_key, record)
         }
@@ -264,6 +265,7 @@ fn collect_garbage(state: &mut ClusterState, requests_before: Timestamp) {
     }
     deployments::drop_unused_versions(state);
     images::drop_unused(state);
+    state.drop_unused_secret_values();
     state.kv.collect_garbage(state.now);
 }
 

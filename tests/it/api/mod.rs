@@ -32,6 +32,7 @@ mod pods;
 mod proxy;
 mod retries;
 mod routes;
+mod secrets;
 mod serving;
 mod status;
 mod tasks;

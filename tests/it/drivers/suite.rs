@@ -87,6 +87,7 @@ pub fn a_launch(shell_command: &str) -> TaskLaunch {
         kill_grace: Duration::from_secs(3),
         min_ready: Duration::ZERO,
         reload_index: 0,
+        secret_values: Default::default(),
         containers: Vec::new(),
     }
 }

@@ -229,6 +229,7 @@ mod tests {
             kill_grace: Duration::from_secs(3),
             min_ready: Duration::ZERO,
             reload_index: 0,
+            secret_values: Default::default(),
             containers: Vec::new(),
         }
     }

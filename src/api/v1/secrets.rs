@@ -1,0 +1,164 @@
+//! `/v1/secrets` and `/v1/recovery-key`.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::api::context::Context;
+use crate::api::error::ApiError;
+use crate::api::extract::{Query, path_after};
+use crate::api::route::Route;
+use crate::api::router::{Resource, Selection, Unmatched, Wildcard};
+use crate::api::wire::secrets::{
+    NewRecoveryKey, SecretInfo, SecretList, SecretResult, SecretResultKind, SecretStorage,
+};
+use crate::api::write_request::WriteRequest;
+use crate::domain::{Object, secret_name};
+use crate::env::blocking;
+use crate::keyring::{KeyringError, Plaintext};
+use crate::service::{Caller, Replace, SecretOutcome, SecretUser, secret_users};
+use crate::state::ClusterState;
+
+/// Maximum number of apps and jobs that are listed for one secret.
+const USERS_MAX: usize = 20;
+
+pub(super) const WILDCARD: Wildcard =
+    Wildcard { prefix: "/v1/secrets/", patterns: &["/v1/secrets/{*rest}"], select };
+
+fn select(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
+    let route = routes.iter().find(|route| route.accepts(method)).ok_or(Unmatched::Method)?;
+    Ok((route, Resource { id: path_after(uri, WILDCARD.prefix), item: String::new() }))
+}
+
+/// `GET /v1/secrets`
+pub(in crate::api) async fn list(
+    State(context): State<Context>,
+    caller: Caller,
+    query: Query,
+) -> Result<Response, ApiError> {
+    let view = context.read(query.is_stale()).await?;
+    let is_locked = context.service.keyring().is_locked(&view);
+    let work = move || {
+        let secrets = describe(&view, &caller, is_locked);
+        let mut warnings = Vec::from_iter(is_locked.then(|| KeyringError::Locked.to_string()));
+        warnings.extend(storage_warning(&view, secrets.iter().map(|secret| secret.storage)));
+        SecretList { secrets, warnings }
+    };
+    Ok(Json(blocking(work).await).into_response())
+}
+
+fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<SecretInfo> {
+    let mut users = secret_users(state);
+    let visible = state.secrets.iter().filter(|(name, _)| caller.access.can_see(Object::Secret(name)));
+    let infos = visible.map(|(name, row)| {
+        let mut users = users.remove(name).unwrap_or_default();
+        users.retain(|user| user.is_visible_to(caller));
+        let mut info = SecretInfo {
+            name: name.clone(),
+            storage: storage(state, name, is_locked),
+            changed_at: row.changed_at.to_string(),
+            changed_by: row.changed_by.as_deref().map(str::to_owned),
+            apps: Vec::new(),
+            jobs: Vec::new(),
+            users_omitted: users.len().saturating_sub(USERS_MAX),
+        };
+        for user in users.into_iter().take(USERS_MAX) {
+            match user {
+                SecretUser::App(app) => info.apps.push(app.to_string()),
+                SecretUser::Job(job) => info.jobs.push(job.to_string()),
+            }
+        }
+        info
+    });
+    infos.collect()
+}
+
+fn storage(state: &ClusterState, name: &str, is_locked: bool) -> SecretStorage {
+    match state.secrets.get(name).and_then(|row| state.secret_value(name, row.revision)) {
+        Some(value) if value.is_clear() => SecretStorage::Clear,
+        Some(value) if !is_locked && !state.has_lost_key_of(value) => SecretStorage::Encrypted,
+        _ => SecretStorage::Unreadable,
+    }
+}
+
+fn storage_warning(
+    state: &ClusterState,
+    storages: impl IntoIterator<Item = SecretStorage>,
+) -> Option<String> {
+    let warning = storages.into_iter().find_map(|storage| match storage {
+        SecretStorage::Clear => Some(
+            "secrets are stored in the clear in the masters' data directories and in backups; start the masters \
+             with --cluster-secret-file to encrypt them",
+        ),
+        SecretStorage::Encrypted if !state.has_recovery_key() => Some(
+            "the secrets in a backup can only be restored with today's cluster secret; an admin creates a key for \
+             that with 'platformd secret recovery-key'",
+        ),
+        SecretStorage::Encrypted | SecretStorage::Unreadable => None,
+    });
+    warning.map(str::to_owned)
+}
+
+/// `PUT /v1/secrets/NAME`. The body is the value, whatever its content type.
+pub(in crate::api) async fn put(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let value = Plaintext::new(request.any_bytes().to_vec());
+    let (status, result) = match context.service.set_secret(&request.caller, &resource.id, &value).await? {
+        SecretOutcome::Created => (StatusCode::CREATED, SecretResultKind::Created),
+        SecretOutcome::Changed => (StatusCode::OK, SecretResultKind::Changed),
+        SecretOutcome::Unchanged => (StatusCode::OK, SecretResultKind::Unchanged),
+    };
+    let (name, state) = (secret_name(&resource.id), context.store().snapshot());
+    let mut warnings = Vec::from_iter(storage_warning(&state, [storage(&state, &name, false)]));
+    // Files of several lines, such as keys in PEM, are expected to end with one.
+    if value.expose().strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n')) {
+        warnings.push(
+            "the value ends with a newline, which tasks get, too; to omit it, use printf %s".to_owned(),
+        );
+    }
+    Ok((status, Json(SecretResult { name, result, warnings })).into_response())
+}
+
+/// `DELETE /v1/secrets/NAME`
+pub(in crate::api) async fn delete(
+    State(context): State<Context>,
+    resource: Resource,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let force = request.query.flag("force", false);
+    let name = context.service.delete_secret(&request.caller, &resource.id, force).await?;
+    Ok(Json(SecretResult { name, result: SecretResultKind::Deleted, warnings: Vec::new() }).into_response())
+}
+
+/// `POST /v1/recovery-key`
+pub(in crate::api) async fn create_recovery_key(
+    State(context): State<Context>,
+    request: WriteRequest,
+) -> Result<Response, ApiError> {
+    let replace = match ["replace", "discardSecrets"].map(|name| request.query.flag(name, false)) {
+        [_, true] => Replace::LostDataKey,
+        [true, false] => Replace::RecoveryKey,
+        [false, false] => Replace::Nothing,
+    };
+    let key = context.service.create_recovery_key(&request.caller, replace).await?;
+    let status = if key.is_some() { StatusCode::CREATED } else { StatusCode::OK };
+    let body = NewRecoveryKey { recovery_key: key.map(|key| key.expose()) };
+    Ok((status, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response())
+}
+
+/// What needs attention in `GET /v1/status`.
+pub(super) fn problem(context: &Context) -> Option<String> {
+    let state = context.store().snapshot();
+    if context.service.keyring().is_locked(&state) {
+        return Some(format!("tasks that need a secret cannot start: {}", KeyringError::Locked));
+    }
+    let is_lost = |name: &&String| storage(&state, name, false) == SecretStorage::Unreadable;
+    let lost = state.secrets.iter().map(|(name, _)| name).filter(is_lost).count();
+    (lost > 0).then(|| {
+        format!("secrets were lost with an earlier data key ({lost}); set those that 'platformd secret list' shows as unreadable")
+    })
+}

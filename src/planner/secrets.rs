@@ -1,0 +1,57 @@
+//! Chooses the revisions of secrets that a version of an app gets. They follow the rules for keys in `config_keys`.
+
+use std::collections::BTreeMap;
+
+use super::{SpecSource, images};
+use crate::domain::{AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
+use crate::state::ClusterState;
+
+/// Sets the revisions that a definition lacks. A value that a rollback has restored stays until its secret changes again,
+/// or the app is restarted. The previous value also stays if its secret was deleted.
+pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, spec: &mut RunSpec) {
+    let current = state.current(app);
+    let restored = match source {
+        SpecSource::Restored(_) => return,
+        SpecSource::PutBack(version) => current.and_then(|it| same_but_for_values(state, it, version)),
+        SpecSource::Edited | SpecSource::Restarted => None,
+    };
+    let mut given = std::mem::take(&mut spec.secret_revisions);
+    for name in spec.secret_names() {
+        let user = current.filter(|current| current.spec.has_secret(&name));
+        let revision_in = |version: &AppVersion| version.spec.secret_revisions.get(&name).copied();
+        let has_seen =
+            |index| source != SpecSource::Restarted && user.is_some_and(|it| index <= it.keys_index);
+        let revision = match (restored, state.secrets.get(&name)) {
+            (Some(restored), _) => revision_in(restored),
+            (None, Some(row)) if !has_seen(row.index) => Some(row.revision),
+            (None, _) => user.and_then(revision_in),
+        };
+        spec.secret_revisions.extend(given.remove(&name).or(revision).map(|revision| (name, revision)));
+    }
+}
+
+/// The earlier version, if going back to it can change nothing but values. A rollback of anything else, such as the image,
+/// must not bring back a password that has been replaced since.
+fn same_but_for_values<'a>(
+    state: &'a ClusterState,
+    current: &AppVersion,
+    version: SpecVersion,
+) -> Option<&'a AppVersion> {
+    let earlier: &AppVersion = state.versions.get(&(current.app.clone(), version))?;
+    let [mut old, mut new] = [earlier, current].map(|it| it.spec.clone());
+    old.reset_keys();
+    new.reset_keys();
+    let has_same_images =
+        images::runs_same(state, &current.app, earlier.last_config_change, current.last_config_change);
+    (old.diff(&new) != SpecChange::Replace && has_same_images).then_some(earlier)
+}
+
+/// The secrets that have got another value since the current version, each with the log index of the change and its revision.
+pub(super) fn changed_secrets(state: &ClusterState, current: &AppVersion) -> BTreeMap<String, (u64, u64)> {
+    let changed = current.spec.secret_names().into_iter().filter_map(|name| {
+        let row = state.secrets.get(&name).filter(|row| row.index > current.keys_index)?;
+        let is_other = current.spec.secret_revisions.get(&name) != Some(&row.revision);
+        is_other.then_some((name, (row.index, row.revision)))
+    });
+    changed.collect()
+}
