@@ -117,7 +117,7 @@ pub(super) async fn put_pod(
     }
     path.extend(images_of.map(|version| format!("&imagesOf={version}")));
     let mut response = send_change(master, Method::PUT, &path, Some(pod)).await?;
-    print_warnings(&response.warnings)?;
+    print_warnings(&std::mem::take(&mut response.warnings))?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
         return Err(ExitError::new(exit_code::USAGE, format!("{id}: {}", error_message(&response.body))));
     }

@@ -85,7 +85,7 @@ impl Cluster {
         if Path::new(&secret).exists() {
             args.extend(["--cluster-secret-file", &secret]);
         }
-        Process::start_after("export RUST_LOG=platformd=trace", &args)
+        Process::start_after("export PLATFORMD_LOG=platformd=trace", &args)
     }
 
     fn start_master(&mut self) {
