@@ -6,7 +6,7 @@ use super::{SpecSource, images};
 use crate::domain::{AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
 use crate::state::ClusterState;
 
-/// Sets the revisions that a definition lacks. A value that a rollback has restored stays until its secret changes again,
+/// Sets the revisions of a submitted definition. A value that a rollback has restored stays until its secret changes again,
 /// or the app is restarted. The previous value also stays if its secret was deleted.
 pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, spec: &mut RunSpec) {
     let current = state.current(app);
@@ -15,7 +15,7 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
         SpecSource::PutBack(version) => current.and_then(|it| same_but_for_values(state, it, version)),
         SpecSource::Edited | SpecSource::Restarted => None,
     };
-    let mut given = std::mem::take(&mut spec.secret_revisions);
+    spec.secret_revisions.clear();
     for name in spec.secret_names() {
         let user = current.filter(|current| current.spec.has_secret(&name));
         let revision_in = |version: &AppVersion| version.spec.secret_revisions.get(&name).copied();
@@ -26,7 +26,7 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
             (None, Some(row)) if !has_seen(row.index) => Some(row.revision),
             (None, _) => user.and_then(revision_in),
         };
-        spec.secret_revisions.extend(given.remove(&name).or(revision).map(|revision| (name, revision)));
+        spec.secret_revisions.extend(revision.map(|revision| (name, revision)));
     }
 }
 

@@ -138,7 +138,9 @@ pub(super) fn plan(
             continue;
         };
         definition_check.check(app, &spec)?;
-        planner::resolve_secrets(state, app, source, &mut spec);
+        if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_)) {
+            planner::resolve_secrets(state, app, source, &mut spec);
+        }
         let warnings = requested_spec(edit).map(|_| super::missing_secrets(state, &spec)).unwrap_or_default();
         planned.warnings.extend(warnings.into_iter().map(|warning| (app.clone(), warning)));
         planner::fit_to_agents(state, &mut spec);

@@ -296,7 +296,12 @@ impl Editor<'_> {
             return Ok(());
         }
         let is_change = |(app, edit): (&AppId, &Edit)| match edit {
-            Edit::Put(spec) => self.state.current(app).is_none_or(|current| current.spec != **spec),
+            Edit::Put(spec) => self.state.current(app).is_none_or(|current| {
+                // A request has no values of keys and secrets.
+                let mut stored = current.spec.clone();
+                stored.reset_keys();
+                stored != **spec
+            }),
             _ => true,
         };
         if !self.apps.iter().any(is_change) {

@@ -14,7 +14,9 @@ use crate::domain::{
     Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume, TaskId,
     TaskStatus, Timestamp, Traffic,
 };
-use crate::state::{AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow};
+use crate::state::{
+    AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow,
+};
 
 /// One entry of the log: commands that are applied together, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
