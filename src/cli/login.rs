@@ -70,7 +70,7 @@ pub enum ContextCommand {
     },
     /// Make a login the current one
     Use { name: String },
-    /// Use no login by default, so that commands go to http://127.0.0.1:8080
+    /// Use no login by default, so that commands go to 127.0.0.1:8080
     Unset,
 }
 

@@ -21,7 +21,7 @@ pub(super) const TOKEN_BYTES_MAX: usize = 4_096;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct MasterAddress {
-    /// URL of any master's API, or several with commas [default: those of the context, or http://127.0.0.1:8080]
+    /// URL of any master's API, or several with commas [default: those of the context, or 127.0.0.1:8080]
     #[arg(long, env = "PLATFORMD_URL", value_name = "URL")]
     pub url: Option<String>,
     /// Cluster that 'platformd login' has stored [default: the current one]

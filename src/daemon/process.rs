@@ -240,7 +240,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     });
     let max_connections = settings.checked_max_connections(open_files::api_connections_max())?;
     let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
-    let ports = super::https::open(settings.http.as_ref(), settings.https.as_ref()).await?;
+    let ports = super::https::open(settings.http.as_ref(), settings.https.as_deref()).await?;
     let cluster = bind("--cluster", &settings.cluster).await?;
     let dns_ttl = settings.dns.as_ref().map_or(Duration::ZERO, |dns| dns.ttl);
     let dns = dns::bind(settings.dns).await?;

@@ -14,7 +14,7 @@ pub struct MasterSettings {
     pub data_dir: PathBuf,
     /// `None` if plain HTTP is off; then there is `https`.
     pub http: Option<ListenAddress>,
-    pub https: Option<HttpsSettings>,
+    pub https: Option<Box<HttpsSettings>>,
     pub cluster: Address,
     /// Cluster addresses of all masters, including this one; empty for a single master.
     pub masters: Vec<Address>,
@@ -100,7 +100,7 @@ impl MasterSettings {
         Ok(Self {
             data_dir: flags.data_dir.unwrap_or_else(|| PathBuf::from("/var/lib/platformd/master")),
             http,
-            https,
+            https: https.map(Box::new),
             cluster,
             masters,
             join,

@@ -77,10 +77,10 @@ fn cluster_without_plain_http_serves_all_commands_and_survives_its_masters() {
     let events = home.start("events -f");
     let app = |cmd: &str| json!({"id": "/web", "cmd": cmd, "cpus": 0.1, "mem": 16}).to_string();
     home.write("web.json", &app("echo first; exec sleep 600"));
-    let deployed = home.run("deploy web.json");
+    let deployed = home.run("deploy web.json --detach");
     assert!(deployed.0 == 0 && deployed.2.matches("using context prod").count() == 1, "{deployed:?}");
-    events.wait_for_text("/web");
-    eventually("the output", || home.run("logs web").ok().contains("first").then_some(()));
+    eventually("the output", || home.run("logs web").1.contains("first").then_some(()));
+    events.wait_for_text("/web: deployment finished");
     let input = "line\n".repeat(2_000);
     assert_eq!(home.run_with_input("exec -i web cat", &input).ok(), input);
     std::fs::create_dir(home.path("data")).unwrap();

@@ -54,7 +54,9 @@ fn reloads_certificate_files_and_keeps_the_old_pair_if_the_new_is_bad() {
     assert!(serves("new"));
     home.run(&format!("login https://{https} --ca-file old.pem")).fails(1, "unknown authority");
     home.run(&format!("login https://{https} --ca-file new.pem")).ok();
-    home.run("context list").ok();
+    // The context has a copy of the file.
+    std::fs::remove_file(home.path("new.pem")).unwrap();
+    home.run("members list").ok();
 }
 
 #[test]
