@@ -16,6 +16,7 @@ use super::master_address::{TOKEN_VARIABLE, authorization};
 use super::master_client::Trust;
 use super::master_urls::MasterUrls;
 use super::{ExitError, MasterAddress, OutputFormat, exit_code};
+use crate::api::wire::access::Identity;
 use crate::api::wire::authority::AuthorityInfo;
 use crate::transport::{Fingerprint, HandshakeProblem};
 
@@ -163,13 +164,6 @@ async fn verify(login: &Login) -> Result<String, ExitError> {
 async fn has_handshake_problem(master: &MasterClient) -> bool {
     let Some(url) = master.url.all().first().filter(|url| url.is_https) else { return false };
     master.connect(url).await.is_err_and(|error| HandshakeProblem::of(&error).is_some())
-}
-
-#[derive(serde::Deserialize)]
-struct Identity {
-    name: Option<String>,
-    role: String,
-    scope: Option<String>,
 }
 
 fn describe(identity: &Identity) -> String {

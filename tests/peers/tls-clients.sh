@@ -30,9 +30,10 @@ fingerprint=$(openssl x509 -in "$dir/master/ca.pem" -noout -fingerprint -sha256)
 "$platformd" login "https://localhost:$https" --fingerprint "${fingerprint#*=}" <"$dir/credentials" >/dev/null
 "$platformd" ca >"$dir/ca.pem"
 
-# Tasks outlive their agent, so these end with this script.
+# Tasks outlive their agent, so these have a time limit for the case that this script fails.
 for app in /shop/web /bank/web; do
-    printf '{"id": "%s", "cpus": 0.1, "mem": 16, "ports": [0], "cmd": "exec tail --pid=%s -f /dev/null"}\n' "$app" $$ >"$dir/app.json"
+    printf '{"id": "%s", "cpus": 0.1, "mem": 16, "ports": [0], "cmd": "exec timeout 120 %s hello"}\n' "$app" "$platformd" \
+        >"$dir/app.json"
     "$platformd" deploy "$dir/app.json" --detach >>"$dir/commands.log" 2>&1
 done
 {

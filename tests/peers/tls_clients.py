@@ -49,9 +49,11 @@ def container(app_id):
     return MarathonApp(id=app_id, instances=0, container=definition, networks=[{"mode": "container/bridge"}])
 
 
-def follow_events(client, found):
+def follow_events(found):
+    # The client does not send `auth_token` for streams.
+    client = MarathonClient(f"https://localhost:{PORT}", username="token", password=VIEWER, verify=CA)
     for event in client.event_stream(event_types=["api_post_event"]):
-        found.put(event.app_definition.id)
+        found.put(event.app_definition["id"])
 
 
 # The default from Python 3.13 on.
@@ -65,7 +67,7 @@ deployer, viewer = marathon(DEPLOYER), marathon(VIEWER)
 assert [app.id for app in viewer.list_apps()] == ["/shop/web"]
 assert [task.app_id for task in viewer.list_tasks()] == ["/shop/web"]
 events = queue.Queue()
-threading.Thread(target=follow_events, args=(marathon(VIEWER), events), daemon=True).start()
+threading.Thread(target=follow_events, args=(events,), daemon=True).start()
 deployer.create_app("/shop/api", container("/shop/api"))
 # The stream may have opened after the first change.
 for attempt in range(100):
@@ -90,8 +92,9 @@ assert deployer.kv.put("shop/color", "blue")
 assert viewer.kv.get("shop/color")[1]["Value"] == b"blue"
 assert viewer.kv.get("", keys=True)[1] == ["shop/color"]
 services = set(viewer.catalog.services()[1]) - {"consul"}
-assert len(services) == 1 and "shop" in min(services), services
-assert len(viewer.health.service(min(services), passing=True)[1]) == 1
+assert services == {"shop-web"}, services
+assert len(viewer.health.service("shop-web", passing=True)[1]) == 1
+assert viewer.health.service("bank-web")[1] == []
 with refused(403):
     deployer.kv.put("bank/pin", "0000")
 with refused(403):
