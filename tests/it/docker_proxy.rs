@@ -35,11 +35,14 @@ pub struct DockerProxy {
     listening: Option<JoinHandle<()>>,
 }
 
+type Action = Box<dyn FnOnce() + Send>;
+
 #[derive(Default)]
 struct Shared {
     is_stopped: AtomicBool,
     streams: Mutex<Vec<UnixStream>>,
     faults: Mutex<Vec<(Call, Fault)>>,
+    action: Mutex<Option<(Call, Action)>>,
 }
 
 impl DockerProxy {
@@ -69,6 +72,11 @@ impl DockerProxy {
         self.shared.faults.lock().unwrap().push((call, fault));
     }
 
+    /// Runs `action` before the engine receives the next such call.
+    pub fn before(&self, call: Call, action: impl FnOnce() + Send + 'static) {
+        *self.shared.action.lock().unwrap() = Some((call, Box::new(action)));
+    }
+
     /// Faults that have not taken effect yet.
     pub fn pending_faults(&self) -> Vec<(Call, Fault)> {
         self.shared.faults.lock().unwrap().clone()
@@ -92,6 +100,8 @@ impl Shared {
     /// Serves one connection. The agent opens a new one for each call.
     fn serve(&self, mut client: UnixStream) -> std::io::Result<()> {
         let request = read_head(&mut client)?;
+        let action = self.action.lock().unwrap().take_if(|(call, _)| is_call(&request, *call));
+        action.into_iter().for_each(|(_, action)| action());
         let fault = self.take_fault(&request);
         if fault == Some(Fault::NotReceived) {
             return Ok(());
@@ -119,14 +129,16 @@ impl Shared {
     }
 
     fn take_fault(&self, request: &[u8]) -> Option<Fault> {
-        let request = String::from_utf8_lossy(request);
-        let mut words = request.split([' ', '?']);
-        let (method, path) = (words.next()?, words.next()?);
         let mut faults = self.faults.lock().unwrap();
-        let is_next = |((verb, end), _): &(Call, Fault)| method == *verb && path.ends_with(end);
-        let at = faults.iter().position(is_next)?;
+        let at = faults.iter().position(|(call, _)| is_call(request, *call))?;
         Some(faults.remove(at).1)
     }
+}
+
+fn is_call(request: &[u8], (method, end): Call) -> bool {
+    let request = String::from_utf8_lossy(request);
+    let mut words = request.split([' ', '?']);
+    words.next() == Some(method) && words.next().is_some_and(|path| path.ends_with(end))
 }
 
 /// Reads until the end of the HTTP headers, and possibly a part of the body.

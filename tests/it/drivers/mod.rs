@@ -2,6 +2,7 @@
 
 mod docker;
 mod fake;
+mod host_volumes;
 mod pod;
 mod process;
 mod suite;

@@ -2,6 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
+use rustix::io::Errno;
+
 use crate::agent::driver::DriverError;
 use crate::agent::driver::task_dir::resolve_in_sandbox;
 use crate::domain::LaunchContainer;
@@ -45,6 +48,17 @@ impl Allow {
         if path.is_relative() {
             return create(&resolve_in_sandbox(sandbox, path).map_err(|error| unusable(path, &error))?);
         }
+        self.host_directory(path)
+    }
+
+    /// Whether a container could replace the directory at this absolute path by a link to one that is not allowed.
+    pub(super) fn is_replaceable(&self, path: &Path) -> bool {
+        let is_all_allowed = self.host_volumes.iter().any(|root| root.parent().is_none());
+        !is_all_allowed && self.host_volumes.iter().any(|root| path != root && path.starts_with(root))
+    }
+
+    /// Like [`Self::host_path`], for an absolute path without `.` and `..`.
+    pub(super) fn host_directory(&self, path: &Path) -> Result<PathBuf, DriverError> {
         let Some(root) = self.host_volumes.iter().find(|root| path.starts_with(root)) else {
             return Err(not_allowed(
                 &format!("mounts of {}", path.display()),
@@ -70,8 +84,24 @@ impl Allow {
             );
             return Err(DriverError::Refused(text));
         }
-        create(path)
+        if existing != path {
+            create_without_links(root, path).map_err(|error| unusable(path, &error))?;
+        }
+        Ok(path.to_owned())
     }
+}
+
+/// Creates the directories from `root` to `path`. Fails if a task has put a link there since the check.
+fn create_without_links(root: &Path, path: &Path) -> std::io::Result<()> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut dir = openat(CWD, root, flags, Mode::empty())?;
+    for name in path.strip_prefix(root).map_err(std::io::Error::other)? {
+        match mkdirat(&dir, name, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => dir = openat(&dir, name, flags, Mode::empty())?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 fn create(path: &Path) -> Result<PathBuf, DriverError> {

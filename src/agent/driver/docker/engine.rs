@@ -172,6 +172,14 @@ impl Engine {
         within(CHANGE_TIMEOUT, self.docker()?.start_container(id, None)).await
     }
 
+    pub(super) async fn pause(&self, id: &str) -> Result<(), CallError> {
+        within(CHANGE_TIMEOUT, self.docker()?.pause_container(id)).await
+    }
+
+    pub(super) async fn unpause(&self, id: &str) -> Result<(), CallError> {
+        within(CHANGE_TIMEOUT, self.docker()?.unpause_container(id)).await
+    }
+
     pub(super) async fn inspect(&self, id_or_name: &str) -> Result<ContainerInfo, CallError> {
         let docker = self.docker()?;
         let inspect = with_known_states(|| docker.inspect_container(id_or_name, None)).await?;

@@ -14,6 +14,7 @@ mod credentials;
 mod end;
 mod engine;
 mod engine_images;
+mod host_volumes;
 mod images;
 mod leftovers;
 mod name_server;
@@ -33,7 +34,7 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerState, ContainerSummary};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{RwLock, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -113,6 +114,8 @@ pub struct DockerDriver {
     engine: Engine,
     settings: DockerSettings,
     starts: Semaphore,
+    /// Held while a container with host volumes starts.
+    host_mounts: RwLock<()>,
     images: Arc<Images>,
     kill_deadlines: KillDeadlines,
     info: CachedInfo,
@@ -149,6 +152,7 @@ impl DockerDriver {
             engine,
             settings,
             starts: Semaphore::new(STARTS_PER_PROCESSOR * processors),
+            host_mounts: RwLock::default(),
             kill_deadlines: KillDeadlines::default(),
             info: CachedInfo::default(),
         })
@@ -245,7 +249,7 @@ impl DockerDriver {
             let _permit = self.starts.acquire().await;
             start::link_files_and_start(&self.engine, id, launch).await
         };
-        let reason = match start.await {
+        let reason = match self.with_stable_paths(container, start).await {
             Ok(()) => return self.started(id, task, container).await,
             Err(CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason)) => {
                 reason
@@ -383,6 +387,7 @@ impl DockerDriver {
     }
 
     async fn list_tasks(&self) -> Result<Vec<TaskHandle>, DriverError> {
+        self.resume_after_interruption().await;
         let containers = self.engine.list_labelled(LABEL_TASK.to_owned()).await;
         let containers = containers.map_err(|error| error.into_driver_error("cannot list containers"))?;
         let mut handles: Vec<TaskHandle> =
