@@ -17,8 +17,8 @@ macro_rules! embed {
 /// Each file with its path below `/ui/`.
 const FILES: &[(&str, &[u8])] = embed! {
     "index.html" "icon.svg" "style.css"
-    "actions.js" "api.js" "boot.js" "controls.js" "deployment.js" "dialog.js" "format.js" "html.js" "main.js" "palette.js"
-    "router.js" "status.js" "store.js" "topology.js"
+    "actions.js" "api.js" "boot.js" "brake.js" "controls.js" "deployment.js" "dialog.js" "format.js" "html.js" "login.js"
+    "main.js" "palette.js" "router.js" "session.js" "status.js" "store.js" "topology.js"
     "views/agent.js" "views/agents.js" "views/app.js" "views/apps.js" "views/cluster.js" "views/edit.js"
     "views/events.js" "views/form.js" "views/jobs.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/reference.js"
     "views/versions.js"

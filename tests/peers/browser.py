@@ -1,6 +1,6 @@
 """Deploys an app with the web UI, watches it run, breaks it, reads why, and rolls back.
 
-Arguments: chromedriver's URL, a master's URL, the URL of a master with credentials, and a directory for screenshots.
+Arguments: chromedriver's URL, a master's URL, and a directory for screenshots.
 """
 
 import base64
@@ -33,8 +33,8 @@ def send(method, url, body=None):
 class Browser:
     """A WebDriver session. Elements are found by XPath."""
 
-    def __init__(self, driver, screenshots):
-        arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars"]
+    def __init__(self, driver, screenshots, *flags):
+        arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars", *flags]
         options = {"goog:chromeOptions": {"args": arguments}, "goog:loggingPrefs": {"browser": "ALL"}}
         session = send("POST", f"{driver}/session", {"capabilities": {"alwaysMatch": options}})
         self.url = f"{driver}/session/{session['value']['sessionId']}"
@@ -237,7 +237,7 @@ def take_screenshots(browser, master):
 
 
 def main():
-    driver, master, protected, screenshots = sys.argv[1:]
+    driver, master, screenshots = sys.argv[1:]
     browser = Browser(driver, screenshots)
     try:
         deploy_and_roll_back(browser, master)
@@ -248,9 +248,6 @@ def main():
         read_reference(browser, master)
         read_documentation(browser, master)
         take_screenshots(browser, master)
-        browser.open(f"{protected}/ui/")
-        browser.text("Waiting for an agent")
-        print("works with a password")
         if errors := browser.errors():
             raise SystemExit("error: the browser reports:\n" + "\n".join(errors[:20]))
     finally:

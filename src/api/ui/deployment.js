@@ -3,6 +3,7 @@
 import { html } from './html.js';
 import { formatAgo, formatDuration, formatPercent, plural, versionLabel } from './format.js';
 import { linkToApp } from './router.js';
+import { may } from './session.js';
 import { icon } from './status.js';
 
 const PHASES = { start: 'Start new instances', canary: 'Try with some requests', bake: 'Keep the old instances', replace: 'Stop old instances' };
@@ -15,7 +16,7 @@ const describeProgress = ({ waitsFor, phaseEndsInSeconds, pausedSince, pausedBy,
   return `Waits for ${waitsFor}${phaseEndsInSeconds === null ? '' : `, ${formatDuration(phaseEndsInSeconds)} left`}`;
 };
 
-const buttons = ({ id, phase, pausedSince, rollsBackTo }, app, kind = '') => html`
+const buttons = ({ id, phase, pausedSince, rollsBackTo }, app, kind = '') => may('deployer') && html`
   ${phase && html`<button data-do="${pausedSince ? 'resume' : 'pause'}" data-id="${id}" data-app="${app}">${pausedSince ? 'Resume' : 'Pause'}</button>`}
   <button data-do="cancelDeployment" data-id="${id}" data-app="${app}">${rollsBackTo ? 'Roll back' : 'Cancel'}</button>
   ${!pausedSince && ['canary', 'bake'].includes(phase) && html`<button class="${kind}" data-do="promote" data-id="${id}" data-app="${app}">Promote</button>`}`;

@@ -3,6 +3,7 @@
 import { showDialog } from './dialog.js';
 import { html } from './html.js';
 import { goTo, linkTo, linkToAgent, linkToApp } from './router.js';
+import { may } from './session.js';
 import { agentState, APP_STATES, icon } from './status.js';
 
 const LISTED = 9;
@@ -14,7 +15,7 @@ const entriesOf = (cluster) => [
   ...['overview', 'apps', 'agents', 'jobs', 'events', 'cluster'].map((page) => ({ name: page[0].toUpperCase() + page.slice(1), note: 'Page', shape: page, link: linkTo(page) })),
   { name: 'API', note: 'Reference', shape: 'events', link: linkTo('api') },
   { name: 'Documentation', note: 'All pages', shape: 'events', link: 'docs/' },
-  { name: 'New app', note: 'Action', shape: 'add', link: linkTo('apps', 'new', { tab: 'edit' }) },
+  ...(may('deployer') ? [{ name: 'New app', note: 'Action', shape: 'add', link: linkTo('apps', 'new', { tab: 'edit' }) }] : []),
 ];
 
 /** Lower is better; -1 is no match. Whole words first, then letters in order. */

@@ -20,6 +20,7 @@ export const APP_STATES = {
   unhealthy: { label: 'Unhealthy', shape: 'unhealthy', rank: 1 },
   pending: { label: 'Pending', shape: 'pending', rank: 2 },
   unreachable: { label: 'Partly unreachable', shape: 'unreachable', rank: 3 },
+  differs: { label: 'Differs from the restored state', shape: 'warning', rank: 3 },
   deploying: { label: 'Deploying', shape: 'starting', rank: 4 },
   starting: { label: 'Starting', shape: 'starting', rank: 5 },
   healthy: { label: 'Healthy', shape: 'healthy', rank: 6 },
@@ -39,12 +40,13 @@ function isFailing({ lastTaskFailure, versionInfo, version }, queued) {
   return Boolean(queued && !queued.delay.overdue) || (isRepeated && secondsSince(lastTaskFailure.timestamp) < FAILING_SECONDS);
 }
 
-/** Adds `counts` and `state` to an app of /v2/apps, its running deployment, and the latest one if that has failed. */
-export function summarizeApp(app, placed, queued, deployment, failed) {
+/** Adds `counts` and `state` to an app of /v2/apps, its running deployment, and the latest one if that has failed. `unknown` tasks run although a restored state does not know them. */
+export function summarizeApp(app, placed, queued, deployment, failed, unknown = 0) {
   const counts = { healthy: 0, starting: 0, unhealthy: 0, unreachable: 0, pending: 0, stopping: 0, ...placed };
   const missing = counts.pending;
   let state = 'healthy';
-  if (isFailing(app, queued)) {
+  if (unknown) state = 'differs';
+  else if (isFailing(app, queued)) {
     state = 'failing';
     Object.assign(counts, { pending: 0, unhealthy: counts.unhealthy + missing });
   } else if (counts.unhealthy) state = 'unhealthy';
@@ -53,14 +55,15 @@ export function summarizeApp(app, placed, queued, deployment, failed) {
   else if (counts.unreachable) state = 'unreachable';
   else if (counts.starting || missing) state = 'starting';
   else if (app.instances === 0) state = 'stopped';
-  return { ...app, counts, state, deployment, failed: deployment ? undefined : failed, queued, retryInSeconds: queued?.delay.timeLeftSeconds ?? 0 };
+  return { ...app, counts, state, unknown, deployment, failed: deployment ? undefined : failed, queued, retryInSeconds: queued?.delay.timeLeftSeconds ?? 0 };
 }
 
 /** A new instance may wait this long for its placement without anything being wrong. */
 const PENDING_SECONDS = 3;
 
 /** What the bar cannot say: "keeps crashing", "1 of 5 unreachable". Empty for a healthy app. */
-export function describeState({ state, counts, instances, deployment }) {
+export function describeState({ state, counts, instances, deployment, unknown }) {
+  if (state === 'differs') return `${unknown} running outside the restored state`;
   if (state === 'failing') return 'keeps crashing';
   if (state === 'deploying') return deployment.old?.instances.length ? `deploying, ${formatPercent(deployment.new.share)} moved` : 'deploying';
   if (state === 'stopped') return 'scaled to 0';
@@ -121,8 +124,10 @@ const FAILED_UPGRADE_SECONDS = 24 * 3600;
 const LISTED_AGENTS = 3;
 
 /** Everything that needs a person, most urgent first. Causes, not symptoms: a lost agent is one item, not ten apps. */
-export function findProblems({ apps, agents, placements, reasons, agentProblems, notices = [] }) {
+export function findProblems({ apps, agents, placements, reasons, agentProblems, notices = [], brake }) {
   const problems = [...apps.values()].map((app) => problemOf(app, reasons.get(app.id))).filter(Boolean);
+  if (brake) problems.push({ rank: -1, shape: 'warning', name: 'The brake', link: linkTo('events', '', { kind: 'cluster' }), title: 'is on', since: brake.since,
+    text: brake.cause === 'restored' ? 'No task starts or stops.' : 'Instances of lost agents are not replaced.' });
   const lost = [...agents.values()].filter((agent) => agentState(agent).rank === 0);
   const countOn = (agent) => placements.filter((it) => it.agent === agent.id).length;
   if (lost.length > LISTED_AGENTS) {

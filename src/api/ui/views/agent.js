@@ -5,6 +5,7 @@ import { apiButton, tableHead } from '../controls.js';
 import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
 import { html } from '../html.js';
 import { linkToApp } from '../router.js';
+import { may, scope } from '../session.js';
 import { agentState, icon, isAvailable } from '../status.js';
 import { useBar } from './agents.js';
 
@@ -15,6 +16,7 @@ export const agentView = {
   requests: () => ['/v1/agents', '/v1/instances'],
 
   async load({ route, data }) {
+    if (scope()) return;
     // Masters run few simulations at a time.
     if (data.loss && Date.now() - data.checkedAt < CHECK_EVERY_MS) return;
     data.loss = await whatIf({ lose: [route.rest] });
@@ -33,7 +35,7 @@ export const agentView = {
     return html`
       <p class="crumbs"><a href="#/agents">Agents</a> /</p>
       <header class="page app"><h1>${agent.hostname}</h1><span class="status">${icon(state.shape)}${state.label}</span>${apiButton}
-        ${agent.drain ? html`<button class="primary" data-do="activate" data-agent="${agent.id}" data-name="${agent.hostname}">Activate</button>` : html`<button data-do="drain" data-agent="${agent.id}" data-name="${agent.hostname}">Drain</button>`}</header>
+        ${may('admin') && (agent.drain ? html`<button class="primary" data-do="activate" data-agent="${agent.id}" data-name="${agent.hostname}">Activate</button>` : html`<button data-do="drain" data-agent="${agent.id}" data-name="${agent.hostname}">Drain</button>`)}</header>
       <dl class="facts">
         <div><dt>CPUs</dt><dd>${useBar(agent, 'cpus', (value) => formatNumber(value))}</dd></div>
         <div><dt>Memory</dt><dd>${useBar(agent, 'mem', formatMemory)}</dd></div>
@@ -50,8 +52,8 @@ export const agentView = {
             const { cpus = 0, mem = 0 } = cluster.apps.get(app) ?? {};
             return html`<tr key="${key}"><th scope="row"><a class="cover" data-row href="${linkToApp(app)}">${icon(name)}${app}${count > 1 && html`<span class="soft">× ${count}</span>`}</a></th><td>${name}</td><td class="number">${formatNumber(cpus * count, 2)}</td><td class="number">${formatMemory(mem * count)}</td></tr>`;
           })}</tbody></table>
-        ${!here.size && html`<p class="calm">Nothing runs here.</p>`}</section>
-        <section class="prose"><h2>${isAvailable(agent) ? 'If it were lost' : 'If it does not return'}</h2>${data.loss ? describeMoves(data.loss) : html`<p>Checking…</p>`}
-          <p class="soft">Draining moves the same instances, but starts each replacement first.</p></section></div>`;
+        ${!here.size && html`<p class="calm">Nothing${scope() && ` of ${scope()}`} runs here.</p>`}</section>
+        ${!scope() && html`<section class="prose"><h2>${isAvailable(agent) ? 'If it were lost' : 'If it does not return'}</h2>${data.loss ? describeMoves(data.loss) : html`<p>Checking…</p>`}
+          <p class="soft">Draining moves the same instances, but starts each replacement first.</p></section>`}</div>`;
   },
 };

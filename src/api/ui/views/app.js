@@ -6,6 +6,7 @@ import { deploymentPanel } from '../deployment.js';
 import { formatAgo, formatDuration, formatMemory, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
 import { html } from '../html.js';
 import { linkToAgent, linkToApp, linkToGroup } from '../router.js';
+import { may } from '../session.js';
 import { APP_STATES, describeState, icon } from '../status.js';
 import { editTab } from './edit.js';
 import { logsTab } from './logs.js';
@@ -29,14 +30,14 @@ const evidence = (failure, output, before, after) => html`<div class="evidence">
   <div><h3>Last output, ${shortId(failure.taskId)} on ${failure.host}</h3><pre class="output">${output?.length ? output.join('\n') : 'It printed nothing.'}</pre></div>
   ${before && after && html`<div><h3>What changed</h3>${diffView(before, after)}</div>`}</div>`;
 
-const useVersionButton = (app, version, label) => version && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${versionLabel(version)}">${label}</button>`;
+const useVersionButton = (app, version, label) => version && may('deployer') && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${versionLabel(version)}">${label}</button>`;
 
 function crashPanel(app, versions, output) {
   const previous = previousDefinition(versions);
   return html`<section class="panel" key="crash">
     <header><div><h2>Keeps crashing since the last change, ${formatAgo(app.versionInfo.lastConfigChangeAt)}</h2>
       <p>${app.lastTaskFailure.message}. ${app.retryInSeconds ? `Next try in ${formatDuration(app.retryInSeconds)}.` : 'Starting again now.'}</p></div>
-      <div class="buttons"><button data-do="retryNow" data-app="${app.id}">Start now</button>${useVersionButton(app, previous, `Roll back to ${versionLabel(previous)}`)}</div></header>
+      <div class="buttons">${may('deployer') && html`<button data-do="retryNow" data-app="${app.id}">Start now</button>`}${useVersionButton(app, previous, `Roll back to ${versionLabel(previous)}`)}</div></header>
     ${evidence(app.lastTaskFailure, output, previous, versions[0])}</section>`;
 }
 
@@ -45,7 +46,7 @@ function failedPanel(app, versions, output) {
   const { to, reason, endedAt } = app.failed, version = versions.find((it) => it.version === to), failure = app.lastTaskFailure;
   return html`<section class="panel" key="failed">
     <header><div><h2>The upgrade ${version && `to ${versionLabel(version)} `}failed ${formatAgo(endedAt)}</h2><p>${reason[0].toUpperCase()}${reason.slice(1)}. The version before it serves all requests.</p></div>
-      <div class="buttons">${useVersionButton(app, version, 'Try again')}<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a></div></header>
+      <div class="buttons">${useVersionButton(app, version, 'Try again')}${may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a>`}</div></header>
     ${failure?.version === to && evidence(failure, output, versions[0], version)}</section>`;
 }
 
@@ -113,7 +114,7 @@ const instanceRow = (app, task, version, usage) => {
     <td class="wide number">${usage ? formatNumber(usage.used.cpus, 2) : '–'}</td>
     <td class="wide number">${usage ? formatMemory(usage.used.mem) : '–'}</td>
     <td class="wide soft">${formatAgo(task.startedAt ?? task.stagedAt)}</td>
-    <td class="number"><button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button></td></tr>`;
+    <td class="number">${may('deployer') && html`<button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button>`}</td></tr>`;
 };
 
 const ORDER = ['unhealthy', 'unreachable', 'starting', 'healthy', 'stopping'];
@@ -138,8 +139,8 @@ const instancesTab = {
   },
 };
 
-const TABS = { '': ['Instances', instancesTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], edit: ['Edit', editTab] };
-const tabOf = ({ route }) => TABS[route.query.get('tab') ?? '']?.[1] ?? instancesTab;
+const tabs = () => ({ '': ['Instances', instancesTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], ...(may('deployer') && { edit: ['Edit', editTab] }) });
+const tabOf = ({ route }) => tabs()[route.query.get('tab') ?? '']?.[1] ?? instancesTab;
 
 async function lastOutput(task) {
   const lines = [];
@@ -173,6 +174,7 @@ export const appView = {
 
   render(context) {
     const { cluster, data, route } = context, id = idOf(context), tab = route.query.get('tab') ?? '';
+    if (id === '/new' && !may('deployer')) return html`<div class="empty"><h1>New app</h1><p>A viewer cannot create apps. Log in with the token of a deployer.</p></div>`;
     if (id === '/new') return html`<header class="page"><h1>New app</h1></header>${editTab.render(context, null)}`;
     const app = cluster.apps.get(id);
     if (data.isMissing) return html`<div class="empty"><h1>${id} does not exist</h1><p>See <a href="#/events?q=${id}">its last events</a> or <a href="#/apps">all apps</a>.</p></div>`;
@@ -181,7 +183,7 @@ export const appView = {
     return html`
       <p class="crumbs"><a href="#/apps">Apps</a> / ${group !== '/' && html`<a href="${linkToGroup(group)}">${group.slice(1)}</a> / `}</p>
       <header class="page app"><h1>${nameOf(id)}</h1><span class="status">${icon(APP_STATES[app.state].shape)}${describeState(app) || 'healthy'}</span>
-        <div class="buttons">${apiButton}<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button></div></header>
+        <div class="buttons">${apiButton}${may('deployer') && html`<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button>`}</div></header>
       <dl class="facts">
         <div><dt>Address</dt><dd>${port ? html`<a href="http://${location.hostname}:${port}" target="_blank" rel="noreferrer">port ${port}</a> of every agent` : 'none, it has no port'}</dd></div>
         <div><dt>Instances</dt><dd>${app.instances}</dd></div>
@@ -189,7 +191,7 @@ export const appView = {
         <div><dt>Changed</dt><dd>${formatAgo(app.version)}</dd></div>
         ${Object.keys(app.labels).length > 0 && html`<div><dt>Labels</dt><dd>${Object.entries(app.labels).map(([key, value]) => html`<a href="#/apps?q=${encodeURIComponent(`${key}=${value}`)}">${key}=${value}</a> `)}</dd></div>`}
       </dl>
-      <div class="tabs" role="navigation" aria-label="Parts of ${id}">${Object.entries(TABS).map(([name, [label]]) => html`<a href="${linkToApp(id, { tab: name })}" ${name === tab && html`aria-current="page"`}>${label}</a>`)}</div>
+      <div class="tabs" role="navigation" aria-label="Parts of ${id}">${Object.entries(tabs()).map(([name, [label]]) => html`<a href="${linkToApp(id, { tab: name })}" ${name === tab && html`aria-current="page"`}>${label}</a>`)}</div>
       ${tabOf(context).render(context, app)}`;
   },
 

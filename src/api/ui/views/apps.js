@@ -5,6 +5,7 @@ import { apiButton, commandLine, queryButton, sortHeader } from '../controls.js'
 import { contentOf, formatAgo, formatMemory, formatNumber, groupOf, nameOf, plural } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToApp, linkToGroup } from '../router.js';
+import { may } from '../session.js';
 import { APP_STATES, describeState, healthBar, icon } from '../status.js';
 import { welcome } from './overview.js';
 
@@ -81,7 +82,7 @@ export const appsView = {
       <header class="page"><h1>${parts.length ? html`<a class="soft" href="#/apps">Apps</a>${parts.map((part, at) => html` <span class="soft">/</span> <a href="${linkToGroup(`/${parts.slice(0, at + 1).join('/')}`)}">${part}</a>`)}` : 'Apps'}</h1>
         <input type="search" data-query="q" value="${search}" placeholder="Filter: cart, team=shop, …" aria-label="Filter apps by name or label" list="labels" autocomplete="off">
         <datalist id="labels">${labels.map((label) => html`<option value="${label}">`)}</datalist>
-        ${apiButton}<a class="button primary" href="${linkTo('apps', 'new', { tab: 'edit' })}">New app</a></header>
+        ${apiButton}${may('deployer') && html`<a class="button primary" href="${linkTo('apps', 'new', { tab: 'edit' })}">New app</a>`}</header>
       <div class="filters">
         <div class="chips" role="group" aria-label="State">${filter('', 'All', found.length)}${Object.entries(APP_STATES).map(([id, { label }]) => {
           const count = found.filter((app) => app.state === id).length;

@@ -4,6 +4,7 @@ import { toCurl } from '../api.js';
 import { apiButton, commandLine, tableHead } from '../controls.js';
 import { plural } from '../format.js';
 import { html } from '../html.js';
+import { may } from '../session.js';
 import { icon } from '../status.js';
 
 export const clusterView = {
@@ -20,7 +21,7 @@ export const clusterView = {
           <td class="wide mono">${it.cluster}</td><td class="wide mono soft">${it.id}</td></tr>`)}</tbody></table>
       <p class="lede"><span>Term ${term}.</span></p>
       <section class="more"><h2>Maintenance</h2>
-        ${members.length > 1 && html`<p class="soft">Hand leadership over before you stop the leader. It takes about half a second.</p>${commandLine(toCurl('DELETE', '/v2/leader'))}
+        ${members.length > 1 && may('admin') && html`<p class="soft">Hand leadership over before you stop the leader. It takes about half a second.</p>${commandLine(toCurl('DELETE', '/v2/leader'))}
         <p class="soft">Replace a master that will not return:</p>${commandLine(`platformd members replace ${(members.find((it) => !it.isReachable) ?? members.find((it) => !it.isLeader)).cluster} NEW-HOST:5050`)}`}
         <p class="soft">Scrape metrics with Prometheus:</p>${commandLine(toCurl('GET', '/metrics'))}</section>`;
   },

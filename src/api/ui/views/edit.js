@@ -8,6 +8,7 @@ import { confirmAction, describeError, showToast } from '../dialog.js';
 import { plural } from '../format.js';
 import { html } from '../html.js';
 import { goTo, linkToApp } from '../router.js';
+import { may, scope } from '../session.js';
 import { applyForm, FIELDS, isContainer, textOf } from './form.js';
 import { diffView, toText } from './versions.js';
 
@@ -54,7 +55,8 @@ let timer;
 function begin(context, app) {
   const { data, route, cluster } = context, hasDocker = [...cluster.agents.values()].some((agent) => agent.hasDocker);
   data.before = currentDefinition(data, app);
-  data.draft = structuredClone(data.before ?? NEW_APPS[data.kind ?? (hasDocker ? 'container' : 'command')]);
+  data.draft = structuredClone(data.before ?? NEW_APPS[data.kind ?? (hasDocker || !may('admin') ? 'container' : 'command')]);
+  if (!app) data.draft.id = scope() + data.draft.id;
   // A suggestion from "Why is it pending" comes in the address.
   try { Object.assign(data.draft, JSON.parse(route.query.get('set') ?? '{}')); } catch { /* a broken link opens the plain form */ }
   Object.assign(data, { base: data.draft, typed: {}, text: toText(data.draft), errors: [], outlook: '', problem: '', revision: (data.revision ?? 0) + 1 });
@@ -64,6 +66,8 @@ function begin(context, app) {
 /** Asks the server what it thinks of the draft; nothing changes there. */
 function check(context) {
   clearTimeout(timer);
+  // A simulation would show other apps.
+  if (scope()) { Object.assign(context.data, { errors: [], problem: '', outlook: 'The master checks the definition when you send it.' }); return; }
   timer = setTimeout(async () => {
     const { data } = context, { draft } = data;
     try {
@@ -109,7 +113,7 @@ export const editTab = {
     // A new key after a reset: typed text would outlive new values.
     return html`<div class="edit" key="edit-${data.revision}">
       <section><div class="choice" role="group" aria-label="Edit as">${queryButton('as', '', 'Form', !isJson)}${queryButton('as', 'json', 'JSON', isJson)}</div>
-        ${!app && html`<div class="choice" role="group" aria-label="What to run">${Object.keys(NEW_APPS).map((kind) => html`<button data-do="chooseKind" data-kind="${kind}" aria-pressed="${String(isContainer(data.draft) === (kind === 'container'))}">${kind === 'container' ? 'Container' : 'Command'}</button>`)}</div>`}
+        ${!app && may('admin') && html`<div class="choice" role="group" aria-label="What to run">${Object.keys(NEW_APPS).map((kind) => html`<button data-do="chooseKind" data-kind="${kind}" aria-pressed="${String(isContainer(data.draft) === (kind === 'container'))}">${kind === 'container' ? 'Container' : 'Command'}</button>`)}</div>`}
         ${isJson ? jsonView(data) : html`<div class="form">${shown.map((name) => fieldView(name, data))}</div>
           ${data.errors.filter((error) => !shown.some((name) => FIELDS[name].path(data.base) === error.path)).map((error) => html`<p class="problem">${error.path} ${error.errors.join(', ')}</p>`)}`}</section>
       <aside><h2>${app ? 'Your changes' : 'What will happen'}</h2>

@@ -1,16 +1,18 @@
 // Work that ends: schedules, the last runs of each job, and what went wrong.
 
-import { get } from '../api.js';
+import { get, readLines } from '../api.js';
 import { apiButton, commandLine, tableHead } from '../controls.js';
-import { confirmAction } from '../dialog.js';
+import { confirmAction, showDialog } from '../dialog.js';
 import { formatAgo, formatDuration, plural, secondsSince } from '../format.js';
 import { html } from '../html.js';
 import { linkTo } from '../router.js';
+import { may } from '../session.js';
 import { icon } from '../status.js';
 
 const LIST = '/v1/jobs?embed=activeRuns,history&historyLimit=20';
 const historyOf = (id) => `/v1/jobs/${encodeURIComponent(id)}/history`;
 const RUNS_SHOWN = 30;
+const OUTPUT_LINES_SHOWN = 500;
 
 const SHAPES = { SUCCESS: 'healthy', FAILED: 'unhealthy', ACTIVE: 'starting', STARTING: 'pending' };
 const LABELS = { SUCCESS: 'succeeded', FAILED: 'failed', ACTIVE: 'running', STARTING: 'waiting' };
@@ -36,10 +38,10 @@ function nextRun({ schedules: [schedule] }) {
   return schedule.nextRunAt ? `in ${formatDuration(-secondsSince(schedule.nextRunAt), 1)}` : '–';
 }
 
-const outputOf = (run) => run.tasks.at(-1)?.startedAt && html`<a href="/v1/tasks/${encodeURIComponent(run.tasks.at(-1).id)}/logs" target="_blank">Output</a>`;
+const outputOf = (run) => run.tasks.at(-1)?.startedAt && html`<button class="above" data-do="showOutput" data-task="${run.tasks.at(-1).id}">Output</button>`;
 
 const detail = ({ id, run, activeRuns = [] }, runs) => html`<section class="more"><header class="page"><h2>${id}</h2>
-    <button data-do="runJob" data-job="${id}">Run now</button>${activeRuns.length > 0 && html`<button data-do="stopRun" data-job="${id}" data-run="${activeRuns.at(-1).id}">Stop</button>`}<button data-do="deleteJob" data-job="${id}">Delete</button></header>
+    ${may('deployer') && html`<button data-do="runJob" data-job="${id}">Run now</button>${activeRuns.length > 0 && html`<button data-do="stopRun" data-job="${id}" data-run="${activeRuns.at(-1).id}">Stop</button>`}<button data-do="deleteJob" data-job="${id}">Delete</button>`}</header>
   <p class="lede"><code>${run.cmd ?? run.docker?.image ?? run.ucr?.image.id}</code></p>
   <table>${tableHead('Started', 'Result', 'Duration', ['Agent', 'wide'], '')}
     <tbody>${runs.slice(0, RUNS_SHOWN).map((it) => html`<tr key="${it.id}"><th scope="row">${icon(SHAPES[it.status])} &nbsp;${formatAgo(it.createdAt)}</th>
@@ -71,6 +73,13 @@ export const jobsView = {
       ${selected && detail(selected, runs)}`;
   },
   actions: {
+    async showOutput({ task }) {
+      const path = `/v1/tasks/${encodeURIComponent(task)}/logs`, lines = [];
+      await readLines(`${path}?tail=${OUTPUT_LINES_SHOWN}`, (more) => lines.push(...more)).catch((error) => lines.push(error.message));
+      showDialog(html`<form method="dialog"><h2 id="dialog-title">${lines.length < OUTPUT_LINES_SHOWN ? 'Output' : `The last ${OUTPUT_LINES_SHOWN} lines`}</h2>
+        <pre class="output" tabindex="0">${lines.length ? lines.join('\n') : 'It printed nothing.'}</pre>
+        <footer><button type="button" data-do="download" data-path="${path}" data-name="${task}.log">Download</button><button autofocus>Close</button></footer></form>`, 'broad');
+    },
     runJob({ job }) {
       confirmAction({
         title: `Run ${job} now?`, text: 'It starts as soon as an agent has room, whatever its schedule is.', label: 'Run', done: `Started ${job}`,

@@ -6,6 +6,7 @@ import { deploymentRow } from '../deployment.js';
 import { formatAgo, formatNumber, plural } from '../format.js';
 import { html } from '../html.js';
 import { goTo, linkTo, linkToAgent, linkToApp } from '../router.js';
+import { may, scope } from '../session.js';
 import { findProblems, icon, INSTANCE_STATES, isAvailable } from '../status.js';
 import { describe, draw, findAt, layOut } from '../topology.js';
 import { sentenceOf } from './events.js';
@@ -28,7 +29,7 @@ function vitals({ apps, agents, resilience }) {
     ${vital(linkTo('apps'), 'Instances healthy', formatNumber(healthy), ` of ${formatNumber(wanted)}`)}
     ${vital(linkTo('agents'), 'Agents ready', formatNumber(ready.length), ` of ${formatNumber(agents.size)}`)}
     ${vital(linkTo('agents', '', { sort: 'cpus' }), 'CPUs free', formatNumber(total('totals') - total('used')), ` of ${formatNumber(total('totals'))}`)}
-    ${vital(linkTo('agents', '', { sort: 'lost' }), 'Safe to lose', resilience ? formatNumber(resilience.checked - resilience.critical.length) : '–', resilience ? ` of ${formatNumber(resilience.checked)} agents` : '')}
+    ${!scope() && vital(linkTo('agents', '', { sort: 'lost' }), 'Safe to lose', resilience ? formatNumber(resilience.checked - resilience.critical.length) : '–', resilience ? ` of ${formatNumber(resilience.checked)} agents` : '')}
   </dl>`;
 }
 
@@ -38,7 +39,13 @@ const problemRow = ({ name, link, app, shape, title, text, since }) => html`
 
 const hasDocker = ({ agents }) => [...agents.values()].some((agent) => agent.hasDocker);
 
-export const welcome = (cluster) => html`<header class="page"><h1>${cluster.agents.size ? 'Your cluster is ready' : 'Waiting for an agent'}</h1></header>
+/** For users who cannot set up the cluster. */
+const noApps = () => html`<header class="page"><h1>No apps${scope() && ` in ${scope()}`} yet</h1></header>
+  <div class="empty"><p>${may('deployer') ? html`Create one with the <a href="${linkTo('apps', 'new', { tab: 'edit' })}">form</a>, or with <code>platformd deploy</code>.` : 'They appear here when somebody deploys them.'}</p></div>`;
+
+export const welcome = (cluster) => (may('admin') ? firstSteps(cluster) : noApps());
+
+const firstSteps = (cluster) => html`<header class="page"><h1>${cluster.agents.size ? 'Your cluster is ready' : 'Waiting for an agent'}</h1></header>
   <div class="empty">${cluster.agents.size > 0 && html`<h2>Run your first app</h2><p>${plural(cluster.agents.size, 'agent')} ${cluster.agents.size === 1 ? 'has' : 'have'} joined. Use the <a href="${linkTo('apps', 'new', { tab: 'edit' })}">form</a>, or paste this into a terminal:</p>
   ${commandLine(`platformd run --url ${location.host} --name hello ${hasDocker(cluster) ? 'nginx' : "-- 'while date; do sleep 1; done'"}`)}`}
   <h2>Add ${cluster.agents.size ? 'another' : 'an'} agent</h2><p>On another machine:</p>${addAgentCommand(cluster)}</div>`;

@@ -3,6 +3,7 @@
 import { formatMemory, formatNumber, plural } from '../format.js';
 import { html } from '../html.js';
 import { linkToAgent, linkToApp } from '../router.js';
+import { may } from '../session.js';
 
 const NEAREST = 6;
 const AMOUNTS = {
@@ -36,7 +37,7 @@ export function pendingPanel(app, explanation) {
       ${short?.length ? chart(main.reason, short, reasons.slice(1)) : html`<ul>${reasons.slice(1).map((it) => html`<li>${it.message}</li>`)}</ul>`}
       ${suggestions.length > 0 && html`<div><h3>What would help</h3><ul>${suggestions.map((text) => {
         const [advice, effect] = text.split(/: (.*)/), patch = changeOf(text);
-        return html`<li><div>${advice}<p>${effect}</p></div>${patch && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit', set: JSON.stringify(patch) })}">Edit</a>`}</li>`;
+        return html`<li><div>${advice}<p>${effect}</p></div>${patch && may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit', set: JSON.stringify(patch) })}">Edit</a>`}</li>`;
       })}</ul></div>`}
     </div></section>`;
 }

@@ -64,7 +64,7 @@ export const referenceView = {
     }
     const search = route.query.get('q') ?? '', groups = operationsByTag(data.api, search.toLowerCase());
     return html`<header class="page"><h1>API</h1><input type="search" data-query="q" value="${search}" placeholder="Filter requests" aria-label="Filter requests"></header>
-      <p class="lede"><span>Tools read the same from <a href="${DOCUMENT}"><code>${DOCUMENT}</code></a> (OpenAPI 3.1).</span></p>
+      <p class="lede"><span>Tools read the same from <code>${DOCUMENT}</code> (OpenAPI 3.1). <button data-do="download" data-path="${DOCUMENT}" data-name="openapi.json">Download</button></span></p>
       ${groups.map(([tag, operations]) => html`<section class="day" key="${tag}"><h2>${tag}</h2>${operations.map(operationMarkup)}</section>`)}
       ${!groups.length && html`<div class="empty"><h2>No requests match</h2></div>`}`;
   },

@@ -4,6 +4,7 @@ import { queryButton } from '../controls.js';
 import { definitionOf } from '../actions.js';
 import { contentOf, formatAgo, versionLabel } from '../format.js';
 import { html } from '../html.js';
+import { may } from '../session.js';
 
 const CONTEXT_LINES = 2;
 
@@ -64,7 +65,7 @@ export const versionsTab = {
         <b>${versionLabel(it)}</b><span>${at === 0 ? 'current' : formatAgo(it.version)}</span><small>${summarizeChange(versions[at + 1], it)}</small></button></li>`)}</ol>
       <section><header>
         ${isCurrent ? html`<h2>What changed</h2>` : html`<div class="choice" role="group" aria-label="Compare">${queryButton('against', '', 'What changed', !againstCurrent)}${queryButton('against', 'current', 'If you roll back', againstCurrent)}</div>`}
-        ${!isCurrent && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${tag}">Roll back to ${tag}</button>`}</header>
+        ${!isCurrent && may('deployer') && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${tag}">Roll back to ${tag}</button>`}</header>
         ${againstCurrent ? diffView(versions[0], version) : previous ? diffView(previous, version) : html`<pre class="diff">${toText(version)}</pre>`}</section>
     </div>`;
   },
