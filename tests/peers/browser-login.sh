@@ -25,7 +25,7 @@ start_master
     --resources 'cpus:4;mem:4096' --proxy off --dns off >"$dir/agent.log" 2>&1 &
 pids+=($!)
 # Tasks outlive their agent, so they end with the directory.
-app='"cpus": 0.1, "mem": 32, "cmd": "while test -d '$dir'; do echo tick $((n += 1)); sleep 0.3; done"'
+app="\"cpus\": 0.1, \"mem\": 32, \"cmd\": \"while test -d $dir; do echo tick \$((n += 1)); sleep 0.3; done\""
 api PUT /v2/apps/shop/web "{$app}" >/dev/null
 api PUT /v2/apps/bank/ledger "{$app}" >/dev/null
 browse roles
