@@ -33,7 +33,7 @@ pub async fn release(master: &MasterClient) -> Result<(), ExitError> {
     print(&format!("Released the brake.\n{}", lines.collect::<String>()))
 }
 
-/// `None` if the brake is off, or the master does not tell, because it is older or the caller has a scope.
+/// `None` if the brake is off, or the master is too old to have the route.
 pub(super) async fn get(master: &MasterClient) -> Option<BrakeStatus> {
     let body = send_request(master, Method::GET, "/v1/brake", None).await.ok()?;
     CurrentBrake::deserialize(&body).ok()?.brake

@@ -53,7 +53,10 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query("force")
             .body("DeployRequest")
             .ok("DeployResponse"),
-        route("GET /v1/brake", View, brake::show, "Show the brake").query("stale").ok("CurrentBrake"),
+        route("GET /v1/brake", View, brake::show, "Show the brake")
+            .scoped(Filtered)
+            .query("stale")
+            .ok("CurrentBrake"),
         route("POST /v1/brake/release", Admin, brake::release, "Release the brake").ok("BrakeRelease"),
         route("GET /v1/deployments", View, deployments::list, "List deployments")
             .scoped(Filtered)
