@@ -214,8 +214,9 @@ def main():
             use_password(browser, master)
             use_viewer(browser, master, directory)
             use_deployer(browser, master)
-        # Logins begin with a 401, and one app is outside the scope on purpose.
-        if errors := [it for it in browser.errors() if "status of 401" not in it and "/v2/apps/bank/cart" not in it]:
+        # Logins begin with a 401, one app is outside the scope, and the master breaks off the stream of a revoked token.
+        expected = ["status of 401", "/v2/apps/bank/cart", "/v1/events - Failed to load resource: net::ERR_INCOMPLETE"]
+        if errors := [it for it in browser.errors() if not any(part in it for part in expected)]:
             raise SystemExit("error: the browser reports:\n" + "\n".join(errors[:20]))
     finally:
         browser.call("DELETE", "")

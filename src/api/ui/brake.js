@@ -34,7 +34,7 @@ function listDifferences({ differences, differencesLeftOut, agentsNotReported })
 export function brakePanel(brake) {
   if (!brake) return '';
   const text = brake.cause === 'restored'
-    ? `The cluster was restored to its state of ${formatAgo(brake.stateAt)}. No task starts or stops, and no schedule runs, until an admin releases the brake. Deploy the changes that this state lacks first.`
+    ? `The cluster was restored to a state that was saved ${formatAgo(brake.stateAt)}. No task starts or stops, and no schedule runs, until an admin releases the brake. Deploy the changes that this state lacks first.`
     : `Many agents were lost at once, so the fault may be the network. The instances of ${plural(brake.agentsUnreachable, 'unreachable agent')} are replaced in ${formatDuration(Math.max(0, -secondsSince(brake.until)))}, unless they return.`;
   return html`<section class="panel brake" key="brake" role="status">
     <header><div><h2>${icon('warning')} The brake is on</h2><p>${text}</p></div>
