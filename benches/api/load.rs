@@ -50,6 +50,15 @@ impl fmt::Display for Samples {
 impl Load {
     /// `request` gets the number of the request, from 0.
     pub fn run(&self, address: &str, request: impl Fn(usize) -> Request + Send + Sync + 'static) -> Samples {
+        self.run_as(None, address, request)
+    }
+
+    pub fn run_as(
+        &self,
+        authorization: Option<&str>,
+        address: &str,
+        request: impl Fn(usize) -> Request + Send + Sync + 'static,
+    ) -> Samples {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let (request, next) = (Arc::new(request), Arc::new(AtomicUsize::new(0)));
         let (started_at, max) = (Instant::now(), self.requests);
@@ -58,6 +67,7 @@ impl Load {
             let mut clients = JoinSet::new();
             for _ in 0..self.clients {
                 let (address, request, next) = (address.to_owned(), Arc::clone(&request), Arc::clone(&next));
+                let authorization = authorization.map(str::to_owned);
                 clients.spawn(async move {
                     let mut latencies = Vec::new();
                     let mut sender = connect(&address).await;
@@ -68,7 +78,7 @@ impl Load {
                             break;
                         }
                         let began = Instant::now();
-                        if send(&mut sender, request(number)).await {
+                        if send(&mut sender, authorization.as_deref(), request(number)).await {
                             latencies.push(began.elapsed().as_secs_f64() * 1e3);
                         }
                     }
@@ -95,9 +105,12 @@ async fn connect(address: &str) -> Sender {
 }
 
 /// Returns whether the request succeeded.
-async fn send(sender: &mut Sender, request: Request) -> bool {
+async fn send(sender: &mut Sender, authorization: Option<&str>, request: Request) -> bool {
     let Request { method, path, body } = request;
-    let request = hyper::Request::builder().method(method).uri(path).header("host", "x");
+    let mut request = hyper::Request::builder().method(method).uri(path).header("host", "x");
+    if let Some(authorization) = authorization {
+        request = request.header("authorization", authorization);
+    }
     let request = request.header("content-type", "application/json").body(Full::new(body.into()));
     let response = sender.send_request(request.expect("a request")).await.expect("a response");
     let is_success = response.status().is_success();

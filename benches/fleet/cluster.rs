@@ -23,6 +23,8 @@ pub struct Cluster {
     pub http: Vec<String>,
     pub cluster: Vec<String>,
     pub masters: Vec<Process>,
+    /// For masters that require credentials.
+    pub authorization: Option<String>,
 }
 
 impl Cluster {
@@ -32,7 +34,8 @@ impl Cluster {
 
     pub fn start_with_flags(dir: &Path, masters: usize, flags: Vec<String>) -> Self {
         let (http, cluster) = (free_addresses(masters), free_addresses(masters));
-        let mut started = Self { dir: dir.to_owned(), flags, http, cluster, masters: Vec::new() };
+        let mut started =
+            Self { dir: dir.to_owned(), flags, http, cluster, masters: Vec::new(), authorization: None };
         started.masters = (0..masters).map(|n| started.launch(n)).collect();
         started
     }
@@ -90,7 +93,8 @@ impl Cluster {
     /// Index of the leader.
     pub fn leader(&self) -> Option<usize> {
         let address = self.http.iter().find_map(|http| {
-            http_request(http, "GET", "/v2/leader", "").ok()?.json()["leader"].as_str().map(str::to_owned)
+            let response = http_request_as(self.authorization.as_deref(), http, "GET", "/v2/leader", "");
+            response.ok()?.json()["leader"].as_str().map(str::to_owned)
         })?;
         self.http.iter().position(|http| *http == address)
     }
@@ -112,11 +116,22 @@ impl Response {
 }
 
 pub fn http_request(address: &str, method: &str, path: &str, body: &str) -> std::io::Result<Response> {
+    http_request_as(None, address, method, path, body)
+}
+
+pub fn http_request_as(
+    authorization: Option<&str>,
+    address: &str,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> std::io::Result<Response> {
+    let authorization = authorization.map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nHost: x\r\n{authorization}Connection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(head.as_bytes())?;

@@ -108,7 +108,7 @@ pub(super) async fn admit(
     identified?;
     check(&access, resolved, route.is_read(request.method()))?;
     Ok(match (&access.scope, route.scoping) {
-        (None, _) | (_, Scoping::Handler) => Arc::clone(context),
+        (None, _) | (_, Scoping::Open | Scoping::Handler) => Arc::clone(context),
         (Some(scope), _) => within(context, scope),
     })
 }

@@ -84,7 +84,7 @@ impl ApiState {
     }
 
     /// State that includes every acknowledged write, or with `stale` this master's copy. For a token with a scope it has
-    /// only that scope, unless the route has `Scoping::Handler`.
+    /// only that scope, unless the route has `Scoping::Open` or `Scoping::Handler`.
     ///
     /// # Errors
     /// 503 if no majority of masters confirms the state in time, or with `stale` if this master has no copy.

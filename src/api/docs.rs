@@ -69,6 +69,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "install" "docs/operations/install.md"
             "security" "docs/operations/security.md"
             "tls" "docs/operations/tls.md"
+            "access" "docs/operations/access.md"
             "maintenance" "docs/operations/maintenance.md"
             "backup" "docs/operations/backup.md"
             "troubleshooting" "docs/operations/troubleshooting.md"

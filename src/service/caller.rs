@@ -72,8 +72,9 @@ impl Caller {
         Origin { user: self.user.clone(), client_ip: self.client_ip.clone(), app_uri }
     }
 
-    /// Adds the user to commands that are recorded together.
+    /// Adds the user to commands that are recorded together. The request then counts as a change, whatever was noted.
     pub(super) fn attribute(&self, commands: Vec<Command>) -> Vec<Command> {
+        self.notes.is_unchanged.store(false, Ordering::Relaxed);
         let user = self.user.clone().map(|user| Command::OnBehalfOf { user });
         user.into_iter().chain(commands).collect()
     }

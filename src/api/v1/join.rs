@@ -112,7 +112,8 @@ pub(in crate::api) fn refusal(refusal: &JoinRefusal) -> ApiError {
         | JoinRefusal::TooManyTokens
         | JoinRefusal::TooManyAgents => StatusCode::CONFLICT,
     };
-    ApiError::new(status, refusal.to_string())
+    let error = ApiError::new(status, refusal.to_string());
+    if status == StatusCode::FORBIDDEN { error.into_refusal() } else { error }
 }
 
 /// The voters, and this master first.

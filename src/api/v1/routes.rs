@@ -42,6 +42,7 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .served_by(AnyMaster),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
         route("GET /v1/ca", View, authority::show, "Show the certificate authority")
+            .scoped(Open)
             .query("stale")
             .ok("Authority"),
         route("GET /v1/definitions", View, definitions::show, "Show a definition without its defaults")

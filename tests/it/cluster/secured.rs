@@ -2,6 +2,7 @@
 
 mod hosts;
 mod reload;
+mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -62,7 +63,14 @@ impl SecuredCluster {
         self.process(
             "master",
             &format!("master{n}"),
-            &["--http", &self.http[n], "--cluster", &self.cluster[n]],
+            &[
+                "--http",
+                &self.http[n],
+                "--cluster",
+                &self.cluster[n],
+                "--audit-log",
+                &self.file(&format!("audit{n}.log")),
+            ],
             Some("cluster.secret"),
         )
     }
