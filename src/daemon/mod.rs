@@ -9,6 +9,7 @@ mod app_metrics;
 mod authority;
 pub mod backups;
 mod cluster_server;
+#[cfg(not(feature = "sim"))]
 mod credentials_file;
 #[cfg(not(feature = "sim"))]
 mod dev;
