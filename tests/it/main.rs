@@ -34,6 +34,8 @@ mod golden;
 mod golden_recovery;
 mod image_versions;
 #[cfg(not(feature = "sim"))]
+mod install;
+#[cfg(not(feature = "sim"))]
 mod log_end;
 #[cfg(not(feature = "sim"))]
 mod open_files;

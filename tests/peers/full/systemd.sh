@@ -1,10 +1,11 @@
 #!/bin/bash
 # Runs the example units in virtual machines with Debian's kernel, systemd and cgroup v2: Debian 12 has systemd 252, and
-# Debian 13 has 257. The checks are in systemd/guest.bash. The machines have no network card and no disk.
+# Debian 13 has 257. The checks are in systemd/. The machines have no network card and no disk.
 #
 # Usage: systemd.sh [SUITE...]
 #   PLATFORMD_TEST_BINARY       the binary to test
 #   PLATFORMD_PREVIOUS_BINARY   the binary of release 0.1.0, for the upgrade from it
+#   ONLY_PACKAGE                if set, checks only the Debian package
 #   QEMU_ACCEL                  kvm or tcg; by default kvm if a kernel starts with it
 #
 # Needs Debian on x86-64, and takes the packages from the mirror that apt uses. Exits with 77 otherwise.
@@ -17,20 +18,21 @@ not_run() {
 }
 [ "$(uname -m)" = x86_64 ] || not_run "needs an x86-64 machine"
 command -v apt-get >/dev/null || not_run "needs apt"
-if ! { command -v qemu-system-x86_64 && command -v cpio; } >/dev/null && [ "$(id -u)" = 0 ]; then
-    install=(apt-get install -y -q --no-install-recommends qemu-system-x86 cpio)
+if ! { command -v qemu-system-x86_64 && command -v cpio && command -v dpkg-shlibdeps; } >/dev/null && [ "$(id -u)" = 0 ]; then
+    install=(apt-get install -y -q --no-install-recommends qemu-system-x86 cpio dpkg-dev)
     "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
 fi
-for program in qemu-system-x86_64 cpio strip; do
+for program in qemu-system-x86_64 cpio strip dpkg-shlibdeps; do
     command -v "$program" >/dev/null ||
-        not_run "$program is not installed (Debian: apt-get install qemu-system-x86 cpio binutils)"
+        not_run "$program is not installed (Debian: apt-get install qemu-system-x86 cpio dpkg-dev)"
 done
 # shellcheck disable=SC2016 # A placeholder of apt.
 mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -m 1 '/debian/$' || true)
 [ -n "$mirror" ] || not_run "apt uses no mirror of Debian"
 
 previous=${PLATFORMD_PREVIOUS_BINARY:-}
-cache=$(realpath -m "${CARGO_TARGET_DIR:-target}/tmp/systemd")
+packages=(systemd bash dash busybox curl procps libgcc-s1 libc-bin dpkg init-system-helpers perl-base)
+cache=$(realpath -m "${CARGO_TARGET_DIR:-target}/tmp/systemd/$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)")
 . tests/peers/common.bash
 binary=$(binary_under_test)
 
@@ -44,8 +46,7 @@ download() (
         -o "Dir::State::Lists=$work/lists" -o "Dir::State::status=$work/status" -o "Dir::Cache=$work"
         -o Acquire::Languages=none -o Debug::NoLocking=true)
     apt-get "${apt[@]}" update --error-on=any &&
-        apt-get "${apt[@]}" install -y --download-only --no-install-recommends \
-            systemd bash dash busybox curl procps libgcc-s1 &&
+        apt-get "${apt[@]}" install -y --download-only --no-install-recommends "${packages[@]}" &&
         kernel=$(apt-cache "${apt[@]}" depends linux-image-cloud-amd64 | awk '/Depends: linux-image/ {print $2}') &&
         apt-get "${apt[@]}" download "$kernel" || exit
     dpkg-deb --fsys-tarfile linux-image-*.deb | tar -xO --wildcards '*/vmlinuz-*' >"$cache/$suite.kernel" || exit
@@ -58,13 +59,18 @@ download() (
 )
 archive() { (cd "$1" && find . | cpio --quiet -o -H newc -R 0:0); }
 
-# What is added to Debian's files: the binaries, the units, and a unit that runs the checks.
+# What is added to Debian's files: the binaries, the units, two revisions of the package, and a unit that runs the checks.
 overlay=$dir/overlay
 mkdir -p "$overlay"/{etc/systemd/system,usr/local/bin,test,proc,sys,dev,run,tmp}
 strip -o "$overlay/usr/local/bin/platformd" "$binary"
 [ -z "$previous" ] || strip -o "$overlay/test/previous" "$previous"
 for role in master agent; do cp "examples/$role.service" "$overlay/etc/systemd/system/platformd-$role.service"; done
-cp tests/peers/full/systemd/guest.bash "$overlay/test/"
+cp tests/peers/full/systemd/*.bash "$overlay/test/"
+for revision in 1 2; do
+    DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 \
+        .ci/package --binary "$binary" --out "$overlay/test" --revision "$revision" deb >/dev/null
+done
+[ -z "${ONLY_PACKAGE:-}" ] || touch "$overlay/test/only-package"
 printf '%s\n' root:x:0:0::/:/bin/sh nobody:x:65534:65534::/:/bin/sh >"$overlay/etc/passwd"
 printf '%s\n' root:x:0: nogroup:x:65534: >"$overlay/etc/group"
 echo 127.0.0.1 localhost >"$overlay/etc/hosts"

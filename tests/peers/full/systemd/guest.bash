@@ -27,7 +27,7 @@ check() { # check WHAT COMMAND...
     fi
     echo "FAILED: $1"
     tail -n 10 output
-    SYSTEMD_COLORS=0 journalctl --no-pager -n 60 -o cat -u platformd-agent | grep -Ev 'left-over|unclean|remains running'
+    SYSTEMD_COLORS=0 journalctl --no-pager -n 60 -o cat -u platformd-master -u platformd-agent | grep -Ev 'left-over|unclean|remains running'
     sleep 1
     exit 1
 }
@@ -105,7 +105,20 @@ configure_unit() { # configure_unit LINE...
     mkdir -p "$unit.d" && printf '%s\n' '[Service]' "$@" >"$unit.d/test.conf" && systemctl daemon-reload
 }
 
+finish() {
+    echo "all checks passed"
+    # The serial line needs a moment before the machine is switched off.
+    sleep 1
+    exit 0
+}
+# shellcheck source=tests/peers/full/systemd/package.bash
+source package.bash
+
 echo "$(systemctl --version | head -n 1), Linux $(uname -r)"
+if [ -e only-package ]; then
+    check_package
+    finish
+fi
 check "the host has cgroup v2" test -e /sys/fs/cgroup/cgroup.controllers
 check "systemd accepts the units" is "$(systemd-analyze verify --man=no /etc/systemd/system/platformd-*.service 2>&1)" ''
 check "master and agent start" start_cluster
@@ -205,6 +218,7 @@ if [ -e previous ]; then
 else
     echo "NOT RUN: upgrade from release 0.1.0; set PLATFORMD_PREVIOUS_BINARY"
 fi
-echo "all checks passed"
-# The serial line needs a moment before the machine is switched off.
-sleep 1
+
+stop_cluster
+check_package
+finish

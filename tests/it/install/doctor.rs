@@ -1,0 +1,74 @@
+//! `platformd doctor`.
+
+use std::net::TcpListener;
+
+use super::*;
+
+/// Each finding in one line with its fix, and with single blanks.
+fn findings(ended: &Ended) -> Vec<String> {
+    let mut findings: Vec<String> = Vec::new();
+    for line in ended.stdout.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")) {
+        match findings.last_mut().filter(|_| line.starts_with("fix:")) {
+            Some(finding) => *finding = format!("{finding} {line}"),
+            None => findings.push(line),
+        }
+    }
+    findings.retain(|line| !line.starts_with(|first: char| first.is_ascii_digit()));
+    findings
+}
+
+#[track_caller]
+fn expect(ended: &Ended, code: i32, expected: &[(&str, &str)]) {
+    let findings = findings(ended);
+    assert_eq!(ended.code, code, "{findings:#?}");
+    for (start, part) in expected {
+        let is_found = findings.iter().any(|line| line.starts_with(start) && line.contains(part));
+        assert!(is_found, "{start:?} with {part:?} is missing in {findings:#?}");
+    }
+    assert!(findings.iter().all(|line| line.starts_with("ok ") != line.contains(" fix: ")), "{findings:#?}");
+}
+
+#[test]
+fn reports_findings_with_fixes_with_and_without_a_cluster() {
+    let machine = Machine::new();
+    machine.set_up(&["init"]).expect_success();
+    let (dns, socket) = (free_addresses(1).remove(0), machine.path("no-docker.sock"));
+    let settings = machine
+        .read(SETTINGS)
+        .replace("[agent]\n", &format!("[agent]\ndns = {dns:?}\ndocker-socket = {socket:?}\n"));
+    fs::write(machine.path(SETTINGS), &settings).unwrap();
+    let file = machine.path(SETTINGS);
+    let doctor = || machine.run(&["--config", file.to_str().unwrap(), "doctor"]);
+
+    let other_program = TcpListener::bind(&machine.cluster).unwrap();
+    let without_cluster = [
+        ("ok settings", "a master and an agent"),
+        ("PROBLEM ports", &format!("process {}, has {}", std::process::id(), machine.cluster)),
+        ("PROBLEM ports", "systemctl start platformd-agent"),
+        ("warning Docker", "no-docker.sock"),
+        ("warning backups", "backup-dir"),
+        ("not checked masters", "platformd login"),
+    ];
+    let ended = doctor();
+    expect(&ended, 1, &without_cluster);
+    for check in ["clock", "fsync", "disk", "cgroups", "open files", "DNS", "plain HTTP"] {
+        assert!(ended.stdout.contains(&format!(" {check} ")), "{check} is missing: {}", ended.stdout);
+    }
+    drop(other_program);
+
+    let _master = machine.start_master();
+    let agent = ["--config", file.to_str().unwrap(), "agent", "--runtime", "process", "--proxy", "off"];
+    let _agent = Process::start_after("ulimit -n 900", &agent);
+    wait_for_ready(&machine.agent, 200);
+    let running = [
+        ("ok ports", machine.https.as_str()),
+        ("warning open files", "the running agent may open only 900"),
+        ("warning masters", "add 2 more"),
+        ("ok plain HTTP", "loopback"),
+        ("ok cluster", "no problem"),
+    ];
+    expect(&doctor(), 7, &running);
+
+    fs::write(&file, settings + "colour = 1\n").unwrap();
+    expect(&doctor(), 1, &[("PROBLEM settings", "colour"), ("not checked backups", "on a master")]);
+}

@@ -1,0 +1,123 @@
+#!/bin/bash
+# `init`, two `join --master` and two `join` on five machines, with default paths and ports. Each machine is a network and a
+# mount namespace with its own /etc, /var/lib and /run. A script stands in for systemctl; systemd.sh has the real one.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+# shellcheck source=tests/peers/common.bash
+source tests/peers/common.bash
+binary=$(binary_under_test)
+
+if [ "${1:-}" != inside ]; then
+    for program in ip nsenter curl openssl; do
+        command -v "$program" >/dev/null || { echo "NOT RUN: init and join: $program is missing" >&2; exit 77; }
+    done
+    isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
+    "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: init and join: cannot create namespaces" >&2; exit 77; }
+    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "tests/peers/full/$(basename "$0")" inside
+    exit
+fi
+
+unset DOCKER_HOST XDG_RUNTIME_DIR XDG_CONFIG_HOME http_proxy HTTP_PROXY https_proxy HTTPS_PROXY
+services() { cat "$dir"/machine-*/run/*.pid; }
+# Tasks and proxies end with this shell, which is process 1 of their namespace.
+trap 'services 2>/dev/null | xargs -r kill -9 2>/dev/null || true; stop' EXIT
+fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
+expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
+
+chmod 755 "$dir"
+mkdir "$dir/bin"
+install -d -o 1000 -g 1000 "$dir/ann"
+ln -s "$binary" "$dir/bin/platformd"
+cat >"$dir/bin/systemctl" <<'SCRIPT'
+#!/bin/bash
+case $1 in start | restart) ;; *) exit 0 ;; esac
+if pid=$(cat "/run/$2.pid" 2>/dev/null) && kill -0 "$pid" 2>/dev/null; then
+    [ "$1" = restart ] || exit 0
+    kill "$pid"
+    while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
+fi
+read -ra command < <(sed -n 's/^ExecStart=//p' "/etc/systemd/system/$2")
+"${command[@]}" >>"$LOG_PREFIX-$2.log" 2>&1 </dev/null &
+echo $! >"/run/$2.pid"
+SCRIPT
+chmod +x "$dir/bin/systemctl"
+PATH=$dir/bin:$PATH
+umount --recursive --lazy /sys/fs/cgroup 2>/dev/null || true
+ip link set lo up
+ip link add hub type bridge
+ip address add 198.51.100.254/24 dev hub
+ip link set hub up
+
+holders=()
+on() { LOG_PREFIX=$dir/$1 nsenter --target "${holders[$1]}" --net --mount "${@:2}"; }
+for number in 1 2 3 4 5; do
+    root=$dir/machine-$number
+    mkdir -p "$root"/{etc,lib,run/systemd/system}
+    printf '%s\n' root:x:0:0::/:/bin/sh "ann:x:1000:1000::$dir/ann:/bin/sh" >"$root/etc/passwd"
+    echo 127.0.0.1 localhost >"$root/etc/hosts"
+    # shellcheck disable=SC2016 # The inner shell expands it.
+    unshare --net --mount sh -ec 'mount --bind "$0/lib" /var/lib; mount --bind "$0/run" /run; mount --bind "$0/etc" /etc
+        touch "$0/mounted"; exec sleep infinity' "$root" &
+    holders[number]=$!
+    pids+=($!)
+    wait_for 10 "machine $number has its own files" test -e "$root/mounted"
+    ip link add "port$number" type veth peer name eth0 netns "${holders[number]}"
+    ip link set "port$number" master hub up
+    on "$number" ip link set lo up
+    on "$number" ip address add "198.51.100.$number/24" dev eth0
+    on "$number" ip link set eth0 up
+    on "$number" ip route add default via 198.51.100.254
+done
+ann() { XDG_CONFIG_HOME=$dir/ann/.config platformd "$@"; }
+refusal() { # refusal NUMBER ARGUMENT...
+    if on "$1" platformd join "${@:2}" >"$dir/refusal" 2>&1; then echo accepted; else grep -o 'token \(expired\|was used\)' "$dir/refusal"; fi
+}
+count() { ann "$1" list -o json | grep -c "$2" || true; }
+has_count() { [ "$(count "${@:2}")" = "$1" ]; }
+
+on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init | tee "$dir/init.out" | sed -E 's/(pd[a-z]+_|-1:)[A-Za-z0-9_-]+/\1.../'
+token=$(grep -o 'pdj_[A-Za-z0-9_-]*' "$dir/init.out")
+expect "the caller of sudo owns the login" "1000 1000 1000" "$(cd "$dir/ann" && stat -c %u .config .config/platformd{,/*.json} | xargs)"
+expect "the first agent is ready when init ends" 1 "$(count agents '"status": "ready"')"
+short_lived=$(ann token create --join --ttl 1s 2>/dev/null)
+
+on 4 platformd join "$token"
+for_master=$(ann token create --join master 2>/dev/null)
+on 2 platformd join "$for_master" --master
+expect "a second master does not vote" "1 1" "$(count members '"isVoter": true') $(count members '"isVoter": false')"
+expect "a master's token works once" "token was used" "$(refusal 3 "$for_master" --master)"
+on 3 platformd join "$(ann token create --join master 2>/dev/null)" --master
+wait_for 30 "three masters vote" has_count 3 members '"isVoter": true'
+sleep 1 # The short-lived token has now expired, however fast the machine is.
+expect "an expired token is refused" "token expired" "$(refusal 5 "$short_lived")"
+on 5 platformd join - <<<"$token"
+wait_for 30 "five agents are ready" has_count 5 agents '"status": "ready"'
+
+ann ca >"$dir/ca.pem" 2>/dev/null
+password=$(cat "$dir/machine-1/etc/platformd/credentials")
+status() { curl -s -o /dev/null -w '%{http_code}' --cacert "$dir/ca.pem" "$@" || true; }
+for host in 198.51.100.{1,2,3}; do
+    expect "$host has HTTPS with passwords, and no plain HTTP" "200 401 000" \
+        "$(status -u "$password" "https://$host:8443/v2/apps") $(status "https://$host:8443/v2/apps") $(status "http://$host:8080/ping")"
+done
+expect "the cluster port speaks TLS only" 1 "$(openssl s_client -connect 198.51.100.2:5050 </dev/null 2>&1 | grep -c 'alert handshake failure')"
+expect "agents have no secret of the cluster" "" "$(grep -rls -e platformd-cluster-1 -e platformd-agent-1 -e "${password#*:}" "$dir"/machine-{4,5} || true)"
+
+ann deploy - <<<'{"id": "/nap", "cmd": "echo awake; exec sleep 600", "instances": 5, "cpus": 0.1, "mem": 16,
+    "constraints": [["hostname", "UNIQUE"]]}' >/dev/null
+has_logs() { [ "$(ann logs nap | grep -c awake)" = 5 ]; }
+wait_for 30 "the logs of all agents are read" has_logs
+before=$(services)
+on 1 platformd init >/dev/null
+on 2 platformd join "$for_master" --master >/dev/null
+on 4 platformd join "$token" >/dev/null
+expect "repeated commands restart nothing" "$before" "$(services)"
+on 1 env "XDG_CONFIG_HOME=$dir/ann/.config" platformd doctor | tee "$dir/doctor.out" || true
+expect "doctor finds three masters and no problem" "1 0" "$(grep -c '^ok  *masters  *3 vote' "$dir/doctor.out") $(grep -c ^PROBLEM "$dir/doctor.out")"
+
+kill -9 "$(cat "$dir/machine-1/run/platformd-master.service.pid")"
+api=(--url https://198.51.100.2:8443 --ca-file "$dir/ca.pem" --http-credentials "$dir/machine-1/etc/platformd/credentials")
+ann restart nap --detach "${api[@]}" >/dev/null 2>&1 || wait_for 30 "another master leads" ann restart nap --detach --force "${api[@]}"
+ann wait nap --timeout 2m "${api[@]}" >/dev/null || fail "the app was not restarted without the first master"
+expect "all agents find the next leader" 5 "$(ann agents list -o json "${api[@]}" | grep -c '"status": "ready"')"
+echo "all checks passed"
