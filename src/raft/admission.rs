@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::membership::{Member, Membership, MembershipError, VOTERS_MAX};
+use super::membership::{Member, Membership, MembershipError};
+use crate::store::MASTERS_MAX;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -43,7 +44,7 @@ impl Membership {
         let earlier = members.iter().find(|it| it.node != node && it.at.cluster_address == address);
         match earlier {
             None if is_member => return Ok(()),
-            None if members.len() >= VOTERS_MAX => return Err(MembershipError::TooMany),
+            None if members.len() >= MASTERS_MAX => return Err(MembershipError::TooMany),
             None => self.add_without_vote(node).await?,
             Some(earlier) if earlier.is_voter => drop(self.replace_member(earlier.node, node).await?),
             Some(earlier) => {
@@ -78,7 +79,7 @@ impl Membership {
 
 /// The most of `waiting` learners that give an odd number of voters.
 fn promotion_count(voters: usize, waiting: usize) -> usize {
-    let fits = |count: &usize| voters + count <= VOTERS_MAX && !(voters + count).is_multiple_of(2);
+    let fits = |count: &usize| voters + count <= MASTERS_MAX && !(voters + count).is_multiple_of(2);
     (0..=waiting).rev().find(fits).unwrap_or(0)
 }
 

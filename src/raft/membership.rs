@@ -19,6 +19,7 @@ use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
 use super::types::{MasterNode, TypeConfig};
+use crate::store::MASTERS_MAX;
 use crate::transport::Security;
 
 // The sum of these timeouts is below the timeout of an API request. A repeated request continues the change.
@@ -37,9 +38,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time for another voter to take over from a leader that is to be removed.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The longest list that `--masters` accepts.
-pub(super) const VOTERS_MAX: usize = 5;
 
 const READY_POLL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -79,7 +77,7 @@ pub enum MembershipError {
     #[error("at least one master must stay")]
     LastMember,
     #[error(
-        "a cluster has at most {VOTERS_MAX} masters; remove one first, or use 'platformd members replace'"
+        "a cluster has at most {MASTERS_MAX} masters; remove one first, or use 'platformd members replace'"
     )]
     TooMany,
     #[error(
@@ -194,7 +192,7 @@ impl Membership {
         self.check_is_leader()?;
         let before = self.voters();
         let voters: BTreeSet<u64> = before.iter().chain(new).copied().collect();
-        if voters.len() > VOTERS_MAX {
+        if voters.len() > MASTERS_MAX {
             return Err(MembershipError::TooMany);
         }
         let new = &voters - &before;

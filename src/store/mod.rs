@@ -41,6 +41,9 @@ pub trait StateStore: Send + Sync + 'static {
     fn leadership(&self) -> watch::Receiver<Leadership>;
 }
 
+/// The most masters that a cluster has.
+pub const MASTERS_MAX: usize = 5;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// Latest term seen.

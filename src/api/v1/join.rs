@@ -18,7 +18,7 @@ use crate::api::wire::join::{
 use crate::domain::agent_limits::NAME_BYTES_MAX;
 use crate::service::{Caller, JOIN_TOKEN_TTL, secret_digest};
 use crate::state::joins::{JoinRefusal, JoinRole, JoiningMachine};
-use crate::store::Master;
+use crate::store::{MASTERS_MAX, Master};
 use crate::transport::{Fingerprint, MasterList, random_text};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -93,11 +93,15 @@ pub(in crate::api) async fn join(
     };
     let token = context.service.check_join(&secret, &machine).await?;
     caller.note_object(format!("{role} {} with {token}", machine.hostname));
+    let masters = masters(&context).await;
+    if role == JoinRole::Master {
+        check_room_for_master(&masters, &machine.hostname)?;
+    }
     let files = (role == JoinRole::Master).then(|| master_files(&context)).transpose()?;
     let (agent, hostname) = (machine.agent.clone(), machine.hostname.clone());
     context.service.join(&secret, machine).await?;
     tracing::info!(token, %role, %agent, hostname, "machine joined");
-    let addresses = masters(&context).await.into_iter().map(|master| master.cluster).collect();
+    let addresses = masters.into_iter().map(|master| master.cluster).collect();
     Ok(Json(JoinResponse { masters: MasterList { addresses, keys: context.security.master_keys() }, files }))
 }
 
@@ -123,6 +127,19 @@ async fn masters(context: &Context) -> Vec<Master> {
         context.members.list().await.into_iter().filter(|it| it.is_voter && it.master.node != own.node);
     let others: Vec<Master> = others.map(|member| member.master).collect();
     std::iter::once(own).chain(others).collect()
+}
+
+/// A master on the host of an earlier one may take its place.
+fn check_room_for_master(voters: &[Master], hostname: &str) -> Result<(), ApiError> {
+    let is_on_host = |master: &Master| {
+        master.cluster.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == hostname)
+    };
+    if voters.len() < MASTERS_MAX || voters.iter().any(is_on_host) {
+        return Ok(());
+    }
+    let text =
+        format!("A cluster has at most {MASTERS_MAX} masters. Remove one with 'platformd members remove'.");
+    Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
 fn master_files(context: &Context) -> Result<MasterFiles, ApiError> {

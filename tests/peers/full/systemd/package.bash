@@ -24,6 +24,7 @@ check_package() {
     check "it uses the units of the package" is "$(property FragmentPath | sed 's|^/usr||')" /lib/systemd/system/platformd-agent.service
     check "they start at boot" is "$(systemctl is-enabled platformd-master platformd-agent | xargs)" 'enabled enabled'
     check "the caller is logged in" platformd members list
+    # shellcheck disable=SC2034 # For the functions of guest.bash.
     api=http://$(cat /etc/platformd/credentials)@127.0.0.1:8080
     sed -i 's/^# allow = .*/allow = "exec"\nresources = "cpus:4;mem:1024;disk:100;ports:[31000-31100]"/' /etc/platformd.toml
     systemctl restart platformd-agent
