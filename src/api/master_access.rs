@@ -13,7 +13,7 @@ use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{get, get_service, post};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -79,7 +79,7 @@ impl MasterAccess {
                 let refuse = move || std::future::ready((StatusCode::FORBIDDEN, text));
                 Router::new()
                     .route("/ping", get(|| async { "pong" }))
-                    .route_service("/ready", router.clone())
+                    .route("/ready", get_service(router.clone()))
                     .fallback(refuse)
             }
         };

@@ -18,7 +18,7 @@ use crate::api::wire::join::JoinToken;
 use crate::cli::client::{print, print_note};
 use crate::cli::contexts::{self, Login};
 use crate::cli::http::{MasterClient, send_request};
-use crate::cli::{ExitError, exit_code, join_tokens};
+use crate::cli::{ExitError, exit_code, join_tokens, secrets};
 use crate::domain::AccessRole;
 use crate::env;
 use crate::settings::{MasterFlags, MasterSettings};
@@ -57,7 +57,8 @@ pub async fn init(flags: &MachineFlags, run_master: RunMaster) -> Result<(), Exi
         })
     };
     let (ended, created) = tokio::join!(running, creating);
-    let token = ended.and(created)?;
+    let (recovery_key, token) = ended.and(created)?;
+    print(&format!("\nRecovery key:\n  {recovery_key}\n{}\n\n", secrets::RECOVERY_KEY_ADVICE))?;
     layout.finish(Attempt::Init)?;
     services::start(&layout, &settings, flags, false).await?;
     print(&format!(
@@ -120,7 +121,11 @@ fn write_files(
 }
 
 /// Returns the recovery key and a join token.
-async fn create_cluster(layout: &Layout, settings: &MasterSettings, host: &str) -> Result<String, ExitError> {
+async fn create_cluster(
+    layout: &Layout,
+    settings: &MasterSettings,
+    host: &str,
+) -> Result<(String, String), ExitError> {
     let credentials = Credentials::load(&layout.credentials).map_err(|error| {
         ExitError::new(exit_code::DATA, format!("cannot use {}: {error}", layout.credentials.display()))
     })?;
@@ -129,6 +134,11 @@ async fn create_cluster(layout: &Layout, settings: &MasterSettings, host: &str) 
     let token = join_tokens::request(&master, JoinRole::Agent, None).await?.token;
     let parsed = JoinToken::parse(&token).map_err(|problem| ExitError::new(exit_code::FAILED, problem))?;
     use_token(&master, &parsed, layout, &mut load_or_create_key(layout)?, host).await?;
+    // An earlier attempt may have created a key without printing it.
+    let recovery_key = secrets::create_recovery_key(&master, true).await?;
+    let recovery_key = recovery_key.ok_or_else(|| {
+        ExitError::new(exit_code::FAILED, "the master has created no recovery key; repeat this command")
+    })?;
     let urls: Vec<String> = parsed.addresses.iter().map(|address| format!("https://{address}")).collect();
     print(&format!("Created a cluster at {}.\n", urls.join(", ")))?;
     print(&format!("Settings: {}\n", layout.settings.display()))?;
@@ -136,7 +146,7 @@ async fn create_cluster(layout: &Layout, settings: &MasterSettings, host: &str) 
     if let Err(error) = log_in(layout, &master, host, urls.clone()).await {
         print_note(&format!("you are not logged in: {error}; use 'platformd login {}'", urls.join(",")));
     }
-    Ok(token)
+    Ok((recovery_key, token))
 }
 
 /// Gives the user an admin token, as a context that is named after the master.

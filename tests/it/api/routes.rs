@@ -31,7 +31,9 @@ fn no_route_hides_another() {
 fn changes_need_more_than_permission_to_view() {
     for (route, method, path) in requests() {
         let is_read = route.is_read(&Method::from_bytes(method.as_bytes()).unwrap());
-        assert!(is_read || route.permission >= Permission::Deploy, "{method} {path}");
+        // Its credential is the join token in the body; see `install::files`.
+        let is_join = (method, path.as_str()) == ("POST", "/v1/join");
+        assert!(is_read || is_join || route.permission >= Permission::Deploy, "{method} {path}");
     }
 }
 

@@ -67,7 +67,7 @@ fn agent_follows_a_rotation_of_the_cluster_secret() {
 
 #[test]
 fn agent_joins_again_after_a_restore_of_an_older_backup() {
-    let (first, master, _) = Machine::first();
+    let (first, master, earlier_token) = Machine::first();
     let (backup, data_dir) = (first.path("backup"), first.path(MASTER_DIR));
     first.run(&["backup", "save", backup.to_str().unwrap()]).expect_success();
     let machine = Machine::new();
@@ -79,6 +79,7 @@ fn agent_joins_again_after_a_restore_of_an_older_backup() {
     assert!(first.run(&restore).expect_success().contains("platformd join"));
     let _master = first.start_master();
     agent.wait_for_text("restored from a backup older than its join");
+    machine.set_up(&["join", &earlier_token]).expect_error(1, "revoked");
     machine.set_up(&["join", &first.create_token(&[])]).expect_success();
     wait_for_ready(&machine.agent, 200);
     assert_eq!(first.list("agents")[0]["id"], id);

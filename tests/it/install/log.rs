@@ -2,7 +2,7 @@
 
 use platformd::domain::{AgentId, Timestamp};
 use platformd::state::joins::{
-    JOIN_TOKENS_MAX, JoinCommand, JoinRefusal, JoinRole, JoinTokenRow, JoiningMachine,
+    JOIN_TOKENS_MAX, JoinCommand, JoinRefusal, JoinRole, JoinTokenRow, JoiningMachine, Joins,
 };
 use platformd::state::{ClusterState, Command, LogEntry, Refusal, apply, codec};
 
@@ -43,8 +43,10 @@ fn reads_stored_commands_and_state() {
     let mut state = ClusterState::default();
     assert_eq!(apply(&mut state, 1, &written).refusals, []);
     assert!(state.joins.has_key("key-1") && !state.joins.has_key("key-2"));
-    std::fs::write("/tmp/install-entry-joins.bin", codec::encode(&written)).unwrap();
-    std::fs::write("/tmp/install-state-joins.bin", codec::encode(&state.joins)).unwrap();
+    let stored = include_bytes!("../golden/log/entry-joins.bin");
+    assert_eq!(codec::decode::<LogEntry>("log entry", stored).unwrap(), written);
+    let stored = include_bytes!("../golden/log/state-joins.bin");
+    assert_eq!(codec::decode::<Joins>("state", stored).unwrap(), state.joins);
 }
 
 #[test]
