@@ -39,9 +39,7 @@ fn port(server: &str, key: &str, address: &Address, is_set_up: bool) -> Finding 
         ),
         Ok(_) => check.ok(format!("{what} is free")),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => match owner_of_port(address.port()) {
-            Some((name, _)) if name.starts_with("platformd") => {
-                check.ok(format!("platformd listens on {what}"))
-            }
+            Some((name, _)) if is_platformd(&name) => check.ok(format!("platformd listens on {what}")),
             Some((name, pid)) => check
                 .problem(format!("{name}, process {pid}, has {what}"), format!("stop it, or {other_port}")),
             None => check.not_checked(format!("an unknown process has {what}"), "run this command as root"),
@@ -51,6 +49,12 @@ fn port(server: &str, key: &str, address: &Address, is_set_up: bool) -> Finding 
         }
         Err(error) => check.problem(format!("cannot listen on {what}: {error}"), other_port),
     }
+}
+
+/// The binary may have another name.
+fn is_platformd(process_name: &str) -> bool {
+    let is_own_name = |own: String| own.trim() == process_name;
+    process_name.starts_with("platformd") || std::fs::read_to_string("/proc/self/comm").is_ok_and(is_own_name)
 }
 
 fn encryption(master: &MasterSettings) -> Finding {

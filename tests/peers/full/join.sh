@@ -1,6 +1,6 @@
 #!/bin/bash
-# `init`, two `join --master` and two `join` on five machines, with default paths and ports. Each machine is a network and a
-# mount namespace with its own /etc, /var/lib and /run. A script stands in for systemctl; systemd.sh has the real one.
+# `init`, two `join --master` and two `join` on five machines, with default paths and ports. Each machine has its own network,
+# processes, /etc, /var/lib and /run. A script stands in for systemctl; systemd.sh has the real one.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
@@ -18,9 +18,9 @@ if [ "${1:-}" != inside ]; then
 fi
 
 unset DOCKER_HOST XDG_RUNTIME_DIR XDG_CONFIG_HOME http_proxy HTTP_PROXY https_proxy HTTPS_PROXY
-services() { cat "$dir"/machine-*/run/*.pid; }
-# Tasks and proxies end with this shell, which is process 1 of their namespace.
-trap 'services 2>/dev/null | xargs -r kill -9 2>/dev/null || true; stop' EXIT
+# All processes of a machine end with the one that holds its namespaces.
+holders=()
+trap '{ kill -9 "${holders[@]}" || true; wait; } 2>/dev/null; stop' EXIT
 fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
 expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
 
@@ -48,18 +48,16 @@ ip link add hub type bridge
 ip address add 198.51.100.254/24 dev hub
 ip link set hub up
 
-holders=()
-on() { LOG_PREFIX=$dir/$1 nsenter --target "${holders[$1]}" --net --mount "${@:2}"; }
+on() { LOG_PREFIX=$dir/$1 nsenter --target "${holders[$1]}" --net --mount "--pid=/proc/${holders[$1]}/ns/pid_for_children" "${@:2}"; }
 for number in 1 2 3 4 5; do
     root=$dir/machine-$number
     mkdir -p "$root"/{etc,lib,run/systemd/system}
     printf '%s\n' root:x:0:0::/:/bin/sh "ann:x:1000:1000::$dir/ann:/bin/sh" >"$root/etc/passwd"
     echo 127.0.0.1 localhost >"$root/etc/hosts"
     # shellcheck disable=SC2016 # The inner shell expands it.
-    unshare --net --mount sh -ec 'mount --bind "$0/lib" /var/lib; mount --bind "$0/run" /run; mount --bind "$0/etc" /etc
-        touch "$0/mounted"; exec sleep infinity' "$root" &
+    unshare --net --mount --pid --fork --kill-child --mount-proc bash -ec 'mount --bind "$0/lib" /var/lib
+        mount --bind "$0/run" /run; mount --bind "$0/etc" /etc; touch "$0/mounted"; sleep infinity & wait' "$root" &
     holders[number]=$!
-    pids+=($!)
     wait_for 10 "machine $number has its own files" test -e "$root/mounted"
     ip link add "port$number" type veth peer name eth0 netns "${holders[number]}"
     ip link set "port$number" master hub up
@@ -75,7 +73,7 @@ refusal() { # refusal NUMBER ARGUMENT...
 count() { ann "$1" list -o json | grep -c "$2" || true; }
 has_count() { [ "$(count "${@:2}")" = "$1" ]; }
 
-on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init | tee "$dir/init.out" | sed -E 's/(pd[a-z]+_|-1:)[A-Za-z0-9_-]+/\1.../'
+on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init | tee "$dir/init.out"
 token=$(grep -o 'pdj_[A-Za-z0-9_-]*' "$dir/init.out")
 expect "the caller of sudo owns the login" "1000 1000 1000" "$(cd "$dir/ann" && stat -c %u .config .config/platformd{,/*.json} | xargs)"
 expect "the first agent is ready when init ends" 1 "$(count agents '"status": "ready"')"
@@ -107,6 +105,7 @@ ann deploy - <<<'{"id": "/nap", "cmd": "echo awake; exec sleep 600", "instances"
     "constraints": [["hostname", "UNIQUE"]]}' >/dev/null
 has_logs() { [ "$(ann logs nap | grep -c awake)" = 5 ]; }
 wait_for 30 "the logs of all agents are read" has_logs
+services() { cat "$dir"/machine-*/run/*.pid; }
 before=$(services)
 on 1 platformd init >/dev/null
 on 2 platformd join "$for_master" --master >/dev/null
@@ -115,7 +114,7 @@ expect "repeated commands restart nothing" "$before" "$(services)"
 on 1 env "XDG_CONFIG_HOME=$dir/ann/.config" platformd doctor | tee "$dir/doctor.out" || true
 expect "doctor finds three masters and no problem" "1 0" "$(grep -c '^ok  *masters  *3 vote' "$dir/doctor.out") $(grep -c ^PROBLEM "$dir/doctor.out")"
 
-kill -9 "$(cat "$dir/machine-1/run/platformd-master.service.pid")"
+on 1 kill -9 "$(cat "$dir/machine-1/run/platformd-master.service.pid")"
 api=(--url https://198.51.100.2:8443 --ca-file "$dir/ca.pem" --http-credentials "$dir/machine-1/etc/platformd/credentials")
 ann restart nap --detach "${api[@]}" >/dev/null 2>&1 || wait_for 30 "another master leads" ann restart nap --detach --force "${api[@]}"
 ann wait nap --timeout 2m "${api[@]}" >/dev/null || fail "the app was not restarted without the first master"
