@@ -71,6 +71,9 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
     follow(&mut view.volumes, &old.volumes, &new.volumes, |_, row| {
         row.instance.app().filter(|app| scope.covers_app(app)).map(|_| Arc::clone(row))
     });
+    follow(&mut view.secrets, &old.secrets, &new.secrets, |name, row| {
+        scope.covers_secret(name).then(|| Arc::clone(row))
+    });
     follow(&mut view.jobs, &old.jobs, &new.jobs, |job, row| {
         scope.covers_job(job.as_str()).then(|| Arc::clone(row))
     });
