@@ -1,6 +1,6 @@
 //! Secrets of the cluster: their routes, and the upgrades that new values cause.
 
-use platformd::domain::{AppId, Level, TaskState, Timestamp};
+use platformd::domain::{AppId, Level, TaskId, TaskState, TaskStatus, Timestamp};
 use platformd::keyring::Keyring;
 use platformd::state::Command;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ fn values(leader: &Leader) -> Vec<String> {
     task_ids(leader).into_iter().map(value).collect()
 }
 
-fn task_ids(leader: &Leader) -> Vec<platformd::domain::TaskId> {
+fn task_ids(leader: &Leader) -> Vec<TaskId> {
     leader.tasks(TaskState::Running).into_iter().map(|task| task.id).collect()
 }
 
@@ -130,13 +130,14 @@ async fn rolls_back_value_that_fails_and_keeps_it_until_restart() {
     set(api, "shop/db", "bad").await.expect_status(200);
     leader.step().await;
     assert_eq!(api.get("/v2/apps/shop/api/explain").await.json()["hasPendingKeys"], true);
-    // No agent starts the new instances before the deadline.
-    while leader.tasks(TaskState::Staging).is_empty() {
+    for _ in 0..200 {
         leader.step().await;
+        for task in leader.tasks(TaskState::Staging) {
+            let statuses =
+                vec![(task.id, TaskStatus::new(TaskState::Failed, leader.now(), "wrong password"))];
+            api.record(Command::RecordStatuses { agent: task.agent, statuses });
+        }
     }
-    leader.jump(3_600);
-    api.record(Command::ResetDelay { app: AppId::parse("/shop/api").unwrap() });
-    leader.step().await;
     leader.pass(10).await;
     assert_eq!((values(&leader), task_ids(&leader)), (vec!["one".to_owned(); 2], first_tasks.clone()));
     let events = api.get("/v1/events?kind=change").await.text;

@@ -37,8 +37,7 @@ fn rewrites_secret_files_of_process_and_container_before_sighup() {
     let running = WithContainers::start();
     let cluster = &running.0;
     cluster.set("/key", "the longer first value");
-    let script =
-        "trap 'echo \"then $(cat key).\"' HUP; echo \"first $(cat key).\"; while :; do sleep 0.1; done";
+    let script = "cd $MESOS_SANDBOX; trap 'echo \"then $(cat key).\"' HUP; echo \"first $(cat key).\"; while :; do sleep 0.1; done";
     for (id, docker) in [("/process", json!(null)), ("/container", json!({"image": image.name()}))] {
         let app = json!({
             "cmd": script, "cpus": 0.1, "mem": 32, "upgradeStrategy": {"onKeyChange": "signal"},
