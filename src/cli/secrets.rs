@@ -173,6 +173,7 @@ fn read_value(name: &str) -> Result<Vec<u8>, ExitError> {
         Err(TextError::TooLarge(max)) => {
             Err(usage(format!("the value is larger than {max} bytes; nothing was set")))
         }
+        Err(TextError::Io(error)) => Err(usage(format!("standard input: {error}"))),
         Err(error) => Err(usage(format!("standard input: {error}"))),
     }
 }
