@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cluster::harness::{Cluster, http};
+use crate::cluster::harness::{Cluster, eventually, http};
 use crate::spawned::platformd;
 
 #[test]
@@ -15,6 +15,10 @@ fn warns_about_unused_secret() {
         "volumes": [{"containerPath": "key", "secret": "file"}],
         "secrets": {"variable": {"source": "a"}, "file": {"source": "b"}, "spare": {"source": "c"}},
     }});
+    for name in ["a", "b", "c"] {
+        let set = || http(api, "PUT", &format!("/v1/secrets/{name}"), &[], "x");
+        eventually("the secret is set", || set().filter(|response| response.status < 300));
+    }
     let expected = "unused secret '/run/secrets/spare'";
     for (method, path, status) in [("POST", "/v1/jobs", 201), ("PUT", "/v1/jobs/report", 200)] {
         let response = http(api, method, path, &[], &job.to_string()).unwrap();
