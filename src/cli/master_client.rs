@@ -185,7 +185,7 @@ impl MasterClient {
             let late = |_| Err(anyhow::anyhow!("no response within {} s", limit.as_secs()));
             match timeout(limit, send(connection)).await.unwrap_or_else(late) {
                 Ok((status, response)) if status.is_server_error() => {
-                    server_error = Some((position, response))
+                    server_error = Some((position, response));
                 }
                 Ok((_, response)) => {
                     self.url.select(position, true);

@@ -62,7 +62,7 @@ impl ReloadedFiles {
             match log.reopen() {
                 Ok(()) => tracing::info!(%file, "audit log reopened"),
                 Err(error) => {
-                    tracing::error!(%error, %file, "failed to reopen the audit log; the earlier file stays in use")
+                    tracing::error!(%error, %file, "failed to reopen the audit log; the earlier file stays in use");
                 }
             }
         }

@@ -52,6 +52,7 @@ pub(crate) enum Request {
     },
 }
 
+#[expect(clippy::large_enum_variant, reason = "short-lived, and one exists per connection")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     PeerInfo(PeerInfo),

@@ -74,7 +74,7 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
                     subject + &message,
                     "see 'platformd status', and 'platformd status NAME' for an app or agent",
                 )
-            }))
+            }));
         }
         Err(error) => findings.push(unreachable("cluster", &error)),
     }

@@ -217,7 +217,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::ChangeSecret { name, change } => secrets::change(state, name, change, record),
         Command::SetDataKey { expected, data_key } => {
-            secrets::set_data_key(state, expected.as_ref(), data_key, record)
+            secrets::set_data_key(state, expected.as_ref(), data_key, record);
         }
         Command::CreateToken { digest, token } => {
             state.create_token(digest, token).unwrap_or_else(|refusal| record.refuse(refusal));
