@@ -127,15 +127,29 @@ impl Contexts {
 
 /// Stores a login, makes it the current context, and returns the path of the file.
 pub fn save(name: &str, login: Login) -> Result<PathBuf, ExitError> {
-    save_in(&required_config_home()?, name, login)
+    store(&required_config_home()?, name, login, |_| name.to_owned())
 }
 
-/// As [`save`], for the user whose `XDG_CONFIG_HOME` is `config_home`.
-pub fn save_in(config_home: &Path, name: &str, login: Login) -> Result<PathBuf, ExitError> {
+/// As [`save`], for the user whose `XDG_CONFIG_HOME` is `config_home`. If `name` is taken, adds a number to it.
+pub fn add_in(config_home: &Path, name: &str, login: Login) -> Result<PathBuf, ExitError> {
+    store(config_home, name, login, |contexts| {
+        let mut names =
+            std::iter::once(name.to_owned()).chain((2_u32..).map(|number| format!("{name}-{number}")));
+        names.find(|name| !contexts.contexts.contains_key(name)).unwrap_or_default()
+    })
+}
+
+fn store(
+    config_home: &Path,
+    name: &str,
+    login: Login,
+    final_name: impl FnOnce(&Contexts) -> String,
+) -> Result<PathBuf, ExitError> {
     check_name(name)?;
     Contexts::update_in(config_home, |contexts| {
-        contexts.contexts.insert(name.to_owned(), login);
-        contexts.current = Some(name.to_owned());
+        let name = final_name(contexts);
+        contexts.contexts.insert(name.clone(), login);
+        contexts.current = Some(name);
         Ok(file_in(config_home))
     })
 }

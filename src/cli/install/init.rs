@@ -168,6 +168,6 @@ async fn log_in(
         send_request(master, Method::POST, "/v1/tokens", serde_json::to_value(request).ok()).await?;
     let NewToken { token, .. } = join_tokens::decode(master, created)?;
     let login = Login { urls, token: Some(token), certificates: Some(authority) };
-    let saved = caller.run(|| contexts::save_in(&caller.config_home, host, login))?;
+    let saved = caller.run(|| contexts::add_in(&caller.config_home, host, login))?;
     print(&format!("Login of {}, with the admin token '{name}': {}\n", caller.name, saved.display()))
 }

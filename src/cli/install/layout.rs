@@ -14,6 +14,8 @@ use crate::settings::SettingsFile;
 pub(super) const HEADER: &str =
     "# Written by 'platformd init' or 'platformd join'. You may change everything below this line.";
 
+const SECRETS_DIR: &str = "/etc/platformd";
+
 /// Modes of files.
 pub(super) const PUBLIC: u32 = 0o644;
 pub(super) const PRIVATE: u32 = 0o600;
@@ -66,7 +68,7 @@ impl Layout {
 
     /// Keeps other runs of these commands out until the result is dropped.
     pub(super) fn lock(&self) -> Result<File, ExitError> {
-        let dir = self.path("/etc/platformd");
+        let dir = self.path(SECRETS_DIR);
         let file = fs::create_dir_all(&dir).and_then(|()| File::open(&dir));
         let file = file.map_err(|error| file_error("create", &dir, &error))?;
         match file.try_lock() {
@@ -118,7 +120,7 @@ impl Layout {
 
     pub(super) fn finish(&self, attempt: Attempt) -> Result<(), ExitError> {
         let marker = self.marker(attempt);
-        match fs::remove_file(&marker) {
+        match fs::remove_file(&marker).and_then(|()| env::fs::sync_dir(&self.path(SECRETS_DIR))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(file_error("delete", &marker, &error))
             }

@@ -70,6 +70,8 @@ fn init_continues_after_an_interruption() {
     assert!(machine.set_up(&["init"]).expect_success().contains("Recovery key"));
     assert_eq!((machine.read(CLUSTER_SECRET), machine.agent_id()), (secret, agent));
     assert!(!machine.path("etc/platformd/init.unfinished").exists());
+    let logins: Value = serde_json::from_str(&machine.read("config/platformd/contexts.json")).unwrap();
+    assert_eq!(logins["contexts"].as_object().unwrap().len(), 2, "the earlier login stays");
 }
 
 #[test]

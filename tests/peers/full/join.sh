@@ -20,7 +20,7 @@ fi
 unset DOCKER_HOST XDG_RUNTIME_DIR XDG_CONFIG_HOME http_proxy HTTP_PROXY https_proxy HTTPS_PROXY
 # All processes of a machine end with the one that holds its namespaces.
 holders=()
-trap '{ kill -9 "${holders[@]}" || true; wait; } 2>/dev/null; stop' EXIT
+trap 'exec 2>/dev/null; kill -9 "${holders[@]}" || true; stop' EXIT
 fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
 expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
 
