@@ -219,7 +219,14 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
 }
 
 fn row(secret: &SecretInfo) -> Value {
-    let mut users = secret.apps.clone();
+    let describe = |app: &String| {
+        if secret.apps_with_earlier_value.contains(app) {
+            format!("{app} (earlier value)")
+        } else {
+            app.clone()
+        }
+    };
+    let mut users: Vec<String> = secret.apps.iter().map(describe).collect();
     users.extend(secret.jobs.iter().map(|job| format!("job {job}")));
     users.extend((secret.users_omitted > 0).then(|| format!("{} more", secret.users_omitted)));
     let storage = match secret.storage {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Sealed};
-use crate::domain::{RunSpec, Timestamp};
+use crate::domain::{AppVersion, RunSpec, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRow {
@@ -54,6 +54,14 @@ impl ClusterState {
     /// Log index of the latest change of any secret of a definition, or 0.
     pub fn index_of_secrets(&self, spec: &RunSpec) -> u64 {
         spec.secret_names().iter().filter_map(|name| Some(self.secrets.get(name)?.index)).max().unwrap_or(0)
+    }
+
+    /// Whether a rollback has left a version with another value than the secret has, so that no upgrade is pending.
+    pub fn keeps_earlier_secret(&self, version: &AppVersion, name: &str) -> bool {
+        let revision = version.spec.secret_revisions.get(name);
+        self.secrets
+            .get(name)
+            .is_some_and(|row| row.index <= version.keys_index && revision != Some(&row.revision))
     }
 
     /// Whether values are stored that are not current.

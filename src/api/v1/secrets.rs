@@ -60,12 +60,18 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
             changed_at: row.changed_at.to_string(),
             changed_by: row.changed_by.as_deref().map(str::to_owned),
             apps: Vec::new(),
+            apps_with_earlier_value: Vec::new(),
             jobs: Vec::new(),
             users_omitted: users.len().saturating_sub(USERS_MAX),
         };
         for user in users.into_iter().take(USERS_MAX) {
             match user {
-                SecretUser::App(app) => info.apps.push(app.to_string()),
+                SecretUser::App(app) => {
+                    let is_earlier =
+                        state.current(app).is_some_and(|it| state.keeps_earlier_secret(it, name));
+                    info.apps_with_earlier_value.extend(is_earlier.then(|| app.to_string()));
+                    info.apps.push(app.to_string());
+                }
                 SecretUser::Job(job) => info.jobs.push(job.to_string()),
             }
         }

@@ -47,6 +47,16 @@ pub(super) async fn show(
         explanation
             .notes
             .extend(keys.errors.iter().map(|error| format!("{error}; instances keep the earlier value")));
+        if let Some(current) = view.current(&app) {
+            let earlier = current
+                .spec
+                .secret_names()
+                .into_iter()
+                .filter(|name| view.keeps_earlier_secret(current, name));
+            explanation.notes.extend(earlier.map(|name| {
+                format!("instances keep an earlier value of secret {name}; 'platformd restart {app}' gives them the current one")
+            }));
+        }
         let mut fields = explanation_json(&explanation);
         fields.insert("hasPendingKeys".to_owned(), keys.is_pending.into());
         // A failure caused by an agent has no evidence. If it is the latest failure, older evidence is omitted.

@@ -18,6 +18,8 @@ pub struct SecretInfo {
     pub changed_at: String,
     pub changed_by: Option<String>,
     pub apps: Vec<String>,
+    /// Those of `apps` that were rolled back to an earlier value.
+    pub apps_with_earlier_value: Vec<String>,
     pub jobs: Vec<String>,
     /// Apps and jobs that use the secret and are not listed.
     pub users_omitted: usize,

@@ -219,7 +219,8 @@ fn marked_secret_reaches_tasks_and_nothing_else() {
     cluster.expect("wait /shop/api", 0, "");
     cluster.expect("rollback /shop/api --detach", 0, "back to version");
     cluster.take("app", MARKED);
-    cluster.expect("secret list", 0, "/shop/api, job shop.job");
+    cluster.expect("secret list", 0, "/shop/api (earlier value), job shop.job");
+    cluster.expect("status /shop/api", 0, "instances keep an earlier value of secret /shop/db");
     cluster.expect("secret delete /shop/db", 1, "--force");
     cluster.expect("backup save backup", 0, "Saved");
 
