@@ -19,10 +19,10 @@ use super::table::{Column, Width, age, column, format_table, number_at, rounded,
 use super::task_flags::{
     add_secrets, check_not_command, command_field, parse_cpus, parse_mem, quote, variables,
 };
+use super::tokens::new_job_name;
 use super::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
 use crate::domain::Timestamp;
 use crate::domain::schedule::ParsedSchedule;
-use crate::env::random_uuid;
 use crate::settings::parse_duration;
 
 /// Interval at which a run is checked.
@@ -247,7 +247,7 @@ pub async fn run(
                 return start(&master, &name.ok_or_else(missing)?, detach).await;
             }
             let is_temporary = name.is_none() && !detach;
-            let name = name.unwrap_or_else(|| format!("run-{:08x}", random_uuid().as_fields().0));
+            let name = if let Some(name) = name { name } else { new_job_name(&master).await };
             create(&master, &flags.job(&name, retry)?).await?;
             let result = start(&master, &name, detach).await;
             if is_temporary {

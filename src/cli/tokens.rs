@@ -12,9 +12,10 @@ use super::http::{MasterClient, encode_segment, send_request};
 use super::screen::Screen;
 use super::table::{Column, Width, column, format_table, rounded, text};
 use super::{ExitError, MasterAddress, OutputFormat, exit_code, join_tokens};
-use crate::api::wire::access::{NewToken, TokenInfo, TokenList, TokenRequest};
+use crate::api::wire::access::{Identity, NewToken, TokenInfo, TokenList, TokenRequest};
 use crate::api::wire::join::JoinTokenInfo;
 use crate::domain::{AccessRole, Scope, Timestamp};
+use crate::env::random_uuid;
 use crate::settings::parse_duration;
 use crate::state::ClusterState;
 use crate::state::joins::JoinRole;
@@ -170,6 +171,13 @@ fn cells(token: &TokenInfo, now: Timestamp) -> [String; 7] {
         ago(Some(&token.created_at), now),
         token.created_by.clone().unwrap_or_else(|| "-".to_owned()),
     ]
+}
+
+/// A name for a job that the user has not named, in the scope of their token. Earlier releases do not report one.
+pub(super) async fn new_job_name(master: &MasterClient) -> String {
+    let identity = send_request(master, Method::GET, "/v1/whoami", None).await.and_then(decode::<Identity>);
+    let prefix = identity.ok().and_then(|identity| identity.scope).map(|scope| scope.job_prefix());
+    format!("{}run-{:08x}", prefix.unwrap_or_default(), random_uuid().as_fields().0)
 }
 
 /// What a user must know after the cluster has gone back to `state`. Empty if it has no tokens and no keys of agents.

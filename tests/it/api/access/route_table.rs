@@ -64,7 +64,9 @@ impl Cluster {
 
 impl Objects {
     async fn create(client: &Client, scope: &'static str) -> Self {
-        let task = client.run(container(&format!("/{scope}/web"))).await;
+        let volumes = json!([{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]);
+        let task = client.run(with(container(&format!("/{scope}/web")), "/container/volumes", volumes)).await;
+        client.put(&format!("/v1/secrets/{scope}/secret"), json!(1)).await.expect_status(201);
         client.post("/v2/pods", pod(&format!("/{scope}/pod"))).await.expect_status(201);
         let pod_task = client.launch(&format!("/{scope}/pod"));
         client.post("/v1/jobs", job(&format!("{scope}.job"))).await.expect_status(201);
@@ -255,7 +257,7 @@ async fn every_read_shows_only_the_scope() {
             assert!(is_hidden, "{}: {}", outside.path, response.text);
         }
     }
-    assert!(filtered >= 24, "only {filtered} responses to an admin are about the other scope");
+    assert!(filtered >= 26, "only {filtered} responses to an admin are about the other scope");
 }
 
 #[tokio::test]

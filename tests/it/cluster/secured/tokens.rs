@@ -79,6 +79,12 @@ fn token_works_on_all_masters_until_it_is_revoked() {
     }
     assert_eq!(secured.audit_lines("/v1/index"), Vec::<Value>::new());
 
+    let mut unnamed =
+        platformd(&["job", "run", "--url", &secured.http[standby], "--detach", "--image", "web:1"]);
+    let started = unnamed.env("PLATFORMD_TOKEN", &token).output().unwrap();
+    let jobs = secured.ask(standby, &token, "GET", "/v1/jobs", "").body;
+    assert!(started.status.success() && jobs.contains("\"shop.run-"), "{started:?}");
+
     let backup = secured.file("state.backup");
     assert!(secured.as_ann(leader, &["backup", "save", &backup]).status.success());
     let mut stream = TcpStream::connect(&secured.http[standby]).unwrap();
