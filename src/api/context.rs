@@ -145,6 +145,11 @@ pub trait Members: Send + Sync + 'static {
     /// complete sentence.
     fn no_leader_reason(&self) -> Option<String>;
 
+    /// The level of a master's release; `None` if it does not answer.
+    fn level_of<'a>(&'a self, _master: &'a Master) -> BoxFuture<'a, Option<Level>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// The address of the API and the current time of each master whose clock is known.
     fn clocks(&self) -> Vec<(String, Timestamp)> {
         Vec::new()

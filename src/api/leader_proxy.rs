@@ -3,7 +3,7 @@
 //! A write is forwarded only once: if the leader fails, the write may have happened, and only the client
 //! can decide whether to retry. A read is repeated on the next leader unless its response has started.
 //!
-//! Requests travel over the cluster port, where masters are authenticated. Below level 3 they go to the leader's HTTP port.
+//! Requests travel over the cluster port, where masters are authenticated. A leader below level 3 gets them over HTTP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -416,8 +416,10 @@ async fn connect(context: &Context, leader: &Master) -> Result<LeaderConnection,
     let Ok(Ok(permit)) = tokio::time::timeout(CONNECT_TIMEOUT, CONNECTIONS.acquire()).await else {
         return Err(bad_gateway("This master forwards too many requests. Nothing was changed; try again."));
     };
-    // A master with HTTPS has this level, even if others do not.
-    let uses_cluster_port = leader.https.is_some() || context.store().snapshot().level() >= Level::ACCESS;
+    // The leader may have raised the level before this master learns of it, and then trusts no request over HTTP.
+    let has_level = context.store().snapshot().level() >= Level::ACCESS;
+    let uses_cluster_port =
+        has_level || leader.https.is_some() || context.members.level_of(leader).await >= Some(Level::ACCESS);
     let address = if uses_cluster_port { &leader.cluster } else { &leader.http };
     let connecting = async {
         if uses_cluster_port {

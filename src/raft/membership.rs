@@ -19,6 +19,7 @@ use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
 use super::types::{MasterNode, TypeConfig};
+use crate::domain::Level;
 use crate::store::MASTERS_MAX;
 use crate::transport::Security;
 
@@ -159,6 +160,15 @@ impl Membership {
             }
         });
         join_all(queries).await.into_iter().flatten().collect()
+    }
+
+    /// The level of a master's release. Asks the master if it has not reported one yet.
+    pub async fn level_of(&self, node: u64, address: &str) -> Option<Level> {
+        if let Some(release) = self.release(node) {
+            return Some(release.level);
+        }
+        let own = self.local_node.peer_info().await;
+        exchange_peer_info(&self.security, address, &own).await.ok().map(|peer| peer.release.level)
     }
 
     /// Replaces the voter `old`, which may have failed, with `new`.

@@ -164,7 +164,10 @@ async fn accepts_example_apps_of_guides() {
         blocks.filter_map(|rest| rest.split("```").next()).filter(|it| it.contains("\"cmd\"")).collect();
     assert!(apps.len() >= pages.len());
     for app in apps {
-        let created = TestApi::default().post("/v2/apps", serde_json::from_str(app).unwrap()).await;
+        let api = TestApi::default();
+        api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::ACCESS });
+        api.send_text("PUT", "/v1/secrets/shop/db-password", &[], "value").await.expect_status(201);
+        let created = api.post("/v2/apps", serde_json::from_str(app).unwrap()).await;
         assert_eq!(created.expect_status(201).header("warning"), "", "{app}");
     }
 }
