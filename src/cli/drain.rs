@@ -11,7 +11,7 @@ use super::client::print;
 use super::http::{MasterClient, encode_segment, send_request};
 use super::master_urls::MasterUrls;
 use super::table::{rows, str_at};
-use super::{DrainFlags, ExitError, exit_code};
+use super::{DrainFlags, ExitError, exit_code, volumes};
 use crate::settings::parse_duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -89,6 +89,7 @@ pub async fn activate(master: &MasterClient, agents: &[String]) -> Result<(), Ex
 /// Removes agents that are permanently gone.
 pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Result<(), ExitError> {
     for agent in agents {
+        let volumes = volumes::all(master).await;
         let path = format!("/v1/agents/{}?force={force}", encode_segment(agent));
         let response = send_request(master, Method::DELETE, &path, None).await.map_err(|error| {
             ExitError { message: error.message.replace("With force", "With --force"), ..error }
@@ -98,6 +99,7 @@ pub async fn remove(master: &MasterClient, agents: &[String], force: bool) -> Re
             Some(tasks) => format!("; {tasks} tasks are replaced on other agents"),
         };
         print(&format!("{} was removed{lost}\n", name(&response)))?;
+        volumes::announce_abandoned(volumes, str_at(&response, "id"));
     }
     Ok(())
 }

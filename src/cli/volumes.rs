@@ -242,6 +242,22 @@ fn name_volumes(volumes: &[VolumeInfo]) -> String {
     format!("{} {}", if volumes.len() == 1 { "volume" } else { "volumes" }, names.join(", "))
 }
 
+/// All volumes; none if the master is too old to list them.
+pub(super) async fn all(master: &MasterClient) -> Vec<VolumeInfo> {
+    get(master, None).await.and_then(decode::<VolumeList>).map(|list| list.volumes).unwrap_or_default()
+}
+
+/// Names those of `volumes` that the cluster has forgotten with their agent.
+pub(super) fn announce_abandoned(mut volumes: Vec<VolumeInfo>, agent: &str) {
+    volumes.retain(|volume| volume.agent.as_str() == agent);
+    if !volumes.is_empty() {
+        let names = name_volumes(&volumes);
+        print_note(&format!(
+            "the cluster no longer lists {names}; the data stays in volumes/ of that agent's --data-dir"
+        ));
+    }
+}
+
 /// The volumes that apps have now. `apps` are ids with their definitions.
 async fn volumes_of<'a>(
     master: &MasterClient,

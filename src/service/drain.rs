@@ -113,7 +113,9 @@ impl ClusterService {
         let has_key = view.joins.public_key(&agent).is_some();
         let in_service_error = || {
             let advice = match has_key {
-                true => "stop it. With force, it is disconnected and its key is revoked",
+                true => {
+                    "stop it. With force, it is disconnected, its key is revoked, and its volumes start empty"
+                }
                 false => {
                     "stop it. If its machine is lost, wait until 'platformd agents list' shows it as unreachable"
                 }

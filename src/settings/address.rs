@@ -59,6 +59,15 @@ impl Address {
     pub fn is_wildcard(&self) -> bool {
         self.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
+
+    /// Where this machine reaches a server that listens at this address.
+    pub fn local(&self) -> String {
+        match self.host().contains(':') {
+            _ if !self.is_wildcard() => self.to_string(),
+            true => format!("[::1]:{}", self.port()),
+            false => format!("127.0.0.1:{}", self.port()),
+        }
+    }
 }
 
 fn is_name_or_ipv4(host: &str) -> bool {

@@ -3,14 +3,15 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{Check, Finding, Setup};
-use crate::cli::ExitError;
-use crate::cli::http::{MasterClient, send_request};
+use crate::api::wire::brake::BrakeStatus;
+use crate::cli::http::{MasterClient, send, send_request};
 use crate::cli::join_tokens::decode;
+use crate::cli::{ExitError, brake};
 use crate::settings::Address;
 
 const ADD_MASTER: &str = "with 'platformd token create --join master' and 'platformd join TOKEN --master'";
@@ -33,6 +34,7 @@ struct Member {
 #[derive(Deserialize)]
 struct Status {
     problems: Vec<Problem>,
+    brake: Option<BrakeStatus>,
 }
 
 #[derive(Deserialize)]
@@ -44,6 +46,9 @@ struct Problem {
 
 pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>) -> Vec<Finding> {
     let mut findings = vec![backups(setup)];
+    if let Some(agent) = setup.agent.as_ref().filter(|_| setup.file.is_some()) {
+        findings.push(registration(&agent.http).await);
+    }
     let unreachable = |check: &'static str, error: &ExitError| {
         Check(check)
             .not_checked(error.to_string(), "start the masters, and run 'platformd login URL' or pass --url")
@@ -64,10 +69,14 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
     }
     let check = Check("cluster");
     match get::<Status>(&master, "/v1/status").await {
-        Ok(Status { problems }) if problems.is_empty() => {
+        Ok(Status { problems, brake: None }) if problems.is_empty() => {
             findings.push(check.ok("reports no problem of agents, apps, clocks or backups"));
         }
-        Ok(Status { problems }) => {
+        Ok(Status { problems, brake }) => {
+            findings.extend(brake.map(|brake| {
+                let message = format!("the brake is {}", brake::summary(&brake));
+                check.warning(message, "see 'platformd status', then run 'platformd brake release'")
+            }));
             findings.extend(problems.into_iter().map(|Problem { subject, message }| {
                 let subject = subject.map(|subject| format!("{subject}: ")).unwrap_or_default();
                 check.warning(
@@ -79,6 +88,22 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
         Err(error) => findings.push(unreachable("cluster", &error)),
     }
     findings
+}
+
+async fn registration(listening: &Address) -> Finding {
+    let check = Check("agent");
+    let ask = async {
+        let agent = MasterClient::new(format!("http://{}", listening.local()), None, None)?;
+        send(&agent, Method::GET, "/ready", None).await
+    };
+    match ask.await {
+        Ok(response) if response.status.is_success() => check.ok("is registered with the leader"),
+        Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => check.problem(
+            "is not registered with a leader",
+            "its log says why; an agent that was removed needs 'platformd join' with a new token",
+        ),
+        _ => check.not_checked("does not say whether it is registered", "start it, with this release"),
+    }
 }
 
 async fn get<T: DeserializeOwned>(master: &MasterClient, path: &str) -> Result<T, ExitError> {

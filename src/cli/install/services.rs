@@ -12,7 +12,7 @@ use super::{MachineFlags, SETTINGS_FILE};
 use crate::cli::client::print;
 use crate::cli::http::{MasterClient, send_request};
 use crate::cli::{ExitError, exit_code};
-use crate::settings::{Address, AgentSettings, MasterSettings};
+use crate::settings::{AgentSettings, MasterSettings};
 
 /// The path of the binary in the example units.
 const EXAMPLE_BINARY: &str = "/usr/local/bin/platformd";
@@ -124,7 +124,7 @@ pub(super) async fn start(
             Service::Master => local_master(&MasterSettings::from_flags(settings.file.master.clone())?, None),
             Service::Agent => {
                 let agent = AgentSettings::from_flags(settings.file.agent.clone())?;
-                MasterClient::new(format!("http://{}", reachable(&agent.http)), None, None)
+                MasterClient::new(format!("http://{}", agent.http.local()), None, None)
             }
         };
         wait_until_ready(connect).await.map_err(|why| {
@@ -179,14 +179,6 @@ pub(super) fn local_master(
     let Some(https) = &settings.https else {
         return Err(ExitError::new(exit_code::USAGE, "the master has no HTTPS; set 'https' in its settings"));
     };
-    let url = format!("https://{}", reachable(&https.address.listen));
+    let url = format!("https://{}", https.address.listen.local());
     MasterClient::new(url, authorization, Some(&authority_file(&settings.data_dir)))
-}
-
-fn reachable(listening: &Address) -> String {
-    match listening.host().contains(':') {
-        _ if !listening.is_wildcard() => listening.to_string(),
-        true => format!("[::1]:{}", listening.port()),
-        false => format!("127.0.0.1:{}", listening.port()),
-    }
 }

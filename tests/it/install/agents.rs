@@ -31,9 +31,18 @@ fn key_speaks_for_one_agent_until_it_is_removed() {
     wait_for_ready(&other.agent, 200);
     first.run(&["agents", "remove", "--force", &other.agent_id()]).expect_error(1, "still in service");
 
-    let agent = one.start_agent();
-    first.run(&["agents", "remove", &one.agent_id()]).expect_error(1, "its key is revoked");
-    first.run(&["agents", "remove", "--force", &one.agent_id()]).expect_success();
+    let agent = one.spawn_agent(&["--attributes", "name:one"]);
+    wait_for_ready(&one.agent, 200);
+    let mut app: Value = serde_json::from_str(include_str!("../../../examples/notes.json")).unwrap();
+    app["constraints"] = serde_json::json!([["name", "IS", "one"]]);
+    let file = first.path("notes.json");
+    fs::write(&file, app.to_string()).unwrap();
+    first.run(&["deploy", "--detach", file.to_str().unwrap()]).expect_success();
+    crate::spawned::eventually("the volume is in use", || {
+        first.run(&["volumes", "list"]).stdout.contains("in use").then_some(())
+    });
+    first.run(&["agents", "remove", &one.agent_id()]).expect_error(1, "its key is revoked, and its volumes");
+    first.run(&["agents", "remove", "--force", &one.agent_id()]).expect_error(0, "no longer lists volume");
     agent.wait_for_text("does not know this agent's key");
     wait_for_ready(&one.agent, 503);
     assert_eq!(first.list("agents").len(), 1);

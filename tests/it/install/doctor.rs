@@ -56,7 +56,7 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
     }
     drop(other_program);
 
-    let _master = machine.start_master();
+    let master = machine.start_master();
     let agent = ["--config", file.to_str().unwrap(), "agent", "--runtime", "process", "--proxy", "off"];
     let _agent = Process::start_after("ulimit -n 900", &agent);
     wait_for_ready(&machine.agent, 200);
@@ -66,8 +66,19 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
         ("warning masters", "add 2 more"),
         ("ok plain HTTP", "loopback"),
         ("ok cluster", "no problem"),
+        ("ok agent", "is registered"),
     ];
     expect(&doctor(), 7, &running);
+
+    drop(master);
+    wait_for_ready(&machine.agent, 503);
+    expect(&doctor(), 1, &[("PROBLEM agent", "is not registered")]);
+    machine
+        .run(&["recover", "--yes", "--data-dir", machine.path(super::MASTER_DIR).to_str().unwrap()])
+        .expect_success();
+    let _master = machine.start_master();
+    wait_for_ready(&machine.agent, 200);
+    expect(&doctor(), 7, &[("warning cluster", "the brake is on")]);
 
     fs::write(&file, settings + "colour = 1\n").unwrap();
     expect(&doctor(), 1, &[("PROBLEM settings", "colour"), ("not checked backups", "on a master")]);
