@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, get_service, post};
 use hyper::body::Incoming;
@@ -27,6 +28,7 @@ use tower::ServiceExt as _;
 
 use super::credentials::{Credentials, require_credentials};
 use crate::env::{self, open_files};
+use crate::protocol::FETCH_HEADER;
 use crate::transport::{MasterPeer, Security};
 
 pub(super) const MASTER_PATH: &str = "/v1/master";
@@ -71,7 +73,7 @@ impl MasterAccess {
     pub fn guard(self, router: Router, clients: AgentClients, shutdown: CancellationToken) -> Router {
         let admits_without_token = self.security.is_on() || matches!(clients, AgentClients::Anybody);
         let public = match clients {
-            AgentClients::Anybody => router.clone(),
+            AgentClients::Anybody => router.clone().layer(middleware::from_fn(refuse_downloads)),
             AgentClients::Users(credentials) => require_credentials(router.clone(), Some(credentials)),
             AgentClients::Nobody => {
                 let text =
@@ -88,6 +90,14 @@ impl MasterAccess {
             Arc::new(MasterServer { access: self, admits_without_token, router, connections, shutdown });
         public.route(MASTER_PATH, post(move |request: Request| std::future::ready(server.upgrade(request))))
     }
+}
+
+/// Otherwise an app could fetch the output of other apps from an agent on loopback.
+async fn refuse_downloads(request: Request, next: Next) -> Response {
+    if request.headers().contains_key(FETCH_HEADER) {
+        return (StatusCode::FORBIDDEN, "apps cannot fetch from agents\n").into_response();
+    }
+    next.run(request).await
 }
 
 impl MasterServer {

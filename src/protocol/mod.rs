@@ -40,6 +40,9 @@ pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, Ser
 /// A connection uses the lower of the cluster's and the agent's versions, which [`FromMaster::Welcome`] names.
 pub const PROTOCOL_VERSION: u16 = protocol_version(Level::LATEST);
 
+/// A header of every download of an artifact. Agents refuse such requests, since the author of the app chooses the URL.
+pub const FETCH_HEADER: &str = "sec-platformd-fetch";
+
 /// The version that has the messages of this level.
 #[expect(clippy::cast_possible_truncation, reason = "there is one level per release")]
 pub const fn protocol_version(level: Level) -> u16 {

@@ -22,7 +22,7 @@ pub(super) struct DataDir {
     pub(super) node: u64,
     pub(super) identity: Identity,
     /// The directory is locked while this file is open.
-    pub(super) lock: Option<fs::File>,
+    pub(super) lock: Option<DirLock>,
     pub(super) log: PathBuf,
     pub(super) snapshots: PathBuf,
 }
@@ -86,7 +86,7 @@ pub(super) fn open(dir: &Path) -> Result<DataDir, StartError> {
 /// A data directory that no other process uses.
 pub(super) struct LockedDir {
     pub(super) path: PathBuf,
-    lock: Option<fs::File>,
+    lock: Option<DirLock>,
 }
 
 impl LockedDir {
@@ -166,14 +166,14 @@ fn read_or_create_identity(dir: &Path) -> Result<Identity, StartError> {
 }
 
 #[cfg(not(feature = "sim"))]
-fn lock(dir: &Path) -> Result<Option<fs::File>, StartError> {
+fn lock(dir: &Path) -> Result<Option<DirLock>, StartError> {
     use rustix::fs::{FlockOperation, flock};
     let io_error = |source| StartError::DataDir { dir: dir.to_owned(), source };
     let path = dir.join(LOCK);
     let file =
         fs::OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(io_error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Some(file)),
+        Ok(()) => Ok(Some(DirLock(file))),
         Err(error) if error == rustix::io::Errno::WOULDBLOCK => {
             Err(StartError::InUse { dir: dir.to_owned() })
         }
@@ -181,9 +181,20 @@ fn lock(dir: &Path) -> Result<Option<fs::File>, StartError> {
     }
 }
 
+/// The lock on a data directory.
+pub(crate) struct DirLock(#[cfg(not(feature = "sim"))] fs::File);
+
+/// Closing the file would keep the lock while a process that another thread is just starting has a copy of it.
+#[cfg(not(feature = "sim"))]
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        let _closed_in_any_case = rustix::fs::flock(&self.0, rustix::fs::FlockOperation::Unlock);
+    }
+}
+
 /// Each simulated host has a disk of its own.
 #[cfg(feature = "sim")]
-fn lock(_dir: &Path) -> Result<Option<fs::File>, StartError> {
+fn lock(_dir: &Path) -> Result<Option<DirLock>, StartError> {
     Ok(None)
 }
 

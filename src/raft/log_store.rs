@@ -21,7 +21,8 @@ use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::wal::Record;
 use super::wal::recover::{LogError, Recovered, recover};
 use super::wal::writer::{self, Append, Appender, OnDone, Writer};
-use crate::env::{self, fs::File};
+use crate::env;
+use crate::raft::data_dir::DirLock;
 
 /// Maximum size of the entries in one message to a follower; a single entry may be larger. Small enough to
 /// be sent and synced between two heartbeats.
@@ -94,7 +95,7 @@ impl LogStore {
         dir: &Path,
         segment_bytes: u64,
         counters: Arc<Counters>,
-        lock: Option<File>,
+        lock: Option<DirLock>,
     ) -> Result<(Self, oneshot::Receiver<()>), LogError> {
         let recovered = recover(dir)?;
         let io_error = |source| LogError::Io { path: dir.to_owned(), source };

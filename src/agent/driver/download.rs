@@ -88,7 +88,8 @@ pub(super) fn request(uri: &str) -> Result<impl Read + use<>, String> {
         .timeout_per_write(Some(STALL_TIMEOUT))
         .build();
     let (uri, authorization) = split_credentials(uri);
-    let mut request = ureq::Agent::new_with_config(config).get(uri);
+    let mut request =
+        ureq::Agent::new_with_config(config).get(uri).header(crate::protocol::FETCH_HEADER, "?1");
     if let Some(authorization) = authorization {
         request = request.header("authorization", authorization);
     }

@@ -17,6 +17,7 @@ use super::segment::{self, Preallocation};
 use super::{Header, Record, frame, last_segment};
 use crate::env::fs::{self, File, FileExt, OpenOptions};
 use crate::env::injected_bugs;
+use crate::raft::data_dir::DirLock;
 use crate::raft::stats::Counters;
 use crate::raft::types::TypeConfig;
 
@@ -92,7 +93,7 @@ pub(crate) struct Writer {
     next_segment: Preallocation,
     counters: Arc<Counters>,
     /// Keeps the data directory locked until the last write.
-    _lock: Option<File>,
+    _lock: Option<DirLock>,
 }
 
 impl Writer {
@@ -102,7 +103,7 @@ impl Writer {
         segment_bytes: u64,
         recovered: &Recovered,
         counters: Arc<Counters>,
-        lock: Option<File>,
+        lock: Option<DirLock>,
     ) -> io::Result<Self> {
         let mut segments: VecDeque<(u64, u64)> = recovered.segments.iter().copied().collect();
         let file = match segments.back() {

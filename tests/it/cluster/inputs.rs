@@ -57,7 +57,14 @@ fn reports_missing_artifact_and_secret_as_task_failure() {
         "container": {"type": "MESOS", "volumes": [
             {"containerPath": "out", "hostPath": cluster.data_dir("shared"), "mode": "RW"}]},
     });
+    let agent = eventually("the agent has registered", || {
+        Some(get(&cluster.http[0], "/v1/agents")?.json()["agents"][0]["http"].as_str()?.to_owned())
+    });
+    assert_eq!(get(&agent, "/metrics").unwrap().status, 200);
+    let mut from_agent = fetch.clone();
+    from_agent["fetch"][0]["uri"] = json!(format!("http://{agent}/metrics"));
     for (id, app, expected) in [
+        ("/from-agent", from_agent, "403"),
         ("/fetch", fetch, "Failed to fetch all URIs for container"),
         ("/secret", secret, "cannot read secret"),
     ] {
