@@ -148,7 +148,7 @@ async fn replace(master: &MasterClient, old: &str, new: &str) -> Result<(), Exit
     let old = find_member(&members, old, true)?;
     let new = find_member(&members, new, false)?;
     let body = serde_json::json!({ "old": old, "new": new });
-    send_request(master, Method::POST, "/v1/members/replace", Some(body)).await?;
+    send_change(master, Method::POST, "/v1/members/replace", Some(body)).await?.into_result(master)?;
     print(&format!("replaced master {old} by {new}\n"))
 }
 

@@ -27,6 +27,10 @@ impl Membership {
                 continue;
             }
             let mut failure = None;
+            if self.next_voters().is_some() {
+                // Completes the change, unless it is still running.
+                failure = self.lock_changes().await.err();
+            }
             for (node, address) in self.address_book.empty_joining_peers() {
                 failure = self.admit(node, &address).await.err().or(failure);
             }

@@ -273,9 +273,20 @@ impl Membership {
     }
 
     /// Serializes membership changes, so that each is based on the result of the previous one.
-    async fn lock_changes(&self) -> Result<OwnedMutexGuard<()>, MembershipError> {
+    pub(super) async fn lock_changes(&self) -> Result<OwnedMutexGuard<()>, MembershipError> {
         let lock = timeout(LOCK_TIMEOUT, Arc::clone(&self.lock).lock_owned()).await;
-        lock.map_err(|_| MembershipError::TimedOut("another membership change"))
+        let lock = lock.map_err(|_| MembershipError::TimedOut("another membership change"))?;
+        // A leader that fails between the two steps of a change leaves a cluster that needs a majority of both sets.
+        if let Some(voters) = self.next_voters() {
+            self.set_voters(voters).await?;
+        }
+        Ok(lock)
+    }
+
+    /// The new voters, while a change has taken only its first step.
+    pub(super) fn next_voters(&self) -> Option<BTreeSet<u64>> {
+        let config = Arc::clone(&self.local_node.raft.metrics().borrow_watched().membership_config);
+        config.membership().get_joint_config().get(1).cloned()
     }
 
     fn voters(&self) -> BTreeSet<u64> {
