@@ -9,6 +9,7 @@ has_other_pids() { # has_other_pids PID...
     local pid
     for pid in $(main_pids); do [[ " 0 $* " != *" $pid "* ]] || return; done
 }
+has_other_proxy() { [ "$(pgrep -c platformd-proxy)" = 1 ] && [ "$(pgrep platformd-proxy)" != "$1" ]; }
 # Exit code 7 is for warnings, such as the single master.
 has_no_problem() { platformd doctor || is $? 7; }
 
@@ -40,7 +41,7 @@ check_package() {
     check "master and agent were restarted" eventually has_other_pids "$daemons"
     check "the agent returns" eventually has_agent
     check "tasks and limits are unchanged" is_unchanged
-    check "the proxy is the same process" is "$(pgrep platformd-proxy)" "${proxy:-a process}"
+    check "a proxy of the new binary has taken over" eventually has_other_proxy "${proxy:?}"
     check "no request failed" no_request_failed
     check "the package is purged" dpkg --purge platformd
     check "that stops the services" is_inactive
