@@ -38,12 +38,18 @@ enum Fault {
         host: String,
         others: Vec<String>,
     },
+    /// A partition after which the messages arrive, as TCP retransmits them. The simulated TCP does not: a lost message
+    /// stalls one direction of its connection for good, so that a short outage of an agent can become a long one.
+    Delay {
+        host: String,
+        others: Vec<String>,
+    },
 }
 
 impl Fault {
     fn host(&self) -> &str {
         match self {
-            Self::Crash { host } | Self::Partition { host, .. } => host,
+            Self::Crash { host } | Self::Partition { host, .. } | Self::Delay { host, .. } => host,
         }
     }
 
@@ -76,6 +82,8 @@ pub struct Faults {
     started: Option<Step>,
     next: Step,
     agents_free_from: Step,
+    /// Whether random partitions of agents only delay their messages.
+    pub retransmits: bool,
     pub crashes: u32,
     pub partitions: u32,
 }
@@ -94,6 +102,7 @@ impl Faults {
             started: None,
             next: 0,
             agents_free_from: 0,
+            retransmits: false,
             crashes: 0,
             partitions: 0,
         }
@@ -141,6 +150,8 @@ impl Faults {
         }
         if self.rng.random_bool(0.5) {
             self.crash(sim, host, until, oracle);
+        } else if pick_agent && self.retransmits {
+            self.delay(sim, host, until, oracle);
         } else {
             let others = self.masters_except(&host);
             self.partition(sim, host, others, until, oracle);
@@ -239,6 +250,16 @@ impl Faults {
         self.active.push((until, Fault::Partition { host, others }));
     }
 
+    fn delay(&mut self, sim: &mut Sim<'_>, host: String, until: Step, oracle: &Oracle) {
+        let others = self.masters_except(&host);
+        oracle.note(&format!("delay messages between {host} and {others:?}"));
+        for other in &others {
+            sim.hold(host.as_str(), other.as_str());
+        }
+        self.partitions += 1;
+        self.active.push((until, Fault::Delay { host, others }));
+    }
+
     /// Restarts a host or repairs its connections, unless another partition still separates them.
     fn end(&self, sim: &mut Sim<'_>, fault: &Fault, oracle: &Oracle) {
         match fault {
@@ -252,6 +273,12 @@ impl Faults {
                     |other: &&String| !self.active.iter().any(|(_, still)| still.separates(host, other));
                 for other in others.iter().filter(is_free) {
                     sim.repair(host.as_str(), other.as_str());
+                }
+            }
+            Fault::Delay { host, others } => {
+                oracle.note(&format!("heal {host}"));
+                for other in others {
+                    sim.release(host.as_str(), other.as_str());
                 }
             }
         }

@@ -3,7 +3,8 @@
 //! `cargo sim` runs the default seeds. Options after `--`:
 //!
 //! * `--seeds 1000..2000` runs other seeds.
-//! * `--seed 7` runs one seed, and also prints its history if `HISTORY=1` is set.
+//! * `--seed 7` runs one seed, and also prints its history if `HISTORY=1` is set. `LOG=platformd=debug` prints
+//!   the log of all hosts.
 //! * `--mutant no-fsync` enables a deliberate bug; `simulation::enable_mutant` lists them. The command then succeeds
 //!   if a seed detects it.
 //!
@@ -23,6 +24,8 @@ mod simulation;
 use std::collections::VecDeque;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Instant;
+
+use tracing_subscriber::fmt::format::Writer;
 
 /// Default seeds: enough for many faults of every kind.
 const SEEDS: std::ops::Range<u64> = 0..50;
@@ -55,6 +58,9 @@ fn main() -> ExitCode {
 /// Runs one seed in this process and prints the result.
 fn run_seed(seed: u64, mutant: Option<&str>) -> ExitCode {
     simulation::enable_mutant(mutant);
+    if std::env::var_os("LOG").is_some() {
+        log_with_simulated_time();
+    }
     match simulation::run(seed) {
         Ok(report) => {
             println!("{report}");
@@ -65,6 +71,13 @@ fn run_seed(seed: u64, mutant: Option<&str>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn log_with_simulated_time() {
+    let time: fn(&mut Writer<'_>) -> std::fmt::Result =
+        |writer| write!(writer, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
+    let filter = tracing_subscriber::EnvFilter::from_env("LOG");
+    tracing_subscriber::fmt().with_timer(time).with_env_filter(filter).with_writer(std::io::stderr).init();
 }
 
 struct Running {

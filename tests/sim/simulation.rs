@@ -137,6 +137,7 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
     }
 
     let mut faults = Faults::new(seed, masters.clone(), agents.clone(), outage);
+    faults.retransmits = !replaces_tasks;
     let mut healed_at: Option<Step> = None;
     let mut started_at: Option<Step> = None;
     for step in 0.. {
