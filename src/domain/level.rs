@@ -20,8 +20,14 @@ impl Level {
     pub const ACCESS: Self = Self(3);
     /// Host names and their certificates, private ports, and the modes `grpc` and `udp`.
     pub const INGRESS: Self = Self(4);
+    /// Measurements that agents report, upgrades that are judged by them, and autoscaling.
+    pub const MEASUREMENTS: Self = Self(5);
+    /// Frameworks, their executors, and quotas.
+    pub const FRAMEWORKS: Self = Self(5);
+    /// Links to other datacenters.
+    pub const DATACENTERS: Self = Self(5);
     /// The level of this binary.
-    pub const LATEST: Self = Self::INGRESS;
+    pub const LATEST: Self = Self::DATACENTERS;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL
