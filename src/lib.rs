@@ -11,6 +11,7 @@
 
 pub mod domain;
 pub mod env;
+pub mod mesos;
 
 pub mod api_types;
 pub mod protocol;

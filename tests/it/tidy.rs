@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
     ("domain", &[]),
+    ("mesos", &[]),
     ("api_types", &["domain"]),
     ("state", &["domain"]),
     ("protocol", &["domain"]),
@@ -24,14 +25,26 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &["domain", "state", "store", "transport", "telemetry", "env"]),
     (
         "dispatcher",
-        &["domain", "state", "protocol", "endpoints", "store", "keyring", "transport", "telemetry", "env"],
+        &[
+            "domain",
+            "mesos",
+            "state",
+            "protocol",
+            "endpoints",
+            "store",
+            "keyring",
+            "transport",
+            "telemetry",
+            "env",
+        ],
     ),
-    ("agent", &["domain", "protocol", "transport", "telemetry", "env"]),
+    ("agent", &["domain", "mesos", "protocol", "transport", "telemetry", "env"]),
     ("proxy", &["domain", "protocol", "transport", "dns", "env"]),
     (
         "service",
         &[
             "domain",
+            "mesos",
             "api_types",
             "state",
             "planner",
@@ -63,6 +76,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "api",
         &[
             "domain",
+            "mesos",
             "api_types",
             "state",
             "protocol",
@@ -85,6 +99,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 const ALL_MODULES: &[&str] = &[
     "env",
     "domain",
+    "mesos",
     "api_types",
     "state",
     "protocol",
@@ -114,7 +129,7 @@ const ALL_MODULES: &[&str] = &[
 
 /// Modules whose results depend on their arguments only.
 const PURE: &[&str] =
-    &["domain", "api_types", "state", "protocol", "endpoints", "scheduler", "planner", "what_if"];
+    &["domain", "mesos", "api_types", "state", "protocol", "endpoints", "scheduler", "planner", "what_if"];
 
 /// What pure modules must not use, and why.
 const IMPURE: &[(&str, &str)] = &[
