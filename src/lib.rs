@@ -11,9 +11,9 @@
 
 pub mod domain;
 pub mod env;
-pub mod mesos;
 
 pub mod api_types;
+pub mod mesos;
 pub mod protocol;
 pub mod state;
 

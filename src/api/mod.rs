@@ -9,6 +9,7 @@ mod context;
 mod docs;
 mod error;
 mod jobs;
+mod mesos;
 mod openapi;
 mod ops;
 mod route;

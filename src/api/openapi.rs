@@ -138,6 +138,7 @@ fn operation_json(route: &Route) -> Value {
         Dialect::Marathon => "Apps (Marathon's API)",
         Dialect::Metronome => "Jobs (Metronome's API)",
         Dialect::Consul => "Discovery, keys and locks (Consul's API)",
+        Dialect::Mesos => "Frameworks and their tools (Mesos' APIs)",
         Dialect::Native => "Cluster and upgrades",
         Dialect::Master => "Monitoring",
     };
@@ -145,7 +146,7 @@ fn operation_json(route: &Route) -> Value {
     for (status, description, schema) in &route.responses {
         responses.insert(status.to_string(), response_json(description, schema));
     }
-    let error = if route.dialect == Dialect::Consul { TEXT } else { "Error" };
+    let error = if matches!(route.dialect, Dialect::Consul | Dialect::Mesos) { TEXT } else { "Error" };
     if route.dialect == Dialect::Consul {
         let moved = "The path has empty or relative parts. Location has the path without them";
         responses.insert("301".to_owned(), response_json(moved, ""));

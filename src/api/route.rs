@@ -48,6 +48,7 @@ pub enum Dialect {
     Marathon,
     Metronome,
     Consul,
+    Mesos,
     /// platformd's own API below `/v1`. It rejects query parameters that the route does not name.
     Native,
     /// Health, metrics and the web UI of one master.

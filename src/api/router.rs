@@ -21,7 +21,7 @@ use super::error::ApiError;
 use super::route::{Dialect, Permission, Route, Scoping, ServedBy, unlisted};
 use super::server::extract::path_after;
 use super::server::pipeline;
-use super::{consul, jobs, ops, v1, v2};
+use super::{consul, jobs, mesos, ops, v1, v2};
 
 /// Minimum size of responses that are compressed.
 const COMPRESSED_BYTES_MIN: u64 = 2_048;
@@ -60,6 +60,7 @@ static TABLE: LazyLock<Vec<Route>> = LazyLock::new(|| {
         (Dialect::Native, v1::routes::all()),
         (Dialect::Metronome, jobs::routes::all()),
         (Dialect::Consul, consul::routes::all()),
+        (Dialect::Mesos, mesos::routes()),
         (Dialect::Master, ops::routes()),
     ];
     let rows = |(dialect, routes): (Dialect, Vec<Route>)| {
@@ -199,13 +200,16 @@ fn wildcards(dialect: Dialect) -> &'static [Wildcard] {
         Dialect::Native => v1::routes::WILDCARDS,
         Dialect::Metronome => jobs::routes::WILDCARDS,
         Dialect::Consul => consul::routes::WILDCARDS,
-        Dialect::Master => &[],
+        Dialect::Mesos | Dialect::Master => &[],
     }
 }
 
 fn patterns(route: &Route, wildcard: Option<&Wildcard>) -> Vec<String> {
     if let Some(wildcard) = wildcard {
         return wildcard.patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
+    }
+    if route.dialect == Dialect::Mesos {
+        return mesos::aliases(route.path);
     }
     let path = PATTERNS.iter().find(|(path, _)| *path == route.path).map_or(route.path, |(_, it)| *it);
     // Marathon accepts a trailing slash, so some clients send one.

@@ -228,6 +228,7 @@ async fn start_masters(
         let config = MasterConfig {
             raft,
             http: Some(http.listener),
+            mesos_http: None,
             https: None,
             max_connections: crate::env::open_files::api_connections_default(),
             cluster: cluster.listener,

@@ -38,6 +38,8 @@ const FORWARDED_QUEUE_MAX: usize = 128;
 pub struct MasterConfig {
     pub raft: RaftSettings,
     pub http: Option<TcpListener>,
+    /// Serves the same as `http`.
+    pub mesos_http: Option<TcpListener>,
     pub https: Option<api::HttpsListener>,
     /// Maximum number of connections to the API.
     pub max_connections: usize,
@@ -159,6 +161,7 @@ pub async fn start_for_hosts(
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
     let listeners = api::Listeners {
         http: config.http,
+        mesos_http: config.mesos_http,
         https: config.https,
         forwarded: Some(forwarded),
         forwarding_over_http: api::ForwardingOverHttp::BelowLevel(Arc::clone(&store)),

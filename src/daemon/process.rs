@@ -263,6 +263,10 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
     let acme = settings.acme.map(|acme| super::https::acme_client(*acme)).transpose()?;
     let ports = super::https::open(settings.http.as_ref(), settings.https.as_deref()).await?;
+    let mesos_http = match &settings.mesos_http {
+        Some(address) => Some(bind("--mesos-http", address).await?.listener),
+        None => None,
+    };
     let cluster = bind("--cluster", &settings.cluster).await?;
     let dns_ttl = settings.dns.as_ref().map_or(Duration::ZERO, |dns| dns.ttl);
     let dns = dns::bind(settings.dns).await?;
@@ -282,6 +286,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     let config = MasterConfig {
         raft,
         http: ports.http,
+        mesos_http,
         https: ports.https,
         max_connections,
         cluster: cluster.listener,

@@ -5,6 +5,7 @@
 mod schema;
 
 mod common;
+mod convert;
 mod encoding;
 pub mod executor;
 mod json;
@@ -17,6 +18,7 @@ mod tests;
 mod values;
 
 pub use common::*;
+pub use convert::*;
 pub use encoding::{Encoding, RequestError, split_record};
 pub use json::Json;
 pub use schema::{DecodeError, Message};

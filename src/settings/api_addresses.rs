@@ -40,6 +40,17 @@ pub(super) fn http(flags: &MasterFlags) -> Result<Option<ListenAddress>, BadSett
     Ok(Some(ListenAddress { listen, advertise }))
 }
 
+/// `None` if it is off.
+pub(super) fn mesos_http(flags: &MasterFlags, cluster: &Address) -> Result<Option<Address>, BadSetting> {
+    let Some(given) = flags.mesos_http.clone().filter(|address| address != "off") else { return Ok(None) };
+    let address = values::address("--mesos-http", Some(given), "")?;
+    if address.port() != 0 && address.port() == cluster.port() {
+        let problem = "--cluster has the same port; move that one, here and in --masters of all machines";
+        return Err(BadSetting::new("--mesos-http", address.as_str(), problem));
+    }
+    Ok(Some(address))
+}
+
 fn https_address(flags: &MasterFlags) -> Option<String> {
     flags.https.clone().filter(|address| address != "off")
 }

@@ -23,6 +23,9 @@ pub struct MasterFlags {
     /// Listen address of the API for plain HTTP, or 'off' [default: 127.0.0.1:8080]
     #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
     pub http: Option<String>,
+    /// Second listen address of the API for plain HTTP, for clients of Mesos that are set to its port [default: off]
+    #[arg(long, env = "PLATFORMD_MESOS_HTTP", value_name = "HOST:PORT")]
+    pub mesos_http: Option<String>,
     /// Listen address of the API for HTTPS [default: off]
     #[arg(long, env = "PLATFORMD_HTTPS", value_name = "HOST:PORT")]
     pub https: Option<String>,

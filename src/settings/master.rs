@@ -17,6 +17,8 @@ pub struct MasterSettings {
     pub data_dir: PathBuf,
     /// `None` if plain HTTP is off; then there is `https`.
     pub http: Option<ListenAddress>,
+    /// A further address of the API for plain HTTP.
+    pub mesos_http: Option<Address>,
     pub https: Option<Box<HttpsSettings>>,
     pub cluster: Address,
     /// Cluster addresses of all masters, including this one; empty for a single master.
@@ -71,6 +73,7 @@ impl MasterSettings {
             advertised("--advertise-cluster", flags.advertise_cluster.clone(), ("--cluster", &cluster))?;
         let own = http.iter().map(|http| &http.advertise).chain([&advertise_cluster]);
         let https = api_addresses::https(&flags, &own.collect::<Vec<_>>())?;
+        let mesos_http = api_addresses::mesos_http(&flags, &cluster)?;
         let masters = match flags.masters {
             None => Vec::new(),
             Some(raw) => values::masters(&raw)?,
@@ -97,6 +100,9 @@ impl MasterSettings {
         for (flag, address) in &api {
             exposure.check_http(&address.listen).map_err(|problem| BadSetting { flag, ..problem })?;
         }
+        if let Some(address) = &mesos_http {
+            exposure.check_http(address).map_err(|problem| BadSetting { flag: "--mesos-http", ..problem })?;
+        }
         exposure.check_cluster("--cluster", std::iter::once(&cluster))?;
         exposure.check_cluster("--masters", masters.iter())?;
         exposure.check_cluster("--join", join.iter())?;
@@ -107,6 +113,7 @@ impl MasterSettings {
         Ok(Self {
             data_dir: flags.data_dir.unwrap_or_else(|| PathBuf::from("/var/lib/platformd/master")),
             http,
+            mesos_http,
             https: https.map(Box::new),
             cluster,
             masters,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
     ("domain", &[]),
-    ("mesos", &[]),
+    ("mesos", &["domain"]),
     ("api_types", &["domain"]),
     ("state", &["domain"]),
     ("protocol", &["domain"]),

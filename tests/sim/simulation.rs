@@ -276,6 +276,7 @@ pub fn add_master(
             let config = MasterConfig {
                 raft,
                 http: Some(TcpListener::bind("0.0.0.0:8080").await?),
+                mesos_http: None,
                 https: None,
                 cluster: TcpListener::bind("0.0.0.0:5050").await?,
                 strategy: Default::default(),

@@ -28,6 +28,7 @@ pub type ForwardedConnection = (Box<dyn Io>, SocketAddr);
 #[derive(Default)]
 pub struct Listeners {
     pub http: Option<TcpListener>,
+    pub mesos_http: Option<TcpListener>,
     pub https: Option<HttpsListener>,
     pub forwarded: Option<mpsc::Receiver<ForwardedConnection>>,
     pub forwarding_over_http: ForwardingOverHttp,
@@ -53,6 +54,7 @@ impl Listeners {
     /// The connections of all listeners, in turns.
     pub(crate) fn incoming(self) -> SelectAll<BoxStream<'static, io::Result<(Accepted, SocketAddr)>>> {
         let http = self.http.map(|listener| accept_all(listener, Accepted::Http));
+        let mesos_http = self.mesos_http.map(|listener| accept_all(listener, Accepted::Http));
         let https = self.https.map(|HttpsListener { listener, acceptor }| {
             accept_all(listener, move |stream| Accepted::Https(stream, acceptor.clone()))
         });
@@ -60,7 +62,7 @@ impl Listeners {
             let connections = stream::poll_fn(move |context| receiver.poll_recv(context));
             connections.map(|(stream, peer)| Ok((Accepted::Forwarded(stream), peer))).boxed()
         });
-        stream::select_all([http, https, forwarded].into_iter().flatten())
+        stream::select_all([http, mesos_http, https, forwarded].into_iter().flatten())
     }
 }
 

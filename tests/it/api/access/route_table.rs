@@ -10,7 +10,7 @@ const INSIDE: &str = "shop";
 const OUTSIDE: &str = "shopping";
 
 /// Besides the web UI. A request to join has its own token.
-const PUBLIC: [&str; 4] = ["/", "/ping", "/ready", "/v1/join"];
+const PUBLIC: [&str; 7] = ["/", "/ping", "/ready", "/health", "/redirect", "/version", "/v1/join"];
 
 /// The ids of what a scope has.
 struct Objects {
