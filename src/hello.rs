@@ -1,12 +1,14 @@
 //! Example app that needs only this binary: an HTTP server that responds with one line.
 //!
 //! The line names app, version, task and port, read from the task's environment; `GREETING` replaces
-//! "hello", and `RESPONSE_DELAY_MS` delays each response.
+//! "hello", and `RESPONSE_DELAY_MS` delays each response. `ERROR_PERCENT` of the requests get status 500, except those
+//! for `/health`.
 //! Apps start it with `exec /proc/$PPID/exe hello`: the parent of a process task is the shim,
 //! which is this binary.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,10 +30,12 @@ pub fn serve(port: u16) -> io::Result<()> {
         std::process::id(),
     );
     let delay = Duration::from_millis(variable("RESPONSE_DELAY_MS", "0").parse().unwrap_or(0));
+    let (percent, requests) = (variable("ERROR_PERCENT", "0").parse::<u8>().unwrap_or(0), AtomicU64::new(0));
+    let should_fail = || requests.fetch_add(percent.into(), Ordering::Relaxed) % 100 < u64::from(percent);
     let respond_to_all = || {
         for stream in listener.incoming() {
             // Errors of a connection affect only its client.
-            let _ = stream.and_then(|stream| respond(&stream, &body, delay));
+            let _ = stream.and_then(|stream| respond(&stream, &body, delay, should_fail));
         }
     };
     std::thread::scope(|scope| {
@@ -42,11 +46,18 @@ pub fn serve(port: u16) -> io::Result<()> {
     Ok(())
 }
 
-fn respond(stream: &TcpStream, body: &str, delay: Duration) -> io::Result<()> {
+fn respond(
+    stream: &TcpStream,
+    body: &str,
+    delay: Duration,
+    should_fail: impl Fn() -> bool,
+) -> io::Result<()> {
     stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    let head = BufReader::new(stream.take(HEAD_BYTES_MAX));
-    for line in head.lines() {
+    let mut head = BufReader::new(stream.take(HEAD_BYTES_MAX)).lines();
+    let is_check = head.next().transpose()?.is_none_or(|line| line.split(' ').nth(1) == Some("/health"));
+    let status = if !is_check && should_fail() { "500 Internal Server Error" } else { "200 OK" };
+    for line in head {
         if line?.is_empty() {
             break;
         }
@@ -55,7 +66,7 @@ fn respond(stream: &TcpStream, body: &str, delay: Duration) -> io::Result<()> {
     let mut writer = stream;
     write!(
         writer,
-        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
     )?;
     // Reads the request's body, since closing a connection with unread data can discard the response.
@@ -75,7 +86,7 @@ mod tests {
         let (server, _) = listener.accept().unwrap();
         client.write_all(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx").unwrap();
         client.shutdown(Shutdown::Write).unwrap();
-        respond(&server, "hello\n", Duration::ZERO).unwrap();
+        respond(&server, "hello\n", Duration::ZERO, || false).unwrap();
         drop(server);
         let mut text = String::new();
         client.read_to_string(&mut text).unwrap();

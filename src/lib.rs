@@ -25,6 +25,7 @@ pub mod scheduler;
 pub mod what_if;
 
 pub mod keyring;
+pub mod measurements;
 pub mod store;
 pub mod telemetry;
 pub mod transport;

@@ -261,7 +261,7 @@ fn measure_overview(http: &str) {
     assert!(status.success(), "{script}: {status}");
 }
 
-/// Measures the leader while agents only send heartbeats.
+/// Measures the leader while agents only send heartbeats and report usage.
 fn idle(cluster: &Cluster, leader: usize, flags: &Flags) -> BTreeMap<&'static str, f64> {
     let pid = cluster.masters[leader].0.id();
     let before = cpu_us(pid);

@@ -186,7 +186,7 @@ impl AgentCore {
     }
 
     /// Whether the agent is registered with a leader that knows the messages of this level.
-    fn can_send(&self, level: Level) -> bool {
+    pub(super) fn can_send(&self, level: Level) -> bool {
         self.is_registered() && self.protocol >= protocol_version(level)
     }
 
@@ -364,7 +364,7 @@ impl AgentCore {
                 }
             }
             FromMaster::Refuse { .. } => self.was_refused = true,
-            FromMaster::Redirect { .. } => {} // Handled by `leader_connection`.
+            FromMaster::Redirect { .. } | FromMaster::Measure(_) => {} // Handled outside the core.
         }
     }
 

@@ -13,12 +13,13 @@ use super::core::record::TaskRecord;
 use super::core::{AgentCore, on_input};
 use super::driver::DriverError;
 use super::leader_connection::{self, ConnectionEvent};
+use super::measurements::{MeasurementSources, Reporter};
 use super::operations::Operations;
 use super::storage::checkpoint::Checkpoints;
 use super::storage::data_dir::AgentDataDir;
 use super::view::AgentView;
 use super::{HostDns, HostProxy};
-use crate::domain::{AgentConditions, PortRanges, TaskId, TaskState, Timestamp};
+use crate::domain::{AgentConditions, Level, PortRanges, TaskId, TaskState, Timestamp};
 use crate::env::{self, Clock};
 use crate::protocol::{Fence, FromAgent, FromMaster, RoutesApplied};
 use crate::transport::Security;
@@ -43,6 +44,9 @@ pub(super) struct EventLoop {
     pub(super) proxy: Option<Arc<dyn HostProxy>>,
     /// `None` if this agent does not report the state of a proxy.
     pub(super) proxy_report: Option<watch::Receiver<RoutesApplied>>,
+    pub(super) measurement_sources: MeasurementSources,
+    /// `None` without a leader that takes measurements.
+    pub(super) reporter: Option<Reporter>,
     /// `None` if this agent answers no DNS queries.
     pub(super) dns: Option<Arc<dyn HostDns>>,
     pub(super) view: Arc<AgentView>,
@@ -204,15 +208,22 @@ impl EventLoop {
                 self.outbox = Some(outbox);
                 self.handle(Input::Connected).await;
             }
+            ConnectionEvent::MessageReceived(FromMaster::Measure(changes)) => {
+                self.reporter.iter().for_each(|reporter| reporter.apply(&changes));
+            }
             ConnectionEvent::MessageReceived(message) => {
                 let is_welcome = matches!(message, FromMaster::Welcome { .. });
                 self.handle(Input::MessageReceived(message)).await;
                 if is_welcome {
                     self.list_volumes();
+                    let outbox = self.outbox.as_ref().filter(|_| self.core.can_send(Level::MEASUREMENTS));
+                    self.reporter =
+                        outbox.map(|outbox| Reporter::start(self.measurement_sources.clone(), outbox));
                 }
             }
             ConnectionEvent::Disconnected => {
                 self.outbox = None;
+                self.reporter = None;
                 self.handle(Input::Disconnected).await;
             }
         }

@@ -259,8 +259,11 @@ impl Session {
                     self.send(&FromAgent::Heartbeat { seq, quiet }).await
                 }
                 SessionEvent::Send(Some(message)) => {
-                    // Any message counts as a heartbeat.
-                    heartbeats.reset();
+                    // Any message counts as a heartbeat. But measurements may follow each other without end, and get
+                    // no response that would show that the leader is still there.
+                    if !matches!(message, FromAgent::Measured(_)) {
+                        heartbeats.reset();
+                    }
                     self.send(&message).await
                 }
                 SessionEvent::Send(None) => Err(ConnectionEnd::ClosedByAgent),

@@ -15,6 +15,7 @@ pub mod host;
 mod ingress_settings;
 mod leader_connection;
 mod log_sink;
+mod measurements;
 mod operations;
 #[cfg(not(feature = "sim"))]
 mod proxy;
@@ -36,11 +37,14 @@ use tokio_util::sync::CancellationToken;
 use self::core::AgentCore;
 use self::driver::TaskDriver;
 use self::event_loop::{EventLoop, INPUTS_MAX, Unsaved};
+use self::measurements::MeasurementSources;
 use self::operations::Operations;
 use self::storage::checkpoint::Checkpoints;
-use crate::domain::{AgentId, AgentInfo, Attributes, PortRanges, Reserved, Resources};
+use crate::domain::{
+    AgentId, AgentInfo, AppId, Attributes, ErrorRate, PortRanges, Reserved, Resources, TaskId,
+};
 use crate::env::Clock;
-use crate::protocol::{CatalogChanges, RecentTraffic, Routes, RoutesApplied};
+use crate::protocol::{CatalogChanges, RecentTraffic, RequestTotals, Routes, RoutesApplied};
 use crate::telemetry::{RuntimeMetrics, Samples};
 use crate::transport::Security;
 
@@ -155,6 +159,16 @@ pub trait HostProxy: Send + Sync + 'static {
     /// Request statistics of the last few seconds, for one app or for all apps.
     fn recent_traffic(&self, app: Option<&str>) -> RecentTraffic;
 
+    /// The requests since the previous call.
+    fn take_app_requests(&self) -> Vec<(AppId, RequestTotals)> {
+        Vec::new()
+    }
+
+    /// The requests to the tasks of watched apps since the previous call, but at most of a few seconds.
+    fn take_task_requests(&self, _is_watched: &dyn Fn(&AppId) -> bool) -> Vec<(TaskId, ErrorRate)> {
+        Vec::new()
+    }
+
     /// Adds the proxy's metrics.
     fn sample(&self, samples: &mut Samples);
 }
@@ -204,6 +218,11 @@ impl Agent {
         let clock = Arc::clone(&dependencies.clock);
         let (proxy, dns) = (dependencies.proxy.clone(), dependencies.dns.clone());
         let proxy_report = proxy.as_ref().filter(|_| settings.updates_proxy).map(|proxy| proxy.report());
+        let measurement_sources = MeasurementSources {
+            view: Arc::clone(&view),
+            driver: Arc::clone(&dependencies.driver),
+            proxy: proxy.clone().filter(|_| settings.updates_proxy),
+        };
         let operations = Operations::new(dependencies, settings.probe_host, results);
         let port_ranges = settings.totals.ports.clone();
         let info = AgentInfo {
@@ -235,6 +254,8 @@ impl Agent {
             operations,
             proxy,
             proxy_report,
+            measurement_sources,
+            reporter: None,
             dns,
             view: Arc::clone(&view),
             inputs,

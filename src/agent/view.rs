@@ -73,6 +73,13 @@ impl AgentView {
         self.read_tasks().values().filter_map(with_app).collect()
     }
 
+    /// Handles of the running tasks, each with its app.
+    pub(super) fn running_tasks(&self) -> Vec<(TaskHandle, String)> {
+        let tasks = self.read_tasks();
+        let running = tasks.values().filter(|record| record.status.state == TaskState::Running);
+        running.filter_map(|record| Some((record.handle.clone()?, record.launch.app.clone()))).collect()
+    }
+
     /// Whether the agent is registered with a leader.
     pub fn is_registered(&self) -> bool {
         self.summary().is_registered

@@ -14,6 +14,7 @@ use super::v2::{AppLists, EncodedApps};
 use crate::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
 use crate::endpoints::{ClosedPort, Ingresses, SharedCatalog};
 use crate::env::Clock;
+use crate::measurements::Measurements;
 use crate::scheduler::{IneligibleAgents, draining_agents};
 use crate::service::ClusterService;
 use crate::state::ClusterState;
@@ -41,6 +42,8 @@ pub struct ApiState {
     pub backups: Arc<dyn Backups>,
     pub step_down: Arc<dyn StepDown>,
     pub availability: Arc<dyn AvailabilitySource>,
+    /// Current only on the leader.
+    pub measurements: Arc<Measurements>,
     /// The service catalog.
     pub catalog: Arc<SharedCatalog>,
     pub app_lists: Arc<AppLists>,

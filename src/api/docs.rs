@@ -52,6 +52,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "volumes" "docs/guides/volumes.md"
             "secrets" "docs/guides/secrets.md"
             "upgrades" "docs/guides/upgrades.md"
+            "autoscaling" "docs/guides/autoscaling.md"
             "traffic" "docs/guides/traffic.md"
             "host-names" "docs/guides/host-names.md"
             "certificates" "docs/guides/certificates.md"

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::failure::FailedTask;
+use crate::domain::{ErrorRate, VersionErrorRates};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -105,6 +106,14 @@ pub struct AppDeployment {
     pub upgrade: Option<Upgrade>,
 }
 
+impl AppDeployment {
+    /// `None` unless the upgrade is being judged by its requests.
+    pub fn error_rates(&self) -> Option<VersionErrorRates> {
+        let rate = |it: &DeployedVersion| Some(ErrorRate { requests: it.requests?, errors: it.errors? });
+        Some(VersionErrorRates { old: rate(&self.old)?, new: rate(&self.new)? })
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeployedVersion {
@@ -115,6 +124,11 @@ pub struct DeployedVersion {
     pub ready: usize,
     /// Of the requests, from 0 to 1.
     pub share: f64,
+    /// Those by which the upgrade is being judged, if it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub errors: Option<u64>,
     pub instances: Vec<DeployedInstance>,
 }
 
@@ -144,6 +158,12 @@ pub struct Upgrade {
     pub problem: Option<String>,
     #[serde(default)]
     pub failure_count: u32,
+    /// Only while the upgrade is being judged by its requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_error_percent: Option<f64>,
+    /// The upgrade stays in its phase, unless it is rolled back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_too_many_errors: bool,
 }
 
 impl Upgrade {

@@ -8,6 +8,7 @@ pub mod access;
 pub mod agents;
 pub mod apps;
 pub mod authority;
+pub mod autoscaling;
 pub mod brake;
 pub mod certificates;
 pub mod definitions;

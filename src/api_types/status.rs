@@ -105,6 +105,10 @@ pub enum ProblemCode {
     AppStarting,
     /// A task has failed recently, and was replaced.
     AppRecovering,
+    /// Many requests to the app fail.
+    AppErrors,
+    /// Clearly more requests fail than before the app's latest upgrade.
+    UpgradeErrors,
     ServicePortClosed,
     HostNotServed,
     /// The certificate of a host name expires soon, or has expired.

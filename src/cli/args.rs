@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::task_flags::{parse_cpus, parse_mem};
 use super::client::http::MasterClient;
 use super::commands::{
-    changes, deploy, events, exec, files, import, kv, lock, logs, ps, status, top, update, volumes,
+    autoscale, changes, deploy, events, exec, files, import, kv, lock, logs, ps, status, top, update, volumes,
 };
 use super::{ExitError, MasterAddress, OutputFormat};
 use crate::settings::parse_duration;
@@ -177,6 +177,15 @@ pub enum AppCommand {
         force: Force,
         #[command(flatten)]
         follow: FollowFlags,
+    },
+    /// Scale an app by its CPU usage or its requests, or show what autoscalers do
+    #[command(after_help = "Examples:\n  platformd autoscale web --min 2 --max 20 --cpu 70\n  \
+                            platformd autoscale web --off")]
+    Autoscale {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: autoscale::AutoscaleFlags,
     },
     /// Replace all instances of apps step by step, or one instance by its id
     Restart(AppsFlags),
@@ -516,6 +525,7 @@ pub async fn run(
         }
         AppCommand::Events { master, flags } => events::events(&connect(master)?, &flags).await,
         AppCommand::Exec { master, flags } => exec::exec(&connect(master)?, &flags).await,
+        AppCommand::Autoscale { master, flags } => autoscale::autoscale(&connect(master)?, &flags).await,
         AppCommand::Scale { master, app, instances, yes, force, follow } => {
             changes::scale(&connect(master)?, &[app], instances, force.force, yes, &follow).await
         }

@@ -1,5 +1,6 @@
 //! One module for each command, or group of commands.
 
+pub(super) mod autoscale;
 pub mod backup;
 pub mod brake;
 pub mod certificates;

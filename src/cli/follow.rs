@@ -191,6 +191,7 @@ impl Followed {
         }
         let error = match progress.outcome {
             Outcome::Running | Outcome::Succeeded => {
+                self.print_error_rates(progress.upgrade.as_ref(), screen)?;
                 self.progress = progress;
                 return self.print_notes(screen);
             }
@@ -217,6 +218,27 @@ impl Followed {
             }
         };
         Err(ExitError::new(exit_code::NOT_RUNNING, error))
+    }
+
+    /// Prints the numbers of a phase when it has passed, or when they begin to hold the upgrade.
+    fn print_error_rates(
+        &self,
+        next: Option<&AppDeployment>,
+        screen: &mut Progress,
+    ) -> Result<(), ExitError> {
+        let (id, previous) = (&self.change.app, self.progress.upgrade.as_ref());
+        let [before, after] = [previous, next].map(|it| it.and_then(|it| it.upgrade.as_ref()));
+        let is_held = |upgrade: Option<&Upgrade>| upgrade.is_some_and(|it| it.has_too_many_errors);
+        let judged = match before {
+            _ if is_held(after) && !is_held(before) => next,
+            Some(before) if after.is_none_or(|after| after.phase != before.phase) => previous,
+            _ => None,
+        };
+        let judged = judged.and_then(|it| it.error_rates().zip(it.upgrade.as_ref()));
+        match judged.filter(|(rates, _)| rates.new.requests > 0) {
+            Some((rates, upgrade)) => screen.note(&format!("{id}: {}: {rates}", upgrade.phase)),
+            None => Ok(()),
+        }
     }
 
     /// Prints nothing if the previous failure had the same details.
@@ -280,10 +302,17 @@ pub(super) fn describe_pause(upgrade: &Upgrade) -> Option<String> {
     Some(format!("paused{} since {}", by.unwrap_or_default(), upgrade.paused_since.as_ref()?))
 }
 
-/// Describes the share of requests that the new version gets. With `shows_countdown`, adds the time left in the phase.
+/// Describes the share of requests that the new version gets. With `shows_countdown`, adds the numbers that change all the time.
 fn describe_upgrade(deployment: &AppDeployment, shows_countdown: bool) -> Option<String> {
     let (app, upgrade) = (&deployment.app, deployment.upgrade.as_ref()?);
     let mut text = format!("; {:.0}% of requests to the new version", deployment.new.share * 100.0);
+    if let Some(rates) = deployment.error_rates().filter(|_| shows_countdown) {
+        let [new, old] = [rates.new, rates.old].map(|rate| format!("{} of {}", rate.errors, rate.requests));
+        text.push_str(&format!("; failed: {new} new, {old} old"));
+    }
+    if upgrade.has_too_many_errors {
+        return Some(format!("{text}; too many fail; 'platformd rollback {app}' restores the old version"));
+    }
     if let Some(paused) = describe_pause(upgrade) {
         return Some(format!("{text}; {paused}; 'platformd resume {app}' continues"));
     }

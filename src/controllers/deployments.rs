@@ -11,6 +11,7 @@ use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::domain::{AppId, DeploymentId, InstanceId, Timestamp};
 use crate::env::random_uuid;
+use crate::measurements::Measurements;
 use crate::planner::{NewIds, advance_deployments, record_unsuccessful};
 
 /// If the clock advances this much more than the time that has passed, it was set forward.
@@ -19,6 +20,7 @@ const JUMP_MIN: Duration = Duration::from_secs(30);
 pub(super) struct Deployments {
     store: LeaderStore,
     stats: Arc<LeaderStats>,
+    measurements: Arc<Measurements>,
     /// Deadlines count from the start of the term or the latest jump of the clock, at the earliest.
     leading_since: Timestamp,
     last_pass: (Timestamp, Instant),
@@ -35,9 +37,9 @@ impl NewIds for InstanceIdGenerator {
 }
 
 impl Deployments {
-    pub(super) fn new(store: LeaderStore, stats: Arc<LeaderStats>) -> Self {
+    pub(super) fn new(store: LeaderStore, stats: Arc<LeaderStats>, measurements: Arc<Measurements>) -> Self {
         let (_, leading_since) = store.snapshot();
-        Self { store, stats, leading_since, last_pass: (leading_since, Instant::now()) }
+        Self { store, stats, measurements, leading_since, last_pass: (leading_since, Instant::now()) }
     }
 
     async fn advance(&mut self) -> Result<Option<Instant>, ControllerError> {
@@ -54,8 +56,9 @@ impl Deployments {
             return Ok(None);
         }
         let leading_since = self.leading_since;
+        let error_rates = self.measurements.all_version_errors(&view, Instant::now());
         let pass = scan(&view, move |view| {
-            advance_deployments(view, now, leading_since, &mut InstanceIdGenerator::at(now))
+            advance_deployments(view, &error_rates, now, leading_since, &mut InstanceIdGenerator::at(now))
         });
         let (commands, next_check_at) = pass.await;
         if !commands.is_empty() {

@@ -20,6 +20,7 @@ use super::garbage_collector::GarbageCollector;
 use super::instances::Instances;
 use super::jobs::Jobs;
 use super::level::{LevelRaiser, MemberLevels};
+use super::measuring::Measuring;
 use super::run_controller::run_controller;
 use super::scheduling::Scheduling;
 use super::sessions::Sessions;
@@ -29,6 +30,7 @@ use crate::dispatcher::Proxies;
 use crate::domain::{ClusterId, Level, Strategy};
 use crate::env::{Clock, inherit_rng, random_uuid};
 use crate::keyring::Keyring;
+use crate::measurements::Measurements;
 use crate::state::Command;
 use crate::store::{Leadership, SessionRenewals, StateStore};
 use crate::telemetry::SchedulingMetrics;
@@ -47,6 +49,7 @@ pub struct ControllerManager {
     pub connections: Arc<dyn AgentConnections>,
     pub members: Arc<dyn MemberLevels>,
     pub proxies: Arc<Proxies>,
+    pub measurements: Arc<Measurements>,
     pub limits: LivenessLimits,
     pub stats: Arc<LeaderStats>,
     pub metrics: SchedulingMetrics,
@@ -110,7 +113,10 @@ impl ControllerManager {
             ControllerSlot::new(store(), |store| {
                 AgentLiveness::new(store, connections(), self.limits, stats())
             }),
-            ControllerSlot::new(store(), |store| Deployments::new(store, stats())),
+            ControllerSlot::new(store(), |store| {
+                Deployments::new(store, stats(), Arc::clone(&self.measurements))
+            }),
+            ControllerSlot::new(store(), |store| Measuring::new(store, Arc::clone(&self.measurements))),
             ControllerSlot::new(store(), Instances::new),
             ControllerSlot {
                 wake: Some(self.proxies.changes()),

@@ -17,6 +17,7 @@ mod jobs;
 mod leader_store;
 mod level;
 mod manager;
+mod measuring;
 mod run_controller;
 mod scheduling;
 mod sessions;

@@ -102,6 +102,7 @@ impl Cluster {
             connections: Arc::clone(&connections) as Arc<dyn AgentConnections>,
             members: Arc::new(level::Members::latest()),
             proxies: Arc::clone(&proxies),
+            measurements: Arc::default(),
             limits: LivenessLimits::default(),
             stats: Arc::clone(&stats),
             metrics: Registry::master().scheduling(),

@@ -10,10 +10,10 @@ use crate::telemetry::Samples;
 use crate::telemetry::metrics::{self, Metric};
 
 /// Maximum number of apps with their own time series. The others are added up, since each app adds ten series.
-const APPS_MAX: usize = 200;
+pub(super) const APPS_MAX: usize = 200;
 
 /// Value of the label `app` for apps beyond [`APPS_MAX`].
-const OTHER: &str = "other";
+pub(super) const OTHER: &str = "other";
 
 /// Counts events since the first scrape of this master. Each scrape adds the events since the previous one.
 #[derive(Default)]

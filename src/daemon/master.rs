@@ -113,6 +113,7 @@ pub async fn start_for_hosts(
     add_state_metrics(&registry, &store, &eligibility, &raft);
     registry.add_source(super::resilience_metrics::source(Arc::clone(&service), eligibility.clone()));
     registry.add_source(super::certificate_metrics::source(Arc::clone(&store), Arc::clone(&clock)));
+    registry.add_source(super::usage_metrics::source(Arc::clone(&store), dispatcher.measurements()));
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| sources::leader_metrics(&stats, samples)));
@@ -122,6 +123,7 @@ pub async fn start_for_hosts(
         connections: dispatcher.sessions(),
         members: Arc::new(raft.clone()),
         proxies: dispatcher.proxies(),
+        measurements: dispatcher.measurements(),
         limits: config.liveness,
         stats: leader_stats,
         metrics: registry.scheduling(),
@@ -150,6 +152,7 @@ pub async fn start_for_hosts(
             proxies: dispatcher.proxies(),
             pulls: dispatcher.pulls(),
         }),
+        measurements: dispatcher.measurements(),
         catalog: Arc::clone(&catalog),
         app_lists: Arc::default(),
         encoded_apps: Arc::default(),

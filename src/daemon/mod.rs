@@ -44,6 +44,7 @@ mod secrets;
 #[cfg(not(feature = "sim"))]
 mod signals;
 mod sources;
+mod usage_metrics;
 
 #[cfg(not(feature = "sim"))]
 pub use process::run;

@@ -11,6 +11,7 @@ mod certificates;
 mod handover;
 mod images;
 mod launch;
+mod measurements;
 mod pod;
 mod proxies;
 mod recorder;
@@ -36,6 +37,7 @@ use self::routes::PublishedRoutes;
 use crate::endpoints::SharedCatalog;
 use crate::env;
 use crate::keyring::Keyring;
+use crate::measurements::Measurements;
 use crate::protocol::Fence;
 use crate::store::StateStore;
 use crate::transport::Connection;
@@ -55,6 +57,7 @@ pub struct Dispatcher {
     routes: Arc<watch::Sender<PublishedRoutes>>,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
+    measurements: Arc<Measurements>,
     masters: MasterAddresses,
     keyring: Keyring,
     catalog: Arc<SharedCatalog>,
@@ -80,6 +83,7 @@ impl Dispatcher {
             routes: Arc::new(watch::channel(PublishedRoutes::default()).0),
             proxies: Arc::default(),
             pulls: Arc::default(),
+            measurements: Arc::default(),
             masters,
             keyring,
             catalog: Arc::default(),
@@ -97,6 +101,11 @@ impl Dispatcher {
     /// What the agents' proxies have reported.
     pub fn proxies(&self) -> Arc<Proxies> {
         Arc::clone(&self.proxies)
+    }
+
+    /// What agents and proxies have measured.
+    pub fn measurements(&self) -> Arc<Measurements> {
+        Arc::clone(&self.measurements)
     }
 
     /// The pulls that tasks wait for.

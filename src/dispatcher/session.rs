@@ -19,6 +19,7 @@ use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, split_into_messages,
 };
 use super::catalog::SentCatalog;
+use super::measurements::AgentMeasurements;
 use super::recorder::{InFlight, Outcome, Recorder, next_recorded};
 use super::reports::PendingReport;
 use super::restored::{is_allowed_while_braked, registration_commands};
@@ -78,6 +79,10 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 ),
                 proxies: Arc::clone(proxies),
                 pulls: dispatcher.pulls(),
+                measurements: AgentMeasurements::new(
+                    dispatcher.measurements(),
+                    level.min(register.agent.level),
+                ),
                 volumes: AgentVolumes::default(),
                 pending: VecDeque::new(),
                 is_suspended: false,
@@ -122,6 +127,7 @@ struct Session {
     sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
+    measurements: AgentMeasurements,
     volumes: AgentVolumes,
     /// Reports of the agent that are not yet recorded.
     pending: VecDeque<PendingReport>,

@@ -8,11 +8,13 @@ pub mod agent_conditions;
 pub mod agent_limits;
 pub mod artifact;
 pub mod attribute;
+pub mod autoscaling;
 pub mod capabilities;
 pub mod confinement;
 pub mod constraint;
 pub mod container;
 pub mod deployment;
+pub mod error_rate;
 pub mod every_agent;
 pub mod evidence;
 mod file_content;
@@ -54,6 +56,7 @@ pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes};
+pub use autoscaling::{AutoscalePolicy, AutoscaleState, AutoscaleStatus, COOLDOWN_SECONDS, Load, ScaleCause};
 pub use capabilities::Capabilities;
 pub use constraint::{Constraint, HOSTNAME, Operator, attribute_value, is_hostname, shadowed_by};
 pub use container::{
@@ -61,6 +64,7 @@ pub use container::{
     Volume,
 };
 pub use deployment::{Action, ActionKind, Plan, Step};
+pub use error_rate::{ERRORS_MIN, ErrorRate, VersionErrorRates};
 pub use evidence::{Evidence, FailedResponse};
 pub use file_content::FileContent;
 pub use fingerprint::fingerprint;
@@ -88,8 +92,8 @@ pub use residency::{Residency, TaskLostBehavior};
 pub use resources::{Limit, PortRanges, ResourceKind, ResourceLimits, Resources, Scalar};
 pub use role::{ANY_ROLE, AcceptedRoles, Reserved, ResourcePools};
 pub use rollout::{
-    Canary, FAILURES_MIN, Fallback, KeyChangeAction, PROGRESS_DEADLINE, Pause, Rollout, RolloutMode,
-    RolloutOptions, RolloutPhase, Traffic,
+    Canary, FAILURES_MIN, Fallback, KeyChangeAction, MAX_ERROR_PERCENT, PROGRESS_DEADLINE, Pause, Rollout,
+    RolloutMode, RolloutOptions, RolloutPhase, Traffic,
 };
 pub use routed_port::{RoutedPort, TrafficMode, is_in_ingress_group};
 pub use run_spec::{AppVersion, EnvKey, RunSpec, SpecChange};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DeploymentId, MIN_READY, SpecVersion, Timestamp, UpgradeStrategy};
+use super::{DeploymentId, MIN_READY, Scalar, SpecVersion, Timestamp, UpgradeStrategy};
 
 /// Time without any progress after which an upgrade has failed: the default of `deadlineSeconds`.
 pub const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
@@ -16,6 +16,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An upgrade fails once its new instances have failed `max(FAILURES_MIN, instances)` times.
 pub const FAILURES_MIN: u32 = 3;
+
+/// The default of `maxErrorPercent`.
+pub const MAX_ERROR_PERCENT: Scalar = Scalar::from_thousandths(5_000);
 
 /// Options of `upgradeStrategy` that Marathon does not have. They do not affect running instances.
 ///
@@ -43,6 +46,9 @@ pub struct RolloutOptions {
     /// What happens when a key that the app uses changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_key_change: Option<KeyChangeAction>,
+    /// By how many percentage points the error rate of the new version may exceed that of the old one. From level 5 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_error_percent: Option<Scalar>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +91,16 @@ impl RolloutOptions {
 
     pub fn on_key_change(&self) -> KeyChangeAction {
         self.on_key_change.unwrap_or(KeyChangeAction::Restart)
+    }
+
+    pub fn max_error_percent(&self) -> Scalar {
+        self.max_error_percent.unwrap_or(MAX_ERROR_PERCENT)
+    }
+
+    /// Whether an upgrade has a phase in which failed requests can fail it.
+    pub fn judges_requests(&self) -> bool {
+        let has_phase = self.canary.is_some() || self.bake.is_some_and(|bake| !bake.is_zero());
+        has_phase && self.max_error_percent() < Scalar::from_thousandths(100_000)
     }
 
     /// The time after which `phase` ends by itself. `None` if it waits for instances or for a user.

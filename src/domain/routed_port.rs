@@ -37,6 +37,11 @@ impl TrafficMode {
             .find(|it| text.eq_ignore_ascii_case(it.as_str()))
     }
 
+    /// Whether proxies see single requests with their status.
+    pub fn has_requests(self) -> bool {
+        matches!(self, Self::Http | Self::Grpc)
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -75,6 +80,11 @@ impl RunSpec {
             }
         }
         routed
+    }
+
+    /// Whether proxies count the requests to any port.
+    pub fn has_counted_requests(&self, level: Level) -> bool {
+        self.routed_ports(level).iter().any(|port| port.mode.has_requests())
     }
 
     /// By the label `PLATFORMD_{n}_MODE`, or else HTTP for a port with a host name or an HTTP health check. `None` if no

@@ -6,6 +6,7 @@
 
 mod advance;
 mod app_instances;
+mod autoscale;
 mod brake;
 mod capacity;
 pub mod certificates;
@@ -32,6 +33,7 @@ mod unready;
 mod unsuccessful;
 
 pub use advance::advance;
+pub use autoscale::{AutoscaleMemory, autoscale};
 pub use brake::{MissingAgents, plan_brake};
 pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
 pub use config_keys::{changed_keys, resolve_keys, update_keys};

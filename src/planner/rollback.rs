@@ -1,20 +1,24 @@
 //! Detects failed upgrades, and restores the version that ran before.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::advance::advance;
 use super::every_agent::fit_to_agents;
 use super::rollout::rollout_counts;
 use super::unready::unready_reason;
-use super::{SpecSource, change_app, next_version, plan_deployment};
+use super::{Intent, SpecSource, change_app, next_version, plan_deployment};
 use crate::domain::{
     AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Rollout, RolloutPhase, SpecVersion, TaskState,
-    Timestamp,
+    Timestamp, VersionErrorRates,
 };
 use crate::state::{ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment};
 
 /// Grace period for a restarting instance to become ready during the canary and bake phases.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Interval at which the requests of an upgrade are judged.
+const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates ids for the planner.
 pub trait NewIds {
@@ -23,16 +27,25 @@ pub trait NewIds {
 }
 
 /// Advances all deployments, and rolls back those that have failed. Must run again at the returned time at the latest.
+///
+/// `error_rates` has the upgrades that are being judged by their requests.
 pub fn advance_deployments(
     state: &ClusterState,
+    error_rates: &BTreeMap<AppId, VersionErrorRates>,
     now: Timestamp,
     leading_since: Timestamp,
     ids: &mut dyn NewIds,
 ) -> (Vec<Command>, Option<Timestamp>) {
     let (mut commands, mut next_check_at) = (Vec::new(), None);
+    let failed_requests = |app: &AppId| {
+        let options = &state.current(app)?.spec.upgrade.options;
+        error_rates.get(app).filter(|rates| rates.is_failure(options))
+    };
     for deployment in state.deployments.values() {
-        let failures =
-            deployment.plan.upgraded_apps().map(|app| rollout_failure(state, app, now, leading_since));
+        let failures = deployment.plan.upgraded_apps().map(|app| {
+            let due = rollout_failure(state, app, now, leading_since)?;
+            failed_requests(app).map_or(Ok(due), |rates| Err(rates.to_string()))
+        });
         let mut deadline = None;
         let mut rollback = None;
         for failure in failures {
@@ -48,11 +61,26 @@ pub fn advance_deployments(
             commands.push(Command::StartDeployment(Box::new(rollback)));
             continue;
         }
-        let advanced = advance(state, deployment, now, &mut |app| ids.instance(app));
+        let mut advanced = advance(state, deployment, now, &mut |app| ids.instance(app));
+        // A version that fails its requests and is not rolled back gets no further.
+        let is_held = |intent: &Intent| matches!(intent, Intent::AdvanceRollout(it) if failed_requests(&it.app).is_some());
+        advanced.intents.retain(|intent| !is_held(intent));
+        let judged_at = deployment
+            .plan
+            .upgraded_apps()
+            .any(|app| is_judged(state, app))
+            .then(|| now.plus(JUDGE_INTERVAL));
         commands.extend(advanced.intents.into_iter().map(Command::from));
-        next_check_at = [next_check_at, deadline, advanced.next_check_at].into_iter().flatten().min();
+        next_check_at =
+            [next_check_at, deadline, judged_at, advanced.next_check_at].into_iter().flatten().min();
     }
     (commands, next_check_at)
+}
+
+fn is_judged(state: &ClusterState, app: &AppId) -> bool {
+    let phase = state.apps.get(app).and_then(|row| Some(row.rollout.as_ref()?.phase));
+    matches!(phase, Some(RolloutPhase::Canary | RolloutPhase::Baking))
+        && state.current(app).is_some_and(|current| current.spec.upgrade.options.judges_requests())
 }
 
 /// Returns `Err` with the reason if the upgrade of an app has failed, otherwise its next deadline. The progress

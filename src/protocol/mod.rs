@@ -12,6 +12,7 @@
 mod catalog;
 mod exec;
 mod ingress;
+mod measurements;
 mod resolver;
 mod routes;
 mod traffic;
@@ -32,12 +33,19 @@ pub use catalog::{
 };
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use ingress::{AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport};
+pub use measurements::{
+    MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
+    REQUEST_RESULTS, RequestTotals, UsageTotals, Watch,
+};
 pub use resolver::{
     ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
     resolver_socket,
 };
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
-pub use traffic::{AppTraffic, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic, Traffic};
+pub use traffic::{
+    AppTraffic, DURATION_BOUNDS_MICROS, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic,
+    Traffic,
+};
 
 /// A connection uses the lower of the cluster's and the agent's versions, which [`FromMaster::Welcome`] names.
 pub const PROTOCOL_VERSION: u16 = protocol_version(Level::LATEST);
@@ -102,6 +110,8 @@ pub enum FromAgent {
     /// State of the proxy on the agent's host. Sent when it changes, and after each registration. An agent
     /// without a proxy never sends it.
     RoutesApplied(RoutesApplied),
+    /// From [`Level::MEASUREMENTS`] on. Does not replace a heartbeat, since the leader does not respond to it.
+    Measured(MeasurementReport),
     /// The response to [`FromMaster::SendCatalog`], if the agent has a catalog.
     Catalog(CatalogChanges),
     /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
@@ -228,6 +238,8 @@ pub enum FromMaster {
     Acknowledge { fence: Fence, updates: Vec<UpdateId> },
     /// Sent to agents with a proxy: in full after their first report, then when endpoints change.
     Routes(Routes),
+    /// Changes the agent's [`MeasurementPlan`] for this connection. From [`Level::MEASUREMENTS`] on.
+    Measure(MeasurementChanges),
     /// Sent to agents that answer DNS queries: in full after the registration, then when it changes.
     Catalog(CatalogChanges),
     /// Asks for the agent's copy of the catalog, which is newer than a restored state. From [`Level::RECOVERY`] on.

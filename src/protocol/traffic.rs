@@ -5,6 +5,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::RoutesApplied;
+use crate::domain::{ErrorRate, TaskId};
+
+/// Upper bounds of the buckets of response times.
+pub const DURATION_BOUNDS_MICROS: [u64; 12] =
+    [500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
 
 /// Sent for each routing table, and when something has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +27,9 @@ pub struct Traffic {
     pub services: Vec<ServiceTraffic>,
     /// Response times of instances, over all current and removed service ports.
     pub durations: DurationHistogram,
+    /// Only of the second before this report: the attempts of requests, by service port and task.
+    #[serde(default)]
+    pub tasks: Vec<(u16, TaskId, ErrorRate)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -43,6 +43,19 @@ impl Failure {
         matches!(self, Self::Closed | Self::HostLost)
     }
 
+    /// Whether the instance is the cause, rather than the client, the network or its host.
+    pub fn is_caused_by_instance(&self) -> bool {
+        match self {
+            Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::NoInstance | Self::HostLost | Self::InvalidRequestBody => false,
+            Self::Closed
+            | Self::Stalled
+            | Self::InvalidResponse(_)
+            | Self::UnsupportedCoding
+            | Self::UnrequestedUpgrade => true,
+        }
+    }
+
     pub fn status(&self) -> StatusCode {
         match self {
             Self::NoInstance => StatusCode::SERVICE_UNAVAILABLE,

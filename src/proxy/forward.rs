@@ -81,9 +81,11 @@ pub async fn forward(
                 Err(error) => {
                     tracing::debug!(task = %upstream.endpoint.task, %error, "connect failed");
                     tried.push(Arc::clone(&upstream));
+                    let unconnected = Failure::Connect(error);
+                    count_failure(&upstream, &unconnected);
                     // The failure of a request that was sent says more.
                     if !failure.is_loss() {
-                        failure = Failure::Connect(error);
+                        failure = unconnected;
                     }
                     continue;
                 }
@@ -94,12 +96,18 @@ pub async fn forward(
             Poll::Pending if client.is_stalled.load(Ordering::Relaxed) => Poll::Ready(Err(Failure::Stalled)),
             sent => sent.map(Ok),
         });
-        let mut error = match sent.await? {
-            Ok(response) => return Ok(Exchange { response, sender, upstream }),
+        let mut error = match sent.await.inspect_err(|failure| count_failure(&upstream, failure))? {
+            Ok(response) => {
+                upstream.attempts.count(response.status().is_server_error());
+                return Ok(Exchange { response, sender, upstream });
+            }
             Err(error) => error,
         };
         let unsent = error.take_message();
         failure = Failure::from(error.into_error());
+        if unsent.is_none() {
+            count_failure(&upstream, &failure);
+        }
         request = match unsent.or_else(|| repeat.take_if(|_| failure.is_loss())) {
             Some(request) => request,
             None => break,
@@ -108,6 +116,13 @@ pub async fn forward(
         last_resort = matches!(failure, Failure::Closed).then(|| Arc::clone(&upstream));
     }
     Err(failure)
+}
+
+/// It counts for this instance even if another one then responds, so that retries do not hide a bad version.
+fn count_failure(upstream: &Upstream, failure: &Failure) {
+    if failure.is_caused_by_instance() {
+        upstream.attempts.count(true);
+    }
 }
 
 async fn connect(upstream: &Upstream, worker: usize, is_grpc: bool) -> io::Result<Sender> {

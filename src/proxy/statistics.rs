@@ -3,11 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::protocol::DurationHistogram;
-
-/// Upper bounds of the buckets, in microseconds.
-const BOUNDS_MICROS: [u64; 12] =
-    [500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
+use crate::domain::ErrorRate;
+use crate::protocol::{DURATION_BOUNDS_MICROS, DurationHistogram};
 
 /// Results of the requests to one service port, or of its connections in TCP mode.
 #[derive(Default)]
@@ -56,18 +53,39 @@ impl RequestCounts {
     }
 }
 
+/// Results of the attempts to get a response from one instance.
+#[derive(Default)]
+pub struct Attempts {
+    successes: AtomicU64,
+    errors: AtomicU64,
+}
+
+impl Attempts {
+    pub fn count(&self, is_error: bool) {
+        let count = if is_error { &self.errors } else { &self.successes };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Those since the previous call, if there were any.
+    pub fn take(&self) -> Option<ErrorRate> {
+        let [successes, errors] =
+            [&self.successes, &self.errors].map(|count| count.swap(0, Ordering::Relaxed));
+        Some(ErrorRate { requests: successes + errors, errors }).filter(|rate| rate.requests > 0)
+    }
+}
+
 /// Times until instances respond.
 #[derive(Default)]
 pub struct ResponseTimes {
     /// The last bucket counts times above the highest bound.
-    buckets: [AtomicU64; BOUNDS_MICROS.len() + 1],
+    buckets: [AtomicU64; DURATION_BOUNDS_MICROS.len() + 1],
     micros: AtomicU64,
 }
 
 impl ResponseTimes {
     pub fn record(&self, time: Duration) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
+        let bucket = DURATION_BOUNDS_MICROS.partition_point(|bound| *bound < micros);
         if let Some(count) = self.buckets.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -77,7 +95,7 @@ impl ResponseTimes {
     pub fn histogram(&self) -> DurationHistogram {
         let counts: Vec<u64> = self.buckets.iter().map(|count| count.load(Ordering::Relaxed)).collect();
         DurationHistogram {
-            buckets: BOUNDS_MICROS.into_iter().zip(counts.iter().copied()).collect(),
+            buckets: DURATION_BOUNDS_MICROS.into_iter().zip(counts.iter().copied()).collect(),
             beyond: counts.last().copied().unwrap_or_default(),
             sum_micros: self.micros.load(Ordering::Relaxed),
         }

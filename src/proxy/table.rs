@@ -26,6 +26,9 @@ const SEARCHES_MAX: usize = 5;
 /// Maximum number of service ports with their own metrics. The lowest port numbers are chosen.
 const PORTS_WITH_METRICS_MAX: usize = 1_000;
 
+/// Maximum number of instances whose requests are reported per second.
+const REPORTED_TASKS_MAX: usize = 10_000;
+
 pub struct RoutingTable {
     workers: Workers,
     ingress: IngressTable,
@@ -273,6 +276,7 @@ impl RoutingTable {
         }
     }
 
+    /// Also resets the counts per instance.
     pub fn traffic(&self) -> Traffic {
         let mut durations = self.earlier_durations.clone();
         self.ports.values().for_each(|port| durations.add(&port.service.response_times.histogram()));
@@ -287,7 +291,11 @@ impl RoutingTable {
                 durations: port.service.response_times.histogram(),
             }
         });
-        Traffic { services: services.collect(), durations }
+        let tasks = self.ports.values().flat_map(|port| &port.upstreams).filter_map(|(task, upstream)| {
+            let attempts = upstream.attempts.take()?;
+            Some((upstream.service_port, task.clone(), attempts))
+        });
+        Traffic { services: services.collect(), durations, tasks: tasks.take(REPORTED_TASKS_MAX).collect() }
     }
 
     /// Closes expired idle connections, probes instances that are avoided, and looks up the clients of private ports.

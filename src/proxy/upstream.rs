@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::grpc::{Channel, Channels};
 use super::instance_stream::InstanceStream;
 use super::lock;
+use super::statistics::Attempts;
 use super::upload::RequestBody;
 use crate::env;
 use crate::protocol::Endpoint;
@@ -33,6 +34,7 @@ const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
 pub struct Upstream {
     pub service_port: u16,
     pub endpoint: Endpoint,
+    pub attempts: Attempts,
     /// Number of open requests, or of connections in TCP mode.
     open: AtomicUsize,
     is_draining: AtomicBool,
@@ -64,6 +66,7 @@ impl Upstream {
         Self {
             service_port,
             endpoint,
+            attempts: Attempts::default(),
             open: AtomicUsize::new(0),
             is_draining: AtomicBool::new(false),
             is_avoided: Arc::default(),

@@ -160,6 +160,9 @@ pub(super) fn plan(
         if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
             return Err(invalid(app, violations, edits));
         }
+        let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
+        let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
+        planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
         if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
             targets.push((app.clone(), Some((spec, false))));
             continue;
@@ -191,6 +194,9 @@ pub(super) fn plan(
         let change = change_app(state, app, spec.clone(), version, source);
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
         planned.changes.extend(change);
+        let unjudged =
+            current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
+        planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
         targets.push((app.clone(), Some((spec, is_replaced))));
     }
     check_paths(state, &targets, &edits.groups)?;

@@ -21,5 +21,6 @@ pub(super) fn check(
 fn level(spec: &RunSpec) -> Level {
     let patterns = spec.patterns().filter_map(|text| Some(Pattern::parse(text).ok()?.level()));
     let labels = spec.has_ingress_labels().then_some(Level::INGRESS);
-    patterns.chain(labels).fold(spec.needed_capabilities().level, Level::max)
+    let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
+    patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
 }

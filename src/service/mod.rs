@@ -4,6 +4,7 @@
 
 mod app_health;
 mod authorization;
+mod autoscaling;
 mod brake;
 mod caller;
 mod certificates;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::domain::{AppId, AppVersion, Pause, Rollout, RolloutMode, RolloutPhase, SpecVersion, Timestamp};
+use crate::domain::{
+    AppId, AppVersion, Pause, Rollout, RolloutMode, RolloutPhase, RunSpec, SpecVersion, Timestamp,
+};
 use crate::planner::{self, rollout_counts, rollout_failure, unready_reason};
 use crate::state::{ClusterState, DeploymentRow, InstanceRow};
 
@@ -78,6 +80,19 @@ fn waits_for(
             format!("{old} old instances to stop")
         }
     }
+}
+
+/// A warning if an upgrade to `spec` is judged by its requests, but proxies cannot see those of some ports.
+pub(super) fn unjudged_ports(state: &ClusterState, spec: &RunSpec) -> Option<String> {
+    let mut ports = spec.routed_ports(state.level());
+    ports.retain(|port| !port.mode.has_requests() && spec.upgrade.options.judges_requests());
+    let first = ports.first()?.index;
+    let names: Vec<String> =
+        ports.iter().map(|port| format!("{} ({})", port.service_port, port.mode.as_str())).collect();
+    Some(format!(
+        "the upgrade is not judged by the traffic of service port {}; if that is HTTP, set the label PLATFORMD_{first}_MODE=http",
+        names.join(", ")
+    ))
 }
 
 /// The version that is restored if the deployment fails.

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, AppId, AppVersion, ClusterId, DeploymentId, Evidence, Fallback,
-    Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level, PinnedImages, Plan,
-    PortRanges, Reserved, Resources, RolloutPhase, RunCause, RunId, Schedule, SpecVersion, StoredVolume,
-    TaskId, TaskStatus, Timestamp, Traffic,
+    AgentConditions, AgentId, AgentInfo, AppId, AppVersion, AutoscalePolicy, ClusterId, DeploymentId,
+    Evidence, Fallback, Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level,
+    PinnedImages, Plan, PortRanges, Reserved, Resources, RolloutPhase, RunCause, RunId, ScaleCause, Schedule,
+    SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{
     AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow,
@@ -126,6 +126,12 @@ pub enum Command {
     /// Sets the instance count of an app that runs on every agent. Proposed by `controllers`. Refused when `version` is
     /// not the app's current one.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },
+    /// Sets or removes the policy by which an app is scaled. Proposed by `service`, from [`Level::MEASUREMENTS`] on. Refused
+    /// when the app is unknown.
+    SetAutoscaling { app: AppId, policy: Option<AutoscalePolicy> },
+    /// Sets the instance count of an autoscaled app. Proposed by `controllers::measuring`. Refused when the app has another
+    /// version or count, has a deployment, or its policy does not allow `to`.
+    Autoscale { app: AppId, version: SpecVersion, from: u32, to: u32, cause: ScaleCause },
     /// Sets the desired state of instances, and releases their persistent volumes. Instances to which a proxy sends
     /// requests drain before they stop. Proposed by `service`. Ignores unknown instances.
     SetGoal {
@@ -443,6 +449,8 @@ impl Command {
             Self::CancelDeployment { .. } => "cancel_deployment",
             Self::CreateInstances { .. } => "create_instances",
             Self::SetInstances { .. } => "set_instances",
+            Self::SetAutoscaling { .. } => "set_autoscaling",
+            Self::Autoscale { .. } => "autoscale",
             Self::SetGoal { .. } => "set_goal",
             Self::Decommission { .. } => "decommission",
             Self::StopDrained { .. } => "stop_drained",

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ReleaseReason;
 use crate::domain::{
-    AgentConditions, AgentId, AppId, DeploymentId, InstanceId, JobId, Plan, RolloutPhase, RunId, SpecVersion,
-    TaskId, TaskState, Timestamp,
+    AgentConditions, AgentId, AppId, AutoscalePolicy, DeploymentId, InstanceId, JobId, Plan, RolloutPhase,
+    RunId, ScaleCause, SpecVersion, TaskId, TaskState, Timestamp,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +122,8 @@ pub enum AppEventKind {
     Restarted,
     Removed,
     DelayReset,
+    Autoscaled { from: u32, to: u32, cause: ScaleCause },
+    AutoscalingChanged(Option<AutoscalePolicy>),
 }
 
 /// The API request that led to a change.

@@ -9,9 +9,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, AppId, DeploymentId, Goal, HealthResult, InstanceId, Plan,
-    PortRanges, Reserved, ResourcePools, Resources, Rollout, SpecVersion, TaskId, TaskState, TaskStatus,
-    Timestamp, role,
+    AgentConditions, AgentId, AgentInfo, AppId, AutoscalePolicy, DeploymentId, Goal, HealthResult,
+    InstanceId, Plan, PortRanges, Reserved, ResourcePools, Resources, Rollout, SpecVersion, TaskId,
+    TaskState, TaskStatus, Timestamp, role,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +165,9 @@ pub struct AppRow {
     /// Versions whose deployment failed or was cancelled (`RecordUnsuccessful`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsuccessful: Vec<SpecVersion>,
+    /// From `SetAutoscaling`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<AutoscalePolicy>,
 }
 
 /// Backoff of one app after failures.

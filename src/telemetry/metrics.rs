@@ -160,6 +160,15 @@ metrics! {
         "Failed tasks by cause: exit, out_of_memory, health, start, lost";
     APP_DEPLOYMENTS = "platformd_app_deployments_total" Counter Count Master ["app", "result"]
         "Ended deployments by result: finished, failed, cancelled";
+    APP_CPU = "platformd_app_cpu_seconds_total" Counter Seconds Master ["app"]
+        "CPU time used by the tasks of the app; only on the leader, like the next four";
+    APP_THROTTLED = "platformd_app_cpu_throttled_seconds_total" Counter Seconds Master ["app"]
+        "Time for which the CPU limit kept tasks from running";
+    APP_MEMORY = "platformd_app_memory_bytes" Gauge Bytes Master ["app"] "Memory used by the tasks of the app";
+    APP_REQUESTS = "platformd_app_requests_total" Counter Count Master ["app", "result"]
+        "HTTP requests and gRPC calls through all proxies, by result: a status class such as 2xx, or failed (no instance responded)";
+    APP_DURATION = "platformd_app_response_duration_seconds" Histogram Seconds Master ["app"]
+        "Time until an instance responded to a proxy";
     CYCLES = "platformd_scheduling_cycles_total" Counter Count Master [] "Completed scheduling cycles";
     PLACEMENTS = "platformd_placements_total" Counter Count Master [] "Instances placed";
     CYCLE_DURATION = "platformd_scheduling_cycle_duration_seconds" Histogram Seconds Master []

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
@@ -14,7 +15,7 @@ use super::registry::{Source, unit};
 #[derive(Debug, Default)]
 pub struct Samples {
     values: BTreeMap<(&'static str, Vec<String>), f64>,
-    histograms: BTreeMap<&'static str, SampledHistogram>,
+    histograms: BTreeMap<(&'static str, Vec<String>), SampledHistogram>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -25,6 +26,15 @@ pub struct SampledHistogram {
     pub beyond: u64,
     /// Sum of all values.
     pub sum: f64,
+}
+
+impl SampledHistogram {
+    /// Converts bounds and sum from microseconds to seconds.
+    pub fn of_micros(buckets: &[(u64, u64)], beyond: u64, sum: u64) -> Self {
+        let seconds = |micros| Duration::from_micros(micros).as_secs_f64();
+        let buckets = buckets.iter().map(|(bound, count)| (seconds(*bound), *count)).collect();
+        Self { buckets, beyond, sum: seconds(sum) }
+    }
 }
 
 impl Samples {
@@ -43,8 +53,18 @@ impl Samples {
 
     /// Sets a histogram, which must have no labels.
     pub fn set_histogram(&mut self, metric: &Metric, histogram: SampledHistogram) {
-        debug_assert!(metric.kind == Kind::Histogram && metric.labels.is_empty(), "kind of {}", metric.name);
-        self.histograms.insert(metric.name, histogram);
+        self.set_labelled_histogram(metric, &[], histogram);
+    }
+
+    pub fn set_labelled_histogram(&mut self, metric: &Metric, labels: &[&str], histogram: SampledHistogram) {
+        debug_assert_eq!(
+            (metric.kind, labels.len()),
+            (Kind::Histogram, metric.labels.len()),
+            "{}",
+            metric.name
+        );
+        let labels = labels.iter().map(|label| (*label).to_owned()).collect();
+        self.histograms.insert((metric.name, labels), histogram);
     }
 
     /// Keeps only the series whose label `app` has a value that `is_kept` accepts.
@@ -52,10 +72,11 @@ impl Samples {
         let position =
             |metric: &Metric| Some((metric.name, metric.labels.iter().position(|it| *it == "app")?));
         let positions: BTreeMap<&str, usize> = TABLE.iter().filter_map(position).collect();
-        self.values.retain(|(name, labels), _| {
+        let has_kept_app = |(name, labels): &(&'static str, Vec<String>)| {
             positions.get(name).and_then(|at| labels.get(*at)).is_some_and(|app| is_kept(app))
-        });
-        self.histograms.clear();
+        };
+        self.values.retain(|series, _| has_kept_app(series));
+        self.histograms.retain(|series, _| has_kept_app(series));
     }
 
     pub(super) fn series(&self, metric: &Metric) -> impl Iterator<Item = (&Vec<String>, f64)> {
@@ -129,7 +150,10 @@ fn encode_histogram(
     metric: &Metric,
     samples: &Samples,
 ) -> Result<(), fmt::Error> {
-    let Some(histogram) = samples.histograms.get(metric.name) else { return Ok(()) };
+    let mut series = samples.histograms.iter().filter(|((name, _), _)| *name == metric.name).peekable();
+    if series.peek().is_none() {
+        return Ok(());
+    }
     let unit = unit(metric.unit);
     let mut encoder = encoder.encode_descriptor(
         metric.base_name(),
@@ -137,10 +161,24 @@ fn encode_histogram(
         unit.as_ref(),
         MetricType::Histogram,
     )?;
-    let mut buckets = histogram.buckets.clone();
-    buckets.push((f64::INFINITY, histogram.beyond));
-    let count = buckets.iter().map(|(_, count)| count).sum();
-    encoder.encode_histogram::<NoLabelSet>(histogram.sum, count, &buckets, None)
+    for ((_, labels), histogram) in series {
+        let mut buckets = histogram.buckets.clone();
+        buckets.push((f64::INFINITY, histogram.beyond));
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let named: Vec<(&str, &str)> =
+            metric.labels.iter().copied().zip(labels.iter().map(String::as_str)).collect();
+        if named.is_empty() {
+            encoder.encode_histogram::<NoLabelSet>(histogram.sum, count, &buckets, None)?;
+        } else {
+            encoder.encode_family(&named)?.encode_histogram::<NoLabelSet>(
+                histogram.sum,
+                count,
+                &buckets,
+                None,
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn encode_value(

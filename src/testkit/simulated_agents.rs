@@ -14,13 +14,14 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use crate::domain::{
-    AgentId, AgentInfo, AttributeValue, Incarnation, PortRanges, Resources, Scalar, TaskId, TaskState,
+    AgentId, AgentInfo, AttributeValue, Incarnation, Level, PortRanges, Resources, Scalar, TaskId, TaskState,
     TaskStatus, Timestamp, UpdateId,
 };
 use crate::env::{self, Clock, SystemClock};
 use crate::protocol::{
-    Assignment, Fence, FromAgent, FromMaster, IdentityToken, PROTOCOL_VERSION, Register, StatusUpdate,
-    TaskReport, can_skip_heartbeat_ack,
+    Assignment, Fence, FromAgent, FromMaster, IdentityToken, MeasurementPlan, MeasurementReport,
+    PROTOCOL_VERSION, Register, StatusUpdate, TaskReport, UsageTotals, can_skip_heartbeat_ack,
+    protocol_version,
 };
 use crate::transport::{Connection, ConnectionSender, Purpose, Security};
 
@@ -183,7 +184,7 @@ impl Agent {
             has_docker: true,
             has_proxy: false,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: crate::domain::Level::LATEST,
+            level: Level::LATEST,
             refuses_processes: false,
         };
         Self { info, local_state: Mutex::default(), is_registered: AtomicBool::new(false) }
@@ -219,18 +220,18 @@ impl Agent {
         connection.send(&FromAgent::Register(self.registration())).await?;
         let first = timeout(REGISTRATION_TIMEOUT, connection.receive::<FromMaster>()).await??;
         drop(permit);
-        let heartbeat_interval = match first {
-            Some(FromMaster::Welcome { fence, heartbeat_millis, .. }) => {
+        let (heartbeat_interval, protocol) = match first {
+            Some(FromMaster::Welcome { fence, heartbeat_millis, protocol }) => {
                 *locked(&shared.leader) = Some(address.to_owned());
                 locked(&self.local_state).fence = Some(fence);
-                Duration::from_millis(heartbeat_millis)
+                (Duration::from_millis(heartbeat_millis), protocol)
             }
             Some(FromMaster::Redirect { leader }) => return Ok(leader),
             _ => return Ok(None),
         };
         shared.registered.fetch_add(1, Ordering::Relaxed);
         self.is_registered.store(true, Ordering::Relaxed);
-        self.run_session(shared, connection, heartbeat_interval).await
+        self.run_session(shared, connection, heartbeat_interval, protocol).await
     }
 
     async fn run_session(
@@ -238,6 +239,7 @@ impl Agent {
         shared: &Shared,
         connection: Connection,
         heartbeat_interval: Duration,
+        protocol: u16,
     ) -> io::Result<Option<String>> {
         let (mut sender, mut receiver) = connection.split();
         self.send_updates(&mut sender, self.unacknowledged(Duration::ZERO)).await?;
@@ -247,6 +249,7 @@ impl Agent {
         let mut ticks = interval_at(Instant::now() + offset, heartbeat_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut seq = 0;
+        let (mut plan, report_offset) = (MeasurementPlan::default(), env::random_u64() >> 1);
         let mut last_contact = Instant::now();
         loop {
             tokio::select! {
@@ -264,6 +267,7 @@ impl Agent {
                                     }
                                     FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
                                     FromMaster::Redirect { leader } => return Ok(leader),
+                                    FromMaster::Measure(changes) => plan.apply(&changes),
                                     FromMaster::Welcome { .. }
                                     | FromMaster::ChangeVolumes { .. }
                                     | FromMaster::HeartbeatAck { .. }
@@ -280,6 +284,10 @@ impl Agent {
                                 let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
                                 sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
                                 self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
+                                let is_due = (seq + report_offset).is_multiple_of(plan.interval.as_secs());
+                                if is_due && protocol >= protocol_version(Level::MEASUREMENTS) {
+                                    sender.send(&FromAgent::Measured(self.usage(plan.interval))).await?;
+                                }
                             }
                         }
         }
@@ -294,6 +302,19 @@ impl Agent {
             return Ok(());
         }
         sender.send(&FromAgent::Status { updates }).await
+    }
+
+    /// Each task uses 10 MiB and a hundredth of a CPU. Unlike a real agent, this one also repeats empty reports.
+    fn usage(&self, period: Duration) -> MeasurementReport {
+        let millis = period.as_secs() * 1_000;
+        let mut apps: BTreeMap<String, UsageTotals> = BTreeMap::new();
+        for app in locked(&self.local_state).tasks.keys().filter_map(TaskId::app) {
+            let sum = apps.entry(app.to_string()).or_default();
+            sum.tasks += 1;
+            sum.cpu_micros += millis * 10;
+            sum.memory_bytes += 10 << 20;
+        }
+        MeasurementReport::Usage { millis, apps: apps.into_iter().collect() }
     }
 
     fn registration(&self) -> Register {

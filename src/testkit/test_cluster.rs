@@ -20,6 +20,8 @@ pub struct TestCluster {
     pub state: ClusterState,
     ids_created: u128,
     now: Timestamp,
+    /// What upgrades are judged by.
+    pub error_rates: std::collections::BTreeMap<AppId, crate::domain::VersionErrorRates>,
     placement_index: PlacementIndex,
     reconciler: Reconciler,
 }
@@ -240,7 +242,8 @@ impl TestCluster {
     /// pass over changed apps and one over all apps make the same decisions.
     pub fn plan(&mut self) -> usize {
         let mut ids = TestIds(self.ids_created);
-        let (mut commands, _) = advance_deployments(&self.state, self.now, Timestamp::default(), &mut ids);
+        let (mut commands, _) =
+            advance_deployments(&self.state, &self.error_rates, self.now, Timestamp::default(), &mut ids);
         let ids_before = ids.0;
         let of_all = reconcile(&self.state, self.now, &mut |app| ids.instance(app));
         ids.0 = ids_before;

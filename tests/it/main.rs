@@ -43,6 +43,7 @@ mod install;
 #[cfg(not(feature = "sim"))]
 mod log_end;
 #[cfg(not(feature = "sim"))]
+mod measurements;
 mod open_files;
 #[cfg(not(feature = "sim"))]
 mod proxy;

@@ -192,6 +192,8 @@ pub trait TaskDriver: Send + Sync + 'static {
 pub struct Usage {
     /// Since the start of the task.
     pub cpu_time: Duration,
+    /// Time for which its CPU limit has kept it from running.
+    pub throttled: Duration,
     pub memory_bytes: u64,
 }
 

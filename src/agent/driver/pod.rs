@@ -257,6 +257,7 @@ impl TaskDriver for PodDriver {
             // Containers that have ended use nothing.
             usages.into_iter().flatten().reduce(|sum, usage| Usage {
                 cpu_time: sum.cpu_time.saturating_add(usage.cpu_time),
+                throttled: sum.throttled.saturating_add(usage.throttled),
                 memory_bytes: sum.memory_bytes.saturating_add(usage.memory_bytes),
             })
         }

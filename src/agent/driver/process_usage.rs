@@ -25,8 +25,10 @@ fn of_cgroup(dir: &Path) -> Option<Usage> {
     let read = |file: &str| fs::read_to_string(dir.join(file)).ok();
     let memory: u64 = read("memory.current")?.trim().parse().ok()?;
     let cache = counter_in(&read("memory.stat")?, "inactive_file")?;
-    let cpu_time = Duration::from_micros(counter_in(&read("cpu.stat")?, "usage_usec")?);
-    Some(Usage { cpu_time, memory_bytes: memory.saturating_sub(cache) })
+    let cpu = read("cpu.stat")?;
+    let cpu_time = Duration::from_micros(counter_in(&cpu, "usage_usec")?);
+    let throttled = Duration::from_micros(counter_in(&cpu, "throttled_usec").unwrap_or(0));
+    Some(Usage { cpu_time, throttled, memory_bytes: memory.saturating_sub(cache) })
 }
 
 #[cfg(test)]
@@ -42,12 +44,13 @@ mod tests {
         for (file, text) in [
             ("memory.current", "1000\n"),
             ("memory.stat", "anon 700\ninactive_file_x 1\ninactive_file 300\n"),
-            ("cpu.stat", "usage_usec 2500\nuser_usec 1000\n"),
+            ("cpu.stat", "usage_usec 2500\nuser_usec 1000\nthrottled_usec 40\n"),
         ] {
             assert_eq!(of_cgroup(dir.path()), None);
             fs::write(dir.path().join(file), text).unwrap();
         }
-        let usage = Usage { cpu_time: Duration::from_micros(2500), memory_bytes: 700 };
+        let [cpu_time, throttled] = [2500, 40].map(Duration::from_micros);
+        let usage = Usage { cpu_time, throttled, memory_bytes: 700 };
         assert_eq!(of_cgroup(dir.path()), Some(usage));
     }
 

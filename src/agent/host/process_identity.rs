@@ -155,7 +155,7 @@ pub(crate) fn session_usage(session: i32) -> Option<Usage> {
     members.fold(None, |sum: Option<Usage>, (pid, stat)| {
         let sum = sum.unwrap_or_default();
         let cpu_time = sum.cpu_time + Duration::from_millis(stat.cpu_ticks * 1000 / TICKS_PER_SECOND);
-        Some(Usage { cpu_time, memory_bytes: sum.memory_bytes + resident_bytes(pid).unwrap_or(0) })
+        Some(Usage { cpu_time, memory_bytes: sum.memory_bytes + resident_bytes(pid).unwrap_or(0), ..sum })
     })
 }
 

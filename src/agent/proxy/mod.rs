@@ -36,9 +36,12 @@ use self::table::RouteTable;
 use super::IngressSettings;
 use super::host::process_identity::{self, ProcessIdentity};
 use super::{HostProxy, KernelPorts, PortProbe as _};
-use crate::domain::{AgentId, PortRanges};
+use crate::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
 use crate::env;
-use crate::protocol::{ProxyReport, RecentTraffic, Routes, RoutesApplied, Traffic, resolver_socket};
+use crate::protocol::{
+    ProxyReport, REQUEST_RESULTS, RecentTraffic, RequestTotals, Routes, RoutesApplied, Traffic,
+    resolver_socket,
+};
 use crate::telemetry::{SampledHistogram, Samples, metrics};
 use crate::transport::Connection;
 
@@ -460,19 +463,33 @@ impl HostProxy for ProxyClient {
         self.traffic().recent(&self.id, Instant::now(), app_of)
     }
 
+    fn take_app_requests(&self) -> Vec<(AppId, RequestTotals)> {
+        let table = self.table();
+        self.traffic().take_app_requests(|port| table.app_with_requests(port).cloned())
+    }
+
+    fn take_task_requests(&self, is_watched: &dyn Fn(&AppId) -> bool) -> Vec<(TaskId, ErrorRate)> {
+        let table = self.table();
+        self.traffic()
+            .take_task_requests(Instant::now(), |port| table.app_with_requests(port).is_some_and(is_watched))
+    }
+
     fn sample(&self, samples: &mut Samples) {
-        let Traffic { services, durations } = self.traffic().latest().cloned().unwrap_or_default();
+        let Traffic { services, durations, .. } = self.traffic().latest().cloned().unwrap_or_default();
         for service in services {
             let port = service.service_port.to_string();
+            let has_requests = self.table().app_with_requests(service.service_port).is_some();
+            for result in if has_requests { REQUEST_RESULTS.as_slice() } else { &["connected", "failed"] } {
+                samples.set_count(&metrics::PROXY_REQUESTS, &[&port, result], 0);
+            }
             for (result, count) in service.results {
                 samples.set_count(&metrics::PROXY_REQUESTS, &[&port, &result], count);
             }
             samples.set_count(&metrics::PROXY_RETRIES, &[&port], service.retries);
             samples.set_count(&metrics::PROXY_OPEN, &[&port], service.open);
         }
-        let seconds = |micros| Duration::from_micros(micros).as_secs_f64();
-        let buckets = durations.buckets.into_iter().map(|(bound, count)| (seconds(bound), count)).collect();
-        let (beyond, sum) = (durations.beyond, seconds(durations.sum_micros));
-        samples.set_histogram(&metrics::PROXY_DURATION, SampledHistogram { buckets, beyond, sum });
+        let histogram =
+            SampledHistogram::of_micros(&durations.buckets, durations.beyond, durations.sum_micros);
+        samples.set_histogram(&metrics::PROXY_DURATION, histogram);
     }
 }

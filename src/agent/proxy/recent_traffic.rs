@@ -5,28 +5,83 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::protocol::{AppTraffic, DurationHistogram, RecentTraffic, ServiceTraffic, Traffic};
+use crate::domain::{AppId, ErrorRate, TaskId};
+use crate::protocol::{
+    AppTraffic, DurationHistogram, REQUEST_RESULTS, RecentTraffic, RequestTotals, ServiceTraffic, Traffic,
+};
 
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Reports in the order of their arrival. At most one arrives per second.
+/// The leader would take older requests for current ones.
+const TASK_REQUESTS_AGE_MAX: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
-pub(super) struct TrafficHistory(VecDeque<(Instant, Traffic)>);
+pub(super) struct TrafficHistory {
+    /// In the order of their arrival. At most one arrives per second.
+    reports: VecDeque<(Instant, Traffic)>,
+    /// Number of the latest reports whose requests per task were not taken.
+    untaken: usize,
+    /// The counters by service port when they were last taken. `None` before the first report.
+    taken: Option<BTreeMap<u16, RequestTotals>>,
+}
+
+fn totals_by_port(traffic: &Traffic) -> BTreeMap<u16, RequestTotals> {
+    let totals = |service: &ServiceTraffic| {
+        let count =
+            |name: &str| service.results.iter().find(|(it, _)| it == name).map_or(0, |(_, count)| *count);
+        let DurationHistogram { buckets, beyond, sum_micros } = &service.durations;
+        let durations = std::array::from_fn(|at| buckets.get(at).map_or(*beyond, |(_, count)| *count));
+        RequestTotals { results: REQUEST_RESULTS.map(count), durations, sum_micros: *sum_micros }
+    };
+    traffic.services.iter().map(|service| (service.service_port, totals(service))).collect()
+}
 
 impl TrafficHistory {
     pub(super) fn record(&mut self, traffic: Traffic, now: Instant) {
         if self.latest() == Some(&traffic) {
             return;
         }
-        self.0.push_back((now, traffic));
+        self.taken.get_or_insert_with(|| totals_by_port(&traffic));
+        self.untaken = self.untaken.saturating_add(1);
+        self.reports.push_back((now, traffic));
         // Keeps one report from before the window as the baseline.
-        while self.0.get(1).is_some_and(|(at, _)| now - *at >= WINDOW) {
-            self.0.pop_front();
+        while self.reports.get(1).is_some_and(|(at, _)| now - *at >= WINDOW) {
+            self.reports.pop_front();
         }
     }
 
     pub(super) fn latest(&self) -> Option<&Traffic> {
-        self.0.back().map(|(_, traffic)| traffic)
+        self.reports.back().map(|(_, traffic)| traffic)
+    }
+
+    /// The requests since the previous call. `app_of` maps a service port to its app, or leaves it out.
+    pub(super) fn take_app_requests(
+        &mut self,
+        app_of: impl Fn(u16) -> Option<AppId>,
+    ) -> Vec<(AppId, RequestTotals)> {
+        let Some(latest) = self.latest().map(totals_by_port) else { return Vec::new() };
+        let before = self.taken.replace(latest.clone()).unwrap_or_default();
+        let mut apps: BTreeMap<AppId, RequestTotals> = BTreeMap::new();
+        for (port, mut totals) in latest {
+            totals.combine(&before.get(&port).copied().unwrap_or_default(), increase);
+            if let Some(app) = app_of(port).filter(|_| totals != RequestTotals::default()) {
+                apps.entry(app).or_default().add(&totals);
+            }
+        }
+        apps.into_iter().collect()
+    }
+
+    /// The requests since the previous call, to the service ports that `is_wanted` accepts.
+    pub(super) fn take_task_requests(
+        &mut self,
+        now: Instant,
+        is_wanted: impl Fn(u16) -> bool,
+    ) -> Vec<(TaskId, ErrorRate)> {
+        let untaken = self.reports.iter().rev().take(std::mem::take(&mut self.untaken));
+        let recent = untaken
+            .filter(|(at, _)| now - *at < TASK_REQUESTS_AGE_MAX)
+            .flat_map(|(_, traffic)| &traffic.tasks);
+        recent.filter(|(port, ..)| is_wanted(*port)).map(|(_, task, rate)| (task.clone(), *rate)).collect()
     }
 
     /// `app_of` maps a service port to its app.
@@ -37,7 +92,8 @@ impl TrafficHistory {
         app_of: impl Fn(u16) -> Option<String>,
     ) -> RecentTraffic {
         let is_before_window = |(at, _): &&(Instant, Traffic)| now - *at >= WINDOW;
-        let Some((at, before)) = self.0.iter().rfind(is_before_window).or_else(|| self.0.front()) else {
+        let Some((at, before)) = self.reports.iter().rfind(is_before_window).or_else(|| self.reports.front())
+        else {
             return RecentTraffic { proxy: proxy.to_owned(), ..RecentTraffic::default() };
         };
         let before: BTreeMap<u16, &ServiceTraffic> =
@@ -124,6 +180,25 @@ mod tests {
         assert_eq!(recent(&history, 30), (10_000, 0, 0, 0), "silence");
         history.record(traffic(7, 0), at(31));
         assert_eq!(recent(&history, 31), (10_000, 7, 0, 7), "another proxy");
-        assert_eq!(history.0.len(), 2);
+        assert_eq!(history.reports.len(), 2);
+    }
+
+    #[test]
+    fn hands_out_each_request_once() {
+        let (now, web) = (Instant::now(), AppId::parse("/web").unwrap());
+        let mut history = TrafficHistory::default();
+        let take = |history: &mut TrafficHistory| {
+            let apps = history.take_app_requests(|_| Some(web.clone()));
+            apps.iter().map(|(_, totals)| (totals.results, totals.durations[0])).collect::<Vec<_>>()
+        };
+        assert_eq!(take(&mut history), []);
+        history.record(traffic(100, 0), now);
+        let attempts = (TaskId::new("t"), ErrorRate { requests: 11, errors: 1 });
+        let tasks = vec![(10_000, attempts.0.clone(), attempts.1), (10_001, TaskId::new("u"), attempts.1)];
+        history.record(Traffic { tasks, ..traffic(110, 1) }, now);
+        assert_eq!(take(&mut history), [([0, 10, 0, 0, 0, 1], 10)], "not those before the agent's start");
+        assert_eq!(take(&mut history), []);
+        assert_eq!(history.take_task_requests(now, |port| port == 10_000), [attempts]);
+        assert_eq!(history.take_task_requests(now, |_| true), []);
     }
 }

@@ -143,6 +143,14 @@ impl RouteTable {
         self.services.get(&service_port).map(|service| &service.app)
     }
 
+    /// `None` unless the proxy sees single requests on this port.
+    pub(super) fn app_with_requests(&self, service_port: u16) -> Option<&AppId> {
+        self.services
+            .get(&service_port)
+            .filter(|service| service.mode.has_requests())
+            .map(|service| &service.app)
+    }
+
     /// Ports on which the proxy listens.
     pub(super) fn listening_ports(&self) -> PortRanges {
         if self.why_not_running.is_some() {

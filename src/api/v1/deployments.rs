@@ -13,7 +13,7 @@ use crate::api_types::failure::FailedTask;
 use crate::domain::{DeploymentId, Timestamp};
 use crate::env::blocking;
 use crate::service::Caller;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, DeploymentRow};
 
 /// `GET /v1/deployments`: running deployments, or with `ended=true` the latest that have ended.
 pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
@@ -23,7 +23,7 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
         let deployments = if are_ended {
             view.ended_deployments.values().map(|row| Deployment::ended(row)).collect()
         } else {
-            view.deployments.values().map(|row| Deployment::running(&view, row, now)).collect()
+            view.deployments.values().map(|row| running(&context, &view, row, now)).collect()
         };
         Json(DeploymentList { index: view.index, deployments }).into_response()
     };
@@ -38,7 +38,7 @@ pub(in crate::api) async fn show(
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let now = context.now().max(view.now);
-    let body = find(&view, &DeploymentId::new(&*id), now).ok_or_else(|| missing(&id))?;
+    let body = find(&context, &view, &DeploymentId::new(&*id), now).ok_or_else(|| missing(&id))?;
     Ok(Json(body).into_response())
 }
 
@@ -75,16 +75,22 @@ pub(in crate::api) async fn resume(
 fn respond_with_deployment(context: &Context, id: &str) -> Result<Response, ApiError> {
     let view = context.store().snapshot();
     let now = context.now().max(view.now);
-    let body = find(&view, &DeploymentId::new(id), now).ok_or_else(|| missing(id))?;
+    let body = find(context, &view, &DeploymentId::new(id), now).ok_or_else(|| missing(id))?;
     Ok(Json(body).into_response())
 }
 
+fn running(context: &Context, state: &ClusterState, row: &DeploymentRow, now: Timestamp) -> Deployment {
+    let mut deployment = Deployment::running(state, row, now);
+    deployment.apps.iter_mut().for_each(|app| super::error_rates::add_version_errors(context, state, app));
+    deployment
+}
+
 /// Includes the failures of its tasks, which are kept for longer than other details of ended deployments.
-fn find(state: &ClusterState, id: &DeploymentId, now: Timestamp) -> Option<Deployment> {
+fn find(context: &Context, state: &ClusterState, id: &DeploymentId, now: Timestamp) -> Option<Deployment> {
     let failures = state.failures.get(id);
     let ended = || state.ended_deployments.values().find(|ended| ended.deployment.id == *id);
     let found = match state.deployments.get(id) {
-        Some(row) => Some(Deployment::running(state, row, now)),
+        Some(row) => Some(running(context, state, row, now)),
         None => ended().map(|ended| Deployment::ended(ended)),
     };
     let from_failures = || {

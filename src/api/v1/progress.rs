@@ -107,6 +107,10 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
                 });
             progress.notes = notes(context, state, app, upgrade.as_ref(), now);
             progress.upgrade = upgrade.filter(|_| is_detailed);
+            progress
+                .upgrade
+                .iter_mut()
+                .for_each(|it| super::error_rates::add_version_errors(context, state, it));
             progress.pulls = awaited_pulls(state, &pulls, Some(app));
         }
         progress

@@ -44,6 +44,22 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query(LOG_QUERY)
             .ok(TEXT)
             .served_by(AnyMaster),
+        route("PUT /v1/apps/{app}/autoscaling", Deploy, super::autoscaling::put, "Scale an app by its load")
+            .scoped(Handler)
+            .body("AutoscalePolicy")
+            .ok("AutoscaledApps"),
+        route(
+            "DELETE /v1/apps/{app}/autoscaling",
+            Deploy,
+            super::autoscaling::delete,
+            "Stop autoscaling an app",
+        )
+        .scoped(Handler)
+        .ok("AutoscaledApps"),
+        route("GET /v1/autoscaling", View, super::autoscaling::list, "List autoscaled apps")
+            .scoped(Filtered)
+            .query("app")
+            .ok("AutoscaledApps"),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
         route("GET /v1/ca", View, authority::show, "Show the certificate authority")
             .scoped(Open)
@@ -234,6 +250,10 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app stale")
             .ok("Usage"),
+        route("GET /v1/usage/history", View, super::history::show, "Show usage and traffic of the last hour")
+            .scoped(Filtered)
+            .query("app")
+            .ok("UsageHistory"),
         route(
             "GET /v1/versions",
             View,

@@ -142,6 +142,7 @@ fn other_problems(context: &Context, state: &ClusterState) -> Vec<Problem> {
         Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
     };
     problems.extend(hosts.into_iter().map(of_host));
+    problems.extend(super::error_rates::problems(context, state));
     problems.extend(certificates::problems(context, state));
     problems.extend(notices::wrong_clocks(context.members.clocks()));
     problems.extend(notices::unreachable_runs(state));

@@ -267,6 +267,14 @@ fn app(event: &AppEvent, state: &ClusterState) -> EventParts {
             map.insert("to".to_owned(), json!(to));
             ("app_scaled", format!("was scaled from {from} to {to} instances{by}"))
         }
+        AppEventKind::Autoscaled { from, to, cause } => {
+            map.extend([("from".to_owned(), json!(from)), ("to".to_owned(), json!(to))]);
+            ("app_autoscaled", format!("was autoscaled from {from} to {to} instances: {cause}"))
+        }
+        AppEventKind::AutoscalingChanged(policy) => {
+            let now = policy.map_or_else(|| "off".to_owned(), |policy| policy.to_string());
+            ("app_autoscaling_changed", format!("had its autoscaling changed{by}: {now}"))
+        }
         AppEventKind::Restarted => ("app_restarted", format!("was restarted{by}")),
         AppEventKind::Removed => ("app_deleted", format!("was deleted{by}")),
         AppEventKind::DelayReset => ("app_delay_reset", format!("starts without delay{by}")),

@@ -87,6 +87,8 @@ impl AppDeployment {
             fails_in_seconds: progress.fails_in.map(|time| time.as_secs()),
             problem: progress.problem,
             failure_count: progress.failures,
+            max_error_percent: None,
+            has_too_many_errors: false,
         });
         Self {
             app: app.to_string(),
@@ -117,6 +119,8 @@ fn deployed_version(
         running: rows.iter().filter(|row| row.goal == Goal::Running && row.is_live()).count(),
         ready: rows.iter().filter(|row| row.is_ready()).count(),
         share,
+        requests: None,
+        errors: None,
         instances: instances.take(LISTED_MAX).collect(),
     }
 }

@@ -11,6 +11,11 @@ use crate::protocol::{FromAgent, FromMaster, ImageReport};
 
 impl Session {
     pub(super) async fn on_message(&mut self, message: FromAgent) -> Result<(), ClosedBy> {
+        if !self.is_suspended
+            && let Some(changes) = self.measurements.take_changes()
+        {
+            self.send(&FromMaster::Measure(changes)).await?;
+        }
         match message {
             FromAgent::Register(_) => Err(ClosedBy::Master), // Allowed only as the first message.
             FromAgent::Heartbeat { quiet, .. } if quiet || self.is_suspended => Ok(()),
@@ -20,6 +25,10 @@ impl Session {
             }
             FromAgent::Status { updates } => {
                 self.pending.push_back(PendingReport::Statuses(updates));
+                Ok(())
+            }
+            FromAgent::Measured(report) => {
+                self.measurements.record(&self.agent, report, &self.store.snapshot());
                 Ok(())
             }
             FromAgent::HeldPorts { ports } => {

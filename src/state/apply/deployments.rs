@@ -196,6 +196,7 @@ fn record_change(
             rollout: None,
             last_good: None,
             unsuccessful: Vec::new(),
+            autoscaling: None,
         });
         row.version = version;
         row.deployment = Some(start.id.clone());

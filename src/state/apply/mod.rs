@@ -3,6 +3,7 @@
 //! Masters of different versions must agree: never change what an existing command does.
 
 mod agents;
+mod autoscaling;
 mod brake;
 mod clock;
 mod deployments;
@@ -172,6 +173,10 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::SetInstances { app, version, instances } => {
             deployments::set_instances(state, app, *version, *instances, record);
+        }
+        Command::SetAutoscaling { app, policy } => autoscaling::set_policy(state, app, *policy, record),
+        Command::Autoscale { app, version, from, to, cause } => {
+            autoscaling::scale(state, app, *version, (*from, *to), *cause, record);
         }
         Command::SetGoal { instances, goal, reason } => {
             instances::wipe(state, instances, record);

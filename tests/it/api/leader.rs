@@ -82,6 +82,7 @@ impl Leader {
             connections: connections.clone(),
             members: Arc::new(Members(level)),
             proxies: Arc::default(),
+            measurements: Arc::default(),
             limits: LivenessLimits::default(),
             stats: Arc::default(),
             metrics: Registry::master().scheduling(),

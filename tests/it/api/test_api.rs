@@ -280,6 +280,7 @@ impl TestApi {
             step_down: fakes.clone(),
             availability: fakes.clone(),
             catalog: Arc::default(),
+            measurements: Arc::default(),
             app_lists: Arc::default(),
             encoded_apps: Arc::default(),
             events: Arc::default(),

@@ -79,6 +79,7 @@ impl Leader {
             connections: Arc::clone(&network) as Arc<dyn AgentConnections>,
             members: Arc::new(Members(level)),
             proxies: Arc::default(),
+            measurements: Arc::default(),
             limits,
             stats: Arc::default(),
             metrics: Registry::master().scheduling(),

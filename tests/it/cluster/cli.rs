@@ -105,6 +105,11 @@ fn documented_key_value_commands_print_documented_output() {
 }
 
 #[test]
+fn documented_autoscale_commands_print_documented_output() {
+    run_transcripts(include_str!("../../../docs/guides/autoscaling.md"));
+}
+
+#[test]
 fn documented_job_commands_print_documented_output() {
     run_transcripts(include_str!("../../../docs/guides/jobs.md"));
 }

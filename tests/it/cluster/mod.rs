@@ -22,6 +22,7 @@ mod kv;
 mod leftovers;
 mod logs;
 mod masters;
+mod measurements;
 mod members;
 mod placement;
 mod readiness;

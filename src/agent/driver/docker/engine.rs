@@ -238,13 +238,16 @@ impl Engine {
         let mut responses = self.docker()?.stats(id, Some(options));
         let response = async { responses.next().await.transpose() };
         let Some(stats) = within(QUERY_TIMEOUT, response).await? else { return Ok(None) };
+        let throttled = stats.cpu_stats.as_ref().and_then(|cpu| cpu.throttling_data.as_ref()?.throttled_time);
+        let throttled = Duration::from_nanos(throttled.unwrap_or(0));
         let cpu_nanos = stats.cpu_stats.and_then(|cpu| cpu.cpu_usage?.total_usage);
         let memory = stats.memory_stats.and_then(|memory| {
             let details = memory.stats.unwrap_or_default();
             let cache = details.get("inactive_file").or(details.get("total_inactive_file")).copied();
             Some(memory.usage?.saturating_sub(cache.unwrap_or(0)))
         });
-        let usage = |(nanos, memory_bytes)| Usage { cpu_time: Duration::from_nanos(nanos), memory_bytes };
+        let usage =
+            |(nanos, memory_bytes)| Usage { cpu_time: Duration::from_nanos(nanos), throttled, memory_bytes };
         Ok(cpu_nanos.zip(memory).map(usage))
     }
 

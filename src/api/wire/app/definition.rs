@@ -312,6 +312,7 @@ pub(in crate::api::wire) fn read_options(fields: &mut Fields) -> RolloutOptions 
         bake: seconds(fields, "bakeSeconds"),
         canary,
         auto_rollback: fields.flag("autoRollback"),
+        max_error_percent: fields.number("maxErrorPercent", 0.0, 100.0).and_then(Scalar::from_f64),
         drain: seconds(fields, "drainSeconds"),
         min_ready: seconds(fields, "minReadySeconds"),
         on_key_change: read_on_key_change(fields),

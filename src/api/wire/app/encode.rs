@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::super::decode::into_map;
-use super::super::number::millionths;
+use super::super::number::{millionths, scalar};
 use super::definition::canonical;
 use super::volumes;
 use crate::domain::{
@@ -53,7 +53,16 @@ pub fn definition_json(id: &AppId, spec: &RunSpec) -> Map<String, Value> {
 
 pub(in crate::api::wire) fn upgrade(strategy: &UpgradeStrategy) -> Value {
     let UpgradeStrategy { minimum_health_capacity, maximum_over_capacity, options } = *strategy;
-    let RolloutOptions { deadline, bake, canary, auto_rollback, drain, min_ready, on_key_change } = options;
+    let RolloutOptions {
+        deadline,
+        bake,
+        canary,
+        auto_rollback,
+        drain,
+        min_ready,
+        on_key_change,
+        max_error_percent,
+    } = options;
     let mut map = into_map(json!({
         "minimumHealthCapacity": millionths(minimum_health_capacity),
         "maximumOverCapacity": millionths(maximum_over_capacity),
@@ -68,6 +77,7 @@ pub(in crate::api::wire) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         ("bakeSeconds", seconds(bake)),
         ("canary", canary),
         ("autoRollback", auto_rollback.map(Value::Bool)),
+        ("maxErrorPercent", max_error_percent.map(scalar)),
         ("drainSeconds", seconds(drain)),
         ("minReadySeconds", seconds(min_ready)),
         ("onKeyChange", on_key_change.map(|action| json!(action.as_str()))),

@@ -130,6 +130,7 @@ fn effective(document: &Value) -> Option<RunSpec> {
         canary: options.canary,
         auto_rollback: Some(options.has_auto_rollback()),
         drain: Some(options.drain()),
+        max_error_percent: Some(options.max_error_percent()),
         min_ready: Some(options.min_ready()),
         on_key_change: Some(options.on_key_change()),
     };

@@ -1,0 +1,310 @@
+//! The rules that use measurements, without processes: judging versions, autoscaling, and the history.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use platformd::domain::{
+    AgentId, AppId, AutoscalePolicy, AutoscaleState, Canary, ErrorRate, Level, MAX_ERROR_PERCENT,
+    RolloutOptions, RolloutPhase, Scalar, TaskId,
+};
+use platformd::measurements::{Measurements, STEP};
+use platformd::planner::{AutoscaleMemory, autoscale};
+use platformd::protocol::{MeasurementReport, RequestTotals, UsageTotals};
+use platformd::state::{Command, DeploymentOutcome};
+use platformd::testkit::{AppBuilder, TestCluster, an_agent, an_app};
+use tokio::time::Instant;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn web() -> AppBuilder {
+    an_app("/web").instances(2).cpus(0.5).service_ports(&[10_000]).label("PLATFORMD_0_MODE", "http")
+}
+
+fn id() -> AppId {
+    web().id()
+}
+
+fn rate(requests: u64, errors: u64) -> ErrorRate {
+    ErrorRate { requests, errors }
+}
+
+/// SplitMix64, so that every run draws the same numbers.
+struct Random(u64);
+
+impl Random {
+    fn requests(&mut self, count: u64, error_percent: u64) -> ErrorRate {
+        let mut next = || {
+            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+            let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            mixed ^ (mixed >> 31)
+        };
+        rate(count, (0..count).map(|_| u64::from(next() % 100 < error_percent)).sum())
+    }
+
+    /// The second in which a canary with `share` of 100 requests per second fails, if it does within five minutes.
+    fn fails_after(&mut self, share: u64, old_percent: u64, new_percent: u64) -> Option<u32> {
+        let (mut old, mut new) = (ErrorRate::default(), ErrorRate::default());
+        (1..=300).find(|_| {
+            old = old.plus(self.requests(100 - share, old_percent));
+            new = new.plus(self.requests(share, new_percent));
+            new.is_clearly_above(old, MAX_ERROR_PERCENT)
+        })
+    }
+}
+
+#[test]
+fn rolls_back_at_most_one_of_a_thousand_good_versions() {
+    let mut random = Random(1);
+    for (percent, versions) in [(2, 1_000), (50, 200)] {
+        let shares = [1, 5, 10, 50].into_iter().cycle().take(versions);
+        let failed = shares.filter(|share| random.fails_after(*share, percent, percent).is_some()).count();
+        println!("{failed} of {versions} versions with the same {percent} % of errors were rolled back");
+        assert!(failed <= versions / 1_000, "{failed} with {percent} %");
+    }
+}
+
+#[test]
+fn finds_bad_canaries_in_seconds() {
+    let mut random = Random(2);
+    for (percent, seconds_max) in [(100, 1), (20, 27)] {
+        let seconds = (0..1_000).map(|_| random.fails_after(10, 2, percent).unwrap()).max().unwrap();
+        println!("the slowest of 1000 canaries with {percent} % of errors failed after {seconds} s");
+        assert!(seconds <= seconds_max, "{seconds} s with {percent} %");
+    }
+    assert!(!rate(1_000, 1_000).is_clearly_above(rate(0, 0), MAX_ERROR_PERCENT), "nothing to compare with");
+    assert!(!rate(100_000, 4_000).is_clearly_above(rate(100_000, 0), MAX_ERROR_PERCENT), "within the margin");
+}
+
+/// A cluster with the leader's measurements, in simulated time.
+struct Measured {
+    cluster: TestCluster,
+    measurements: Measurements,
+    memory: AutoscaleMemory,
+    started_at: Instant,
+    now: Instant,
+}
+
+impl Measured {
+    fn new() -> Self {
+        let mut cluster = TestCluster::default();
+        cluster.record(vec![
+            Command::RaiseLevel { level: Level::LATEST },
+            an_agent("a1").with_proxy().register(),
+        ]);
+        cluster.deploy(&web());
+        cluster.settle();
+        let (measurements, memory, now) =
+            (Measurements::default(), AutoscaleMemory::default(), Instant::now());
+        Self { cluster, measurements, memory, started_at: now, now }
+    }
+
+    fn report(&self, agent: &str, report: MeasurementReport) {
+        self.measurements.record(&AgentId::new(agent), report, &self.cluster.state, self.now);
+    }
+
+    /// Each with whether it is of an old version.
+    fn tasks(&self) -> Vec<(TaskId, bool)> {
+        let rows = self.cluster.counted_instances("/web").into_iter().map(|id| self.cluster.row(&id));
+        rows.map(|row| (row.task.as_ref().unwrap().id.clone(), self.cluster.state.is_outdated(row))).collect()
+    }
+
+    /// Lets time pass as the leader's controllers would. Returns the last state of the autoscaler.
+    fn run(&mut self, seconds: u32, report: impl Fn(&Self)) -> Option<AutoscaleState> {
+        let mut last = None;
+        for _ in 0..seconds {
+            self.now += SECOND;
+            self.cluster.advance_time(SECOND);
+            let autoscaled: BTreeSet<AppId> =
+                self.cluster.state.apps.get(&id()).unwrap().autoscaling.map(|_| id()).into_iter().collect();
+            self.measurements.update_watches(&self.cluster.state, &autoscaled, self.now);
+            report(self);
+            self.cluster.error_rates = self.measurements.all_version_errors(&self.cluster.state, self.now);
+            for (app, load) in self.measurements.loads(&self.cluster.state, self.now) {
+                let now = self.now - self.started_at;
+                let (status, step) =
+                    autoscale(&self.cluster.state, &app, &load, &mut self.memory, now).unwrap();
+                assert_eq!(self.cluster.record(step.into_iter().collect()).refusals, []);
+                last = Some(status.state);
+            }
+            self.cluster.settle();
+        }
+        last
+    }
+
+    /// Each instance of a version gets 10 requests per second, of which `errors` fail.
+    fn serve(&mut self, seconds: u32, old_errors: u64, new_errors: u64) {
+        self.run(seconds, |it| {
+            let errors = |(task, is_old)| (task, rate(10, if is_old { old_errors } else { new_errors }));
+            it.report("a1", MeasurementReport::TaskRequests(it.tasks().into_iter().map(errors).collect()));
+        });
+    }
+
+    fn load(&mut self, seconds: u32, requests: u64) -> Option<AutoscaleState> {
+        self.run(seconds, |it| {
+            let tasks = it.tasks().into_iter().take(1).map(|(task, _)| (task, rate(requests, 0)));
+            it.report("a1", MeasurementReport::TaskRequests(tasks.filter(|_| requests > 0).collect()));
+        })
+    }
+
+    fn upgrade(&mut self, options: RolloutOptions) {
+        self.cluster.deploy(&web().cmd("new").rollout(options));
+    }
+
+    fn phase(&self) -> Option<RolloutPhase> {
+        Some(self.cluster.state.apps.get(&id())?.rollout.as_ref()?.phase)
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.cluster.state.ended_deployments.values().find_map(|ended| match &ended.outcome {
+            DeploymentOutcome::Failed { reason } => Some(reason.clone()),
+            _ => None,
+        })
+    }
+
+    fn autoscaled(cpu_percent: Option<u32>, requests_per_second: Option<u32>) -> Self {
+        let mut it = Self::new();
+        let policy =
+            AutoscalePolicy { min: 2, max: 8, cpu_percent, requests_per_second, cooldown_seconds: 60 };
+        it.cluster.record(vec![Command::SetAutoscaling { app: id(), policy: Some(policy) }]);
+        it
+    }
+
+    fn instances(&self) -> usize {
+        self.tasks().len()
+    }
+}
+
+fn canary() -> RolloutOptions {
+    RolloutOptions { canary: Some(Canary { share: 50, duration: Some(20 * SECOND) }), ..Default::default() }
+}
+
+#[test]
+fn compares_canary_with_old_version_in_the_same_time() {
+    let (tolerant, held) = (Some(Scalar::from_thousandths(100_000)), Some(false));
+    for (options, old_errors, new_errors, phase, has_failed) in [
+        (canary(), 0, 10, None, true),
+        (canary(), 10, 10, None, false),
+        (RolloutOptions { max_error_percent: tolerant, ..canary() }, 0, 10, None, false),
+        (RolloutOptions { auto_rollback: held, ..canary() }, 0, 10, Some(RolloutPhase::Canary), false),
+    ] {
+        let mut it = Measured::new();
+        it.upgrade(options);
+        it.serve(1, 0, 0);
+        assert_eq!(it.phase(), Some(RolloutPhase::Canary));
+        it.serve(30, old_errors, new_errors);
+        let reason = "the new version failed 20 of 20 requests (100 %), the old one 0 of 20 requests (0 %)";
+        assert_eq!((it.phase(), it.failure()), (phase, has_failed.then(|| reason.to_owned())), "{options:?}");
+    }
+}
+
+#[test]
+fn compares_baking_version_with_the_last_minutes_of_the_old_one() {
+    for (earlier, has_failed) in
+        [([0, 1_000, 0, 0, 0, 0], true), ([0, 500, 0, 0, 500, 0], false), ([0; 6], false)]
+    {
+        let mut it = Measured::new();
+        let apps = vec![(id(), RequestTotals { results: earlier, ..RequestTotals::default() })];
+        it.report("a1", MeasurementReport::Requests { millis: 10_000, apps });
+        it.upgrade(RolloutOptions { bake: Some(20 * SECOND), ..Default::default() });
+        it.run(1, |_| ());
+        assert_eq!(it.phase(), Some(RolloutPhase::Baking));
+        it.serve(30, 0, 5);
+        assert_eq!((it.phase(), it.failure().is_some()), (None, has_failed), "{earlier:?}");
+    }
+}
+
+#[test]
+fn scales_up_at_once_and_down_after_the_cooldown() {
+    let mut it = Measured::autoscaled(None, Some(100));
+    assert_eq!((it.load(15, 450), it.instances()), (Some(AutoscaleState::Steady), 5));
+    assert_eq!((it.load(55, 0), it.instances()), (Some(AutoscaleState::CoolingDown), 5));
+    assert_eq!((it.load(20, 0), it.instances()), (Some(AutoscaleState::Steady), 2));
+    assert_eq!((it.load(15, 5_000), it.instances()), (Some(AutoscaleState::AtMaximum), 8));
+    assert_eq!(it.cluster.state.app_versions(&id()).count(), 1);
+}
+
+#[test]
+fn keeps_instances_while_measurements_are_missing() {
+    let mut it = Measured::autoscaled(None, Some(100));
+    it.load(15, 450);
+    assert_eq!(
+        (it.run(200, |_| ()), it.instances()),
+        (Some(AutoscaleState::NoMeasurements), 5),
+        "a silent proxy"
+    );
+
+    let mut it = Measured::autoscaled(Some(50), None);
+    let use_cpus = |it: &mut Measured, seconds, tasks, thousandths| {
+        let state = it.run(seconds, |it| {
+            let measured = it.tasks().into_iter().take(tasks);
+            let cpus = measured.map(|(task, _)| (task, Scalar::from_thousandths(thousandths)));
+            it.report("a1", MeasurementReport::TaskCpus(cpus.collect()));
+        });
+        (state.unwrap(), it.instances())
+    };
+    assert_eq!(use_cpus(&mut it, 1, 2, 500), (AutoscaleState::Steady, 4));
+    assert_eq!(use_cpus(&mut it, 200, 3, 0), (AutoscaleState::NoMeasurements, 4));
+    assert_eq!(use_cpus(&mut it, 55, 4, 0), (AutoscaleState::CoolingDown, 4));
+    assert_eq!(use_cpus(&mut it, 10, 4, 0).1, 2);
+}
+
+#[test]
+fn yields_to_users() {
+    let mut it = Measured::autoscaled(None, Some(100));
+    it.load(15, 450);
+    it.cluster.deploy(&web().instances(3));
+    assert_eq!((it.load(55, 450), it.instances()), (Some(AutoscaleState::ScaledByUser), 3));
+    assert_eq!((it.load(10, 450), it.instances()), (Some(AutoscaleState::Steady), 5));
+    it.cluster.deploy(&web().instances(8));
+    assert_eq!((it.load(55, 450), it.instances()), (Some(AutoscaleState::CoolingDown), 8));
+    it.cluster.deploy(&web().instances(0));
+    assert_eq!((it.load(100, 450), it.instances()), (Some(AutoscaleState::Stopped), 0));
+    it.cluster.deploy(&web());
+    it.load(15, 0);
+    it.upgrade(canary());
+    assert_eq!(
+        (it.load(15, 450), it.instances()),
+        (Some(AutoscaleState::Deploying), 4),
+        "two of each version"
+    );
+    assert_eq!((it.load(15, 450), it.instances()), (Some(AutoscaleState::Steady), 5));
+}
+
+#[test]
+fn keeps_an_hour_of_even_points() {
+    let mut it = Measured::new();
+    let usage = UsageTotals { tasks: 1, cpu_micros: 15_000_000, throttled_micros: 0, memory_bytes: 100 };
+    let step = |it: &mut Measured| {
+        it.now += STEP;
+        it.measurements.end_step(&it.cluster.state, it.now);
+    };
+    for at in 0..400 {
+        for agent in ["a1", "a2"].into_iter().filter(|_| at % 3 == 0) {
+            let apps = ["/web", "/job/20260101120000Aaaaa"].map(|app| (app.to_owned(), usage)).to_vec();
+            it.report(agent, MeasurementReport::Usage { millis: 30_000, apps });
+        }
+        step(&mut it);
+    }
+    let history = |it: &Measured, app: Option<AppId>| {
+        let points = it.measurements.history(app.as_ref(), it.now);
+        points.iter().map(|point| (point.rates.cpus, point.rates.memory_bytes)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        (history(&it, Some(id())), history(&it, None)),
+        (vec![(1_000, 200); 360], vec![(2_000, 400); 360])
+    );
+    assert_eq!(it.measurements.totals().into_keys().collect::<Vec<_>>(), [id()]);
+
+    it.cluster.remove(&web());
+    (0..370).for_each(|_| step(&mut it));
+    assert_eq!((history(&it, None), it.measurements.totals().len()), (vec![], 0), "the agents are silent");
+}
+
+#[test]
+fn asks_for_rarer_reports_in_large_clusters() {
+    let mut it = Measured::new();
+    it.cluster.record((0..4_100).map(|at| an_agent(&format!("b{at}")).register()).collect());
+    it.measurements.end_step(&it.cluster.state, it.now);
+    assert_eq!(it.measurements.plan().borrow().interval, 30 * SECOND);
+}
