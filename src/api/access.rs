@@ -29,6 +29,7 @@ use self::credentials::{Credentials, DefaultUser, Rejection};
 use self::open_requests::OpenRequests;
 use self::scoped_views::{ScopedView, ScopedViews};
 use super::context::{ApiState, Context};
+use super::datacenters::{is_delegated, narrow};
 use super::error::ApiError;
 use super::route::{Dialect, Permission, Route, Scoping};
 use super::router::Resolved;
@@ -102,7 +103,10 @@ pub(super) async fn admit(
     };
     let identified = match route.permission {
         Permission::Public => Ok(()),
-        _ => authentication::identify(context, request, &mut caller).await,
+        permission => match authentication::identify(context, request, &mut caller).await {
+            Ok(()) => narrow(context, request, permission, &mut caller),
+            Err(rejection) => Err(rejection.into()),
+        },
     };
     let access = caller.access.clone();
     request.extensions_mut().insert(caller);
@@ -149,6 +153,8 @@ fn within(context: &Context, scope: &Scope) -> Context {
 /// The response to a request that is refused before or while its handler runs.
 pub(super) fn refusal(route: &Route, headers: &HeaderMap, error: ApiError) -> Response {
     match route.dialect {
+        // The master of another datacenter must tell a refusal of the link's token from one of its caller.
+        _ if error.status() == StatusCode::UNAUTHORIZED && is_delegated(headers) => error.into_response(),
         Dialect::Consul => super::consul::refusal(error),
         _ if error.status() == StatusCode::UNAUTHORIZED => credentials::challenge(headers, error),
         _ => error.into_response(),

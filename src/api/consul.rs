@@ -24,6 +24,7 @@ pub use blocking_queries::BlockingQueries;
 use error::ConsulError;
 
 use super::error::ApiError;
+use super::route::Route;
 use super::server::extract::Query;
 
 /// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
@@ -61,6 +62,15 @@ pub(super) fn token_of(request: &Request) -> Option<String> {
 /// Consul's clients know no 401.
 pub(super) fn refusal(error: ApiError) -> Response {
     ConsulError::from(error).into_response()
+}
+
+/// Whether the handler can answer from the last copy of another datacenter's catalog.
+pub(super) fn reads_catalog(route: &Route) -> bool {
+    route.method == "GET" && ["/v1/catalog/", "/v1/health/"].iter().any(|it| route.path.starts_with(it))
+}
+
+pub(super) fn no_path_to_datacenter(may_have_changed: bool) -> Response {
+    ConsulError::no_path_to_datacenter(may_have_changed).into_response()
 }
 
 /// Tells clients that they need not log in or ask for their permissions.

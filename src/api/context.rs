@@ -50,6 +50,8 @@ pub struct ApiState {
     pub encoded_apps: Arc<EncodedApps>,
     pub events: Arc<EventFeed>,
     pub blocking_queries: Arc<BlockingQueries>,
+    /// To other datacenters.
+    pub links: Arc<super::Links>,
     /// Authenticates this master and the agents that it sends requests to.
     pub security: Security,
 }

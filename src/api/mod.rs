@@ -6,6 +6,7 @@
 mod access;
 mod consul;
 mod context;
+mod datacenters;
 mod docs;
 mod error;
 mod jobs;
@@ -34,6 +35,7 @@ pub use context::{
     ApiState, AvailabilitySource, Backups, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome,
     StepDown,
 };
+pub use datacenters::Links;
 pub use error::ApiError;
 pub use openapi::openapi;
 pub use route::{Dialect, Permission, Route, Scoping};

@@ -96,6 +96,8 @@ pub struct Route {
     pub(super) is_upload: bool,
     /// Whether another master may send the request without credentials.
     pub(super) is_open_to_masters: bool,
+    /// Whether this datacenter responds, whatever `dc` says.
+    pub(super) ignores_datacenter: bool,
     /// Whether Marathon's events report the path of the request.
     pub(super) is_reported: bool,
     /// Names of the query parameters.
@@ -132,6 +134,7 @@ where
         is_reserved: false,
         is_upload: false,
         is_open_to_masters: false,
+        ignores_datacenter: false,
         is_reported: false,
         query: Vec::new(),
         parameters: Vec::new(),
@@ -197,6 +200,10 @@ impl Route {
 
     pub(super) fn open_to_masters(self) -> Self {
         Self { is_open_to_masters: true, ..self }
+    }
+
+    pub(super) fn ignoring_datacenter(self) -> Self {
+        Self { ignores_datacenter: true, ..self }
     }
 
     pub(super) fn reserved(self) -> Self {

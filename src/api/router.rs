@@ -58,6 +58,7 @@ static TABLE: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let dialects = [
         (Dialect::Marathon, v2::routes::all()),
         (Dialect::Native, v1::routes::all()),
+        (Dialect::Native, super::datacenters::routes::all()),
         (Dialect::Metronome, jobs::routes::all()),
         (Dialect::Consul, consul::routes::all()),
         (Dialect::Mesos, mesos::routes()),

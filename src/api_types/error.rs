@@ -20,6 +20,10 @@ pub enum ErrorCode {
     OutsideScope,
     DefinitionNotAllowed,
     UnknownRoute,
+    /// `dc` names no linked datacenter.
+    UnknownDatacenter,
+    /// The link is down, and nothing was changed.
+    DatacenterUnreachable,
     AppNotFound,
     JobNotFound,
     AppExists,

@@ -11,6 +11,7 @@ pub mod authority;
 pub mod autoscaling;
 pub mod brake;
 pub mod certificates;
+pub mod datacenters;
 pub mod definitions;
 pub mod deployments;
 pub mod endpoints;

@@ -71,6 +71,7 @@ impl fmt::Display for Problem {
 #[serde(rename_all = "camelCase")]
 pub enum Subject {
     App(String),
+    Datacenter(String),
     /// Its host name.
     Agent(String),
     /// The address of its API.
@@ -82,6 +83,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::App(id) => f.write_str(id),
+            Self::Datacenter(name) => write!(f, "datacenter {name}"),
             Self::Agent(name) => write!(f, "agent {name}"),
             Self::Master(address) => write!(f, "master {address}"),
             Self::Job(id) => write!(f, "job {id}"),
@@ -120,6 +122,8 @@ pub enum ProblemCode {
     AgentCondition,
     /// An agent has joined, but never registered.
     AgentUnregistered,
+    /// The link to another datacenter is down, or was disconnected.
+    DatacenterUnreachable,
     ClockSkew,
     /// A run of a job is on an unreachable agent.
     RunUnreachable,

@@ -508,6 +508,7 @@ pub async fn run(
                 url: Some(url),
                 http_credentials,
                 context: None,
+                dc: None,
                 is_other_cluster: true,
                 ..master.clone()
             };

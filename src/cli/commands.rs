@@ -6,6 +6,7 @@ pub mod brake;
 pub mod certificates;
 pub(super) mod changes;
 pub mod cluster;
+pub mod datacenters;
 pub(super) mod deploy;
 #[cfg(not(feature = "sim"))]
 pub mod doctor;

@@ -65,6 +65,7 @@ pub enum Command {
     Members(commands::members::MembersCommand),
     Cert(commands::certificates::CertCommand),
     Token(commands::tokens::TokenCommand),
+    Datacenters(commands::datacenters::DatacentersCommand),
     Login(commands::login::LoginCommand),
     Recovery(commands::backup::RecoveryCommand),
     Explain {
@@ -159,6 +160,9 @@ enum CliCommand {
     /// Manage API tokens
     #[command(subcommand)]
     Token(commands::tokens::TokenCommand),
+    /// Link this cluster to other datacenters
+    #[command(subcommand)]
+    Datacenters(commands::datacenters::DatacentersCommand),
     /// Manage masters
     #[command(subcommand)]
     Members(commands::members::MembersCommand),
@@ -363,6 +367,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Login(command) => Command::Login(command),
         CliCommand::Cert(command) => Command::Cert(command),
         CliCommand::Token(command) => Command::Token(command),
+        CliCommand::Datacenters(command) => Command::Datacenters(command),
         CliCommand::Members(command) => Command::Members(command),
         CliCommand::Recovery(command) => Command::Recovery(command),
         CliCommand::Explain { master, app } => Command::Explain { master, app },

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{Controller, ControllerError, LeaderStore};
 use crate::keyring::{Keyring, KeyringError};
-use crate::state::{ClusterState, Command, Sealed, SecretChange, Table};
+use crate::state::{ClusterState, Command, DatacenterChange, LinkRow, Sealed, SecretChange, Table};
 
 /// Maximum number of values that one pass encrypts.
 const VALUES_PER_PASS_MAX: usize = 16;
@@ -43,7 +43,29 @@ impl DataKeySealer {
             }
             return Ok(());
         }
+        self.encrypt_link_tokens(&view).await?;
         self.encrypt_values(&view).await
+    }
+
+    async fn encrypt_link_tokens(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+        let mut commands = Vec::new();
+        for (name, link) in state.datacenters.links().iter().filter(|_| state.data_key().is_some()) {
+            let Some(expected) = link.token.clone().filter(Sealed::is_clear) else { continue };
+            let token_name = LinkRow::token_name(name);
+            let opened = self.keyring.open(state, &token_name, &expected);
+            let sealed = opened.and_then(|token| self.keyring.seal(state, &token_name, &token));
+            if let Some(token) = sealed.ok().filter(|token| !token.is_clear()) {
+                let change = DatacenterChange::EncryptToken { expected, token };
+                commands.push(Command::ChangeDatacenter { name: name.clone(), change });
+            }
+        }
+        if !commands.is_empty() {
+            self.store.propose(commands).await?;
+            tracing::warn!(
+                "tokens of links encrypted; earlier log entries and backups have them in the clear"
+            );
+        }
+        Ok(())
     }
 
     async fn encrypt_values(&mut self, state: &ClusterState) -> Result<(), ControllerError> {

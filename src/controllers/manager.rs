@@ -27,11 +27,11 @@ use super::sessions::Sessions;
 use super::unsent_runs::UnsentRuns;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::dispatcher::Proxies;
-use crate::domain::{ClusterId, Level, Strategy};
+use crate::domain::{ClusterId, DatacenterName, Level, Strategy};
 use crate::env::{Clock, inherit_rng, random_uuid};
 use crate::keyring::Keyring;
 use crate::measurements::Measurements;
-use crate::state::Command;
+use crate::state::{Command, DatacenterChange};
 use crate::store::{Leadership, SessionRenewals, StateStore};
 use crate::telemetry::SchedulingMetrics;
 use crate::transport::AcmeClient;
@@ -57,6 +57,8 @@ pub struct ControllerManager {
     pub strategy: Strategy,
     pub renewals: Arc<SessionRenewals>,
     pub keyring: Keyring,
+    /// `None` keeps the name that the cluster has.
+    pub datacenter: Option<DatacenterName>,
     /// How long clients may cache the address of an instance.
     pub dns_ttl: Duration,
     /// `None` if this master orders no certificates.
@@ -107,7 +109,8 @@ impl ControllerManager {
         let master = self.store.leadership().borrow().leader.as_ref().map(|leader| leader.http.clone());
         vec![
             ControllerSlot::new(store(), |store| {
-                ClusterInitializer::new(store, master, term, self.members.common_level())
+                let initializer = ClusterInitializer::new(store, master, term, self.members.common_level());
+                ClusterInitializer { datacenter: self.datacenter.clone(), ..initializer }
             }),
             ControllerSlot::new(store(), |store| LevelRaiser::new(store, Arc::clone(&self.members))),
             ControllerSlot::new(store(), |store| {
@@ -189,12 +192,14 @@ fn propagate_panic(finished: Option<Result<(), JoinError>>) {
     }
 }
 
-/// Records the start of a term, and gives a new cluster its identity and level.
+/// Records the start of a term, and gives a new cluster its identity, level and name.
 struct ClusterInitializer {
     store: LeaderStore,
     /// `None` once it is recorded.
     record_leader: Option<Command>,
     common_level: Option<Level>,
+    /// `None` once it is recorded, or was found to conflict.
+    datacenter: Option<DatacenterName>,
 }
 
 impl ClusterInitializer {
@@ -203,19 +208,29 @@ impl ClusterInitializer {
             store,
             record_leader: master.map(|master| Command::RecordLeader { master, term }),
             common_level,
+            datacenter: None,
         }
     }
 
     async fn initialize(&mut self) -> Result<(), ControllerError> {
         let (view, _) = self.store.snapshot();
-        let mut commands = Vec::new();
+        let (mut commands, mut new_level) = (Vec::new(), view.level());
         if view.cluster.is_none() {
+            new_level = self.common_level.unwrap_or_default();
             let cluster = ClusterId::new(random_uuid().hyphenated().to_string());
             commands.push(Command::InitializeCluster { cluster, epoch: FIRST_EPOCH });
             let level = self.common_level.filter(|level| !level.is_initial());
             commands.extend(level.map(|level| Command::RaiseLevel { level }));
         }
         commands.extend(self.record_leader.clone());
+        let name = view.datacenters.name();
+        self.datacenter.take_if(|wanted| wanted == name);
+        if let Some(wanted) = self.datacenter.take_if(|_| !view.datacenters.links().is_empty()) {
+            tracing::warn!(%name, %wanted, "ignored --datacenter; to rename this datacenter, remove its links first");
+        }
+        let wanted = self.datacenter.clone().filter(|_| new_level >= Level::DATACENTERS);
+        commands
+            .extend(wanted.map(|name| Command::ChangeDatacenter { name, change: DatacenterChange::Name }));
         if !commands.is_empty() {
             self.store.propose(commands).await?;
             self.record_leader = None;

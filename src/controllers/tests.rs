@@ -110,6 +110,7 @@ impl Cluster {
             renewals: Arc::default(),
             keyring: Default::default(),
             acme: None,
+            datacenter: None,
             dns_ttl,
         };
         let leader = Some(spawn(manager.run(shutdown.clone())));

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::{AgentEligibility, MemberLevels};
-use crate::dispatcher::{MasterAddresses, Proxies, Pulls};
+use crate::dispatcher::{MasterAddresses, MasterUrls, Proxies, Pulls};
 use crate::domain::{AgentId, Level};
 use crate::endpoints::{ClosedPort, Ingresses};
 use crate::env;
@@ -157,6 +157,15 @@ pub(super) fn master_addresses(raft: &RaftHandle) -> MasterAddresses {
         };
         members.into_iter().filter_map(address).collect()
     })
+}
+
+/// The URLs of the masters' API, for tasks.
+pub(super) fn master_urls(raft: &RaftHandle) -> MasterUrls {
+    let membership = raft.membership();
+    let url = |raft::Member { node, at, .. }: raft::Member| {
+        Master { node, http: at.http, https: at.https, cluster: at.cluster_address }.url()
+    };
+    Arc::new(move || membership.members().into_iter().map(url).collect())
 }
 
 pub(super) struct StepDown {

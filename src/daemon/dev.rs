@@ -1,13 +1,16 @@
-//! `platformd dev`: masters and agents of a whole cluster in one process, on loopback.
+//! `platformd dev`: masters and agents of a whole cluster, or of several datacenters, in one process, on loopback.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::runtime::Handle;
+use tokio_util::sync::DropGuard;
 
 use super::dev_agents::{DevAgent, runtime_options, start_agents};
 use super::dev_app;
+use super::dev_datacenters;
 use super::dev_dir::{self, DevDir};
 use super::dev_output::{DevCluster, print_line, report_apps, report_failures};
 use super::dns::{self, BoundDns};
@@ -20,55 +23,41 @@ use crate::agent::{AgentDataDir, AgentView, RunningProxy, stop_proxy};
 use crate::api;
 use crate::cli::ExitError;
 use crate::controllers::LivenessLimits;
-use crate::domain::Timestamp;
+use crate::domain::{AppId, Timestamp};
 use crate::env::{Clock as _, SystemClock};
 use crate::raft::RaftSettings;
 use crate::service::Caller;
 use crate::settings::{Address, DevSettings};
 use crate::store::StateStore;
 
+/// The cluster of one datacenter.
+struct Datacenter {
+    settings: DevSettings,
+    dir: DevDir,
+    proxy: Option<RunningProxy>,
+    masters: Vec<RunningMaster>,
+    agents: Vec<DevAgent>,
+    dns_address: Option<SocketAddr>,
+    _dns: Option<DropGuard>,
+}
+
 /// Runs until `stop` is requested, a master fails, or the app file is rejected.
-pub(super) async fn run(
-    mut settings: DevSettings,
-    raft_runtime: &Handle,
-    stop: &Stop,
-) -> Result<(), ExitError> {
+pub(super) async fn run(settings: DevSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
     let app = settings.file.as_deref().map(dev_app::read).transpose()?;
-    let dir = dev_dir::lock(&settings.data_dir, settings.fresh)?;
-    dir.resume_resources(&mut settings)?;
-    let ready = Arc::new(DevReady::default());
-    if settings.fresh {
-        stop_proxy(&settings.data_dir).await;
-    }
-    let dns = dns::bind(settings.dns.clone()).await?;
-    let listen = settings.proxy;
-    let ingress = super::dev_ingress::resume(&settings.ingress, &settings.data_dir).await;
-    let proxy = listen
-        .map(|listen| {
-            runtimes::proxy_client(&settings.data_dir, listen, ingress.clone(), Ipv4Addr::LOCALHOST.into())
-        })
-        .transpose()?;
-    let proxy = proxy.map(RunningProxy::start);
+    let mut datacenters = Vec::new();
     let started = tokio::select! {
-        started = start(&settings, &dir, raft_runtime, &ready, proxy.as_ref()) => started.map(Some),
+        started = start_all(&settings, raft_runtime, &mut datacenters) => started.map(|()| true),
         // No cleanup: any masters and agents that already run stop when the process exits.
-        () = stop.requested() => Ok(None),
+        () = stop.requested() => Ok(false),
     };
-    let (masters, agents) = match started {
-        Ok(Some(started)) => started,
-        ended => {
-            end_proxy(proxy).await;
-            return ended.map(drop);
-        }
-    };
-    dir.save_resources(settings.resources_text.as_deref());
-    let dns_address = dns.as_ref().and_then(BoundDns::address);
-    let _dns = dns.zip(masters.first()).map(|(dns, master)| dns.start(dns::catalog_of_master(master)));
-    ready.set(&masters, &agents);
+    if !matches!(started, Ok(true)) {
+        join_all(datacenters.into_iter().map(|datacenter| end_proxy(datacenter.proxy))).await;
+        return started.map(drop);
+    }
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
-        reason = any_failed(&masters) => Err(reason),
-        error = deploy_and_report(&settings, &masters, &agents, (proxy.as_ref(), dns_address), app) => Err(error),
+        reason = any_failed(&datacenters) => Err(reason),
+        error = deploy_and_report(&settings, &datacenters, app) => Err(error),
     };
     if ended.is_ok() {
         // Agents stop their tasks, each within its kill grace period.
@@ -77,13 +66,124 @@ pub(super) async fn run(
              leave tasks running for the next start.",
             settings.data_dir.display()
         ));
-        stop_all(agents, masters).await;
-        end_proxy(proxy).await;
-    } else {
-        // Keep tasks and proxy running after a failure; the next start adopts them.
-        stop_all(Vec::new(), masters).await;
     }
+    join_all(datacenters.into_iter().map(|datacenter| datacenter.stop(ended.is_ok()))).await;
     ended
+}
+
+/// Adds each datacenter to `datacenters` once its proxy runs, so that the caller can end that after a failure.
+async fn start_all(
+    settings: &DevSettings,
+    raft_runtime: &Handle,
+    datacenters: &mut Vec<Datacenter>,
+) -> Result<(), ExitError> {
+    let (started, deleted) = dev_datacenters::split(settings)?;
+    let ready = Arc::new(DevReady::default());
+    for settings in started {
+        let (datacenter, dns) = Datacenter::prepare(settings).await?;
+        datacenters.push(datacenter);
+        if let Some(datacenter) = datacenters.last_mut() {
+            datacenter.start(dns, raft_runtime, &ready).await?;
+        }
+    }
+    for settings in deleted {
+        let dir = dev_dir::lock(&settings.data_dir, /* fresh */ true)?;
+        stop_proxy(&settings.data_dir).await;
+        delete_state(&settings, &dir).await?;
+    }
+    let clusters: Vec<_> = datacenters.iter().map(|it| (&it.settings, it.masters.as_slice())).collect();
+    dev_datacenters::link_all(&clusters).await?;
+    ready.set(datacenters);
+    Ok(())
+}
+
+impl Datacenter {
+    /// Locks the directory, binds the address of DNS, and starts the proxy.
+    async fn prepare(mut settings: DevSettings) -> Result<(Self, Option<BoundDns>), ExitError> {
+        let dir = dev_dir::lock(&settings.data_dir, settings.fresh)?;
+        dir.resume_resources(&mut settings)?;
+        if settings.fresh {
+            stop_proxy(&settings.data_dir).await;
+        }
+        let dns = dns::bind(settings.dns.clone()).await?;
+        let ingress = super::dev_ingress::resume(&settings.ingress, &settings.data_dir).await;
+        let client = |listen| {
+            runtimes::proxy_client(&settings.data_dir, listen, ingress, settings.first_address().into())
+        };
+        let proxy = settings.proxy.map(client).transpose()?.map(RunningProxy::start);
+        let dns_address = dns.as_ref().and_then(BoundDns::address);
+        let (masters, agents) = (Vec::new(), Vec::new());
+        Ok((Self { settings, dir, proxy, masters, agents, dns_address, _dns: None }, dns))
+    }
+
+    async fn start(
+        &mut self,
+        dns: Option<BoundDns>,
+        raft_runtime: &Handle,
+        ready: &Arc<DevReady>,
+    ) -> Result<(), ExitError> {
+        (self.masters, self.agents) =
+            start(&self.settings, &self.dir, raft_runtime, ready, self.proxy.as_ref()).await?;
+        self.dir.save_resources(self.settings.resources_text.as_deref());
+        self._dns =
+            dns.zip(self.masters.first()).map(|(dns, master)| dns.start(dns::catalog_of_master(master)));
+        Ok(())
+    }
+
+    /// After a failure, tasks and proxy keep running; the next start adopts them.
+    async fn stop(self, is_requested: bool) {
+        if is_requested {
+            stop_all(self.agents, self.masters).await;
+            end_proxy(self.proxy).await;
+        } else {
+            stop_all(Vec::new(), self.masters).await;
+        }
+    }
+
+    async fn print_addresses(&self) {
+        let Self { settings, masters, .. } = self;
+        let Some(first) = masters.first() else { return };
+        let http = &first.local_master.http;
+        if settings.datacenters > Some(1) {
+            print_line(&format!("Datacenter {}", settings.datacenter_name()));
+        }
+        print_line(&format!(
+            "API      http://{http}  (web UI: /ui/, documentation: /ui/docs/, metrics: /metrics)"
+        ));
+        if let Some(context) =
+            crate::cli::client::contexts::current_name().filter(|_| settings.datacenter == 1)
+        {
+            let advice = format!("for this cluster: export PLATFORMD_URL=http://{http}");
+            print_line(&format!("Note     commands without --url go to context {context}; {advice}"));
+        }
+        if settings.cluster.port() == 0 {
+            let addresses: Vec<&str> =
+                masters.iter().map(|master| master.local_master.cluster.as_str()).collect();
+            print_line(&format!("Cluster  {}  (pass as --masters to add agents)", addresses.join(",")));
+        }
+        if let Some(dns) = self.dns_address {
+            print_line(&format!("DNS      {dns}  (dig @{} -p {} APP.service.consul)", dns.ip(), dns.port()));
+        }
+        if let Some(proxy) = &self.proxy {
+            super::dev_ingress::announce(&proxy.client, &settings.ingress, &settings.data_dir).await;
+        }
+    }
+
+    /// Deploys the apps of the file, or else finds those of an earlier run.
+    async fn deploy(&self, definition: Option<&dev_app::Definition>) -> Result<Vec<AppId>, ExitError> {
+        let Some(definition) = definition else {
+            let stores: Vec<_> = self.masters.iter().map(|master| Arc::clone(&master.store)).collect();
+            return Ok(dev_app::find_resumed(&stores, &mut |line: &str| print_line(line)).await);
+        };
+        let caller = Caller { user: current_user(), ..Caller::default() };
+        dev_app::put(&self.masters, &caller, definition).await?;
+        Ok(definition.app_ids())
+    }
+
+    fn cluster(&self) -> Option<DevCluster<'_>> {
+        let (first, proxy) = (self.masters.first()?, self.proxy.as_ref().map(|proxy| &*proxy.client));
+        Some(DevCluster { store: &first.store, http: &first.local_master.http, proxy })
+    }
 }
 
 async fn end_proxy(proxy: Option<RunningProxy>) {
@@ -119,63 +219,47 @@ async fn start(
     }
 }
 
-/// Deploys the apps of the file, or else waits for those of an earlier run, and prints their addresses.
-/// Returns only if an app was rejected.
+/// Prints the addresses of all datacenters and of their apps. Returns only if an app was rejected.
 async fn deploy_and_report(
     settings: &DevSettings,
-    masters: &[RunningMaster],
-    agents: &[DevAgent],
-    (proxy, dns): (Option<&RunningProxy>, Option<SocketAddr>),
-    definition: Option<(dev_app::Definition, Vec<String>)>,
+    datacenters: &[Datacenter],
+    file: Option<(dev_app::Definition, Vec<String>)>,
 ) -> ExitError {
-    let Some(first) = masters.first() else { return std::future::pending().await };
-    let http = &first.local_master.http;
-    print_line(&format!(
-        "API      http://{http}  (web UI: /ui/, documentation: /ui/docs/, metrics: /metrics)"
-    ));
-    if let Some(context) = crate::cli::client::contexts::current_name() {
-        let advice = format!("for this cluster: export PLATFORMD_URL=http://{http}");
-        print_line(&format!("Note     commands without --url go to context {context}; {advice}"));
+    for datacenter in datacenters {
+        datacenter.print_addresses().await;
     }
-    if settings.cluster.port() == 0 {
-        let addresses: Vec<&str> =
-            masters.iter().map(|master| master.local_master.cluster.as_str()).collect();
-        print_line(&format!("Cluster  {}  (pass as --masters to add agents)", addresses.join(",")));
+    if datacenters.len() > 1 {
+        print_line(
+            "Link     commands reach dc2 with --dc dc2; 'platformd datacenters disconnect dc2' cuts the link",
+        );
     }
-    if let Some(dns) = dns {
-        print_line(&format!("DNS      {dns}  (dig @{} -p {} APP.service.consul)", dns.ip(), dns.port()));
-    }
-    if let Some(proxy) = proxy {
-        super::dev_ingress::announce(&proxy.client, &settings.ingress, &settings.data_dir).await;
-    }
-    if let Some(why) = agents.iter().find_map(|agent| agent.why_no_docker.as_ref()) {
+    let mut agents = datacenters.iter().flat_map(|datacenter| &datacenter.agents);
+    if let Some(why) = agents.find_map(|agent| agent.why_no_docker.as_ref()) {
         print_line(&format!("Docker   not available ({why}); apps without an image run as processes"));
     }
     let started = Timestamp::from_millis(SystemClock.now_millis());
-    let apps = match definition {
-        Some((definition, warnings)) => {
-            warnings.iter().for_each(|warning| print_line(&format!("Warning  {warning}")));
-            let caller = Caller { user: current_user(), ..Caller::default() };
-            if let Err(error) = dev_app::put(masters, &caller, &definition).await {
-                return error;
-            }
-            definition.app_ids()
+    let (definition, warnings) = file.unzip();
+    warnings.iter().flatten().for_each(|warning| print_line(&format!("Warning  {warning}")));
+    let mut clusters = Vec::new();
+    for datacenter in datacenters {
+        match datacenter.deploy(definition.as_ref()).await {
+            Ok(apps) => clusters.extend(datacenter.cluster().map(|cluster| (cluster, apps))),
+            Err(error) => return error,
         }
-        None => {
-            let stores: Vec<_> = masters.iter().map(|master| Arc::clone(&master.store)).collect();
-            dev_app::find_resumed(&stores, &mut |line: &str| print_line(line)).await
-        }
-    };
-    let cluster = DevCluster { store: &first.store, http, proxy: proxy.map(|proxy| &*proxy.client) };
+    }
     let report = async {
-        report_apps(&cluster, &apps, &mut |line: &str| print_line(line)).await;
+        for (cluster, apps) in &clusters {
+            report_apps(cluster, apps, &mut |line: &str| print_line(line)).await;
+        }
         print_line(&format!(
             "State    {} (the next start resumes it, --fresh deletes it). Press Ctrl-C to stop.",
             settings.data_dir.display()
         ));
     };
-    let mut print = |line: &str| print_line(line);
-    tokio::join!(report, report_failures(&cluster, started, &mut print));
+    let failures = clusters.iter().map(|(cluster, _)| async move {
+        report_failures(cluster, started, &mut |line: &str| print_line(line)).await;
+    });
+    tokio::join!(report, join_all(failures));
     std::future::pending().await
 }
 
@@ -183,7 +267,7 @@ async fn deploy_and_report(
 async fn delete_state(settings: &DevSettings, dir: &DevDir) -> Result<(), ExitError> {
     for agent in dir.agents() {
         let agent_dir = AgentDataDir::open(&agent, &SystemClock)?;
-        let options = runtime_options(settings, &agent_dir, &agent, Ipv4Addr::LOCALHOST);
+        let options = runtime_options(settings, &agent_dir, &agent, settings.first_address());
         dev_dir::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
     }
     dir.delete_state()
@@ -235,6 +319,7 @@ async fn start_masters(
             strategy: Default::default(),
             service_ports: crate::service::SERVICE_PORTS,
             app_hosts: crate::endpoints::AppHosts::WithLocalhost,
+            datacenter: Some(settings.datacenter_name()),
             dns_ttl: Duration::ZERO,
             liveness: LivenessLimits::default(),
             raft_runtime: Some(raft_runtime.clone()),
@@ -263,15 +348,16 @@ fn current_user() -> Option<Arc<str>> {
     Some(name.trim()).filter(|name| !name.is_empty()).map(Arc::from)
 }
 
-async fn any_failed(masters: &[RunningMaster]) -> ExitError {
-    let failures = masters.iter().map(|master| Box::pin(failed(master)));
+async fn any_failed(datacenters: &[Datacenter]) -> ExitError {
+    let failures =
+        datacenters.iter().flat_map(|datacenter| &datacenter.masters).map(|master| Box::pin(failed(master)));
     futures_util::future::select_all(failures).await.0
 }
 
 async fn stop_all(agents: Vec<DevAgent>, masters: Vec<RunningMaster>) {
     let agents = agents.into_iter().map(|agent| agent.running.stop());
-    futures_util::future::join_all(agents).await;
-    futures_util::future::join_all(masters.into_iter().map(RunningMaster::stop_without_transfer)).await;
+    join_all(agents).await;
+    join_all(masters.into_iter().map(RunningMaster::stop_without_transfer)).await;
 }
 
 /// Ready once a master leads and every agent has registered.
@@ -282,9 +368,13 @@ type Stores = Vec<Arc<dyn StateStore>>;
 type Views = Vec<Arc<AgentView>>;
 
 impl DevReady {
-    fn set(&self, masters: &[RunningMaster], agents: &[DevAgent]) {
-        let stores = masters.iter().map(|master| Arc::clone(&master.store)).collect();
-        let views = agents.iter().map(|agent| Arc::clone(&agent.running.view)).collect();
+    fn set(&self, datacenters: &[Datacenter]) {
+        let stores = datacenters.iter().flat_map(|it| &it.masters).map(|it| Arc::clone(&it.store)).collect();
+        let views = datacenters
+            .iter()
+            .flat_map(|it| &it.agents)
+            .map(|agent| Arc::clone(&agent.running.view))
+            .collect();
         // This cannot fail, because `set` is called only once.
         let _ = self.0.set((stores, views));
     }

@@ -26,7 +26,7 @@ pub(super) struct DevAgent {
     pub(super) running: RunningAgent,
     /// Why Docker is not available. `None` if it is available, or excluded by `--runtime process`.
     pub(super) why_no_docker: Option<String>,
-    /// Stops the HTTP server, which masters ask for the output of tasks.
+    /// Stops the log sink, and the HTTP server, which masters ask for the output of tasks.
     _http: DropGuard,
 }
 
@@ -55,7 +55,7 @@ async fn start_agent(
     let agent_dir = AgentDataDir::open(&data_dir, &SystemClock)?;
     // Each agent has its own loopback address, which is also its host name (`localhost` for the first), so that
     // constraints can distinguish the agents.
-    let publish_on = Ipv4Addr::from(u32::from(Ipv4Addr::LOCALHOST) + u32::from(n));
+    let publish_on = Ipv4Addr::from(u32::from(settings.first_address()) + u32::from(n));
     let proxy = proxy.map(|proxy| &proxy.client);
     // The DNS server of `dev` answers from a master. Only the proxy needs an agent's copy of the catalog.
     let dns =
@@ -67,7 +67,8 @@ async fn start_agent(
     let Runtimes { driver, has_docker, why_no_docker } = runtimes::connect(&options).await?;
     let unreserved = unreserved(settings, (n, count), &data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
-    let hostname = if n == 0 { "localhost".to_owned() } else { publish_on.to_string() };
+    let hostname =
+        if publish_on == Ipv4Addr::LOCALHOST { "localhost".to_owned() } else { publish_on.to_string() };
     let http = bind("--http", &settings.http.with_port(0)).await?;
     let agent_settings = AgentSettings {
         http: http.address.to_string(),
@@ -80,10 +81,13 @@ async fn start_agent(
         probe_host: publish_on.to_string(),
         // All agents share one proxy.
         updates_proxy: n == 0,
-        ..runtimes::settings(masters.to_vec(), hostname, resources, runtimes::boot_id()?)
+        ..runtimes::settings(masters.to_vec(), hostname.clone(), resources, runtimes::boot_id()?)
     };
     let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))?;
     let shutdown = CancellationToken::new();
+    if let Some(target) = settings.log_sink.clone() {
+        runtimes::start_log_sink(&running, target, hostname, shutdown.clone());
+    }
     let access = (
         crate::api::AgentClients::Anybody,
         AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()),
@@ -95,7 +99,7 @@ async fn start_agent(
 }
 
 /// Resources of agent `n` of `count` that are not reserved for a role. Measured amounts are divided evenly;
-/// amounts from `--resources` apply to each agent. Ports are always divided.
+/// amounts from `--resources` apply to each agent. Ports are always divided, also among datacenters.
 fn unreserved(
     settings: &DevSettings,
     (n, count): (u16, u16),
@@ -114,7 +118,8 @@ fn unreserved(
         totals.disk = share(totals.disk);
     }
     let ports = given.ports.clone().unwrap_or_else(|| PortRanges::new([TASK_PORTS]));
-    totals.ports = nth_share(&ports, n, count);
+    let datacenters = u16::from(settings.datacenters.unwrap_or(1));
+    totals.ports = nth_share(&nth_share(&ports, u16::from(settings.datacenter - 1), datacenters), n, count);
     Ok(totals)
 }
 

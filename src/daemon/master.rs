@@ -18,7 +18,7 @@ use super::{adapters, sources};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
 use crate::dispatcher::Dispatcher;
-use crate::domain::Strategy;
+use crate::domain::{DatacenterName, Strategy};
 use crate::endpoints::{AppHosts, SharedCatalog};
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
@@ -50,6 +50,8 @@ pub struct MasterConfig {
     /// First and last service port that is assigned while this master is the leader.
     pub service_ports: (u16, u16),
     pub app_hosts: AppHosts,
+    /// `None` keeps the name that the cluster has.
+    pub datacenter: Option<DatacenterName>,
     /// How long clients may cache addresses from DNS.
     pub dns_ttl: Duration,
     /// Runtime for Raft; `None` uses the caller's runtime.
@@ -105,6 +107,7 @@ pub async fn start_for_hosts(
     let dispatcher =
         Dispatcher::with_keyring(Arc::clone(&store), adapters::master_addresses(&raft), keyring.clone());
     dispatcher.proxies().set_app_hosts(config.app_hosts);
+    dispatcher.set_master_urls(adapters::master_urls(&raft));
     let catalog = dispatcher.catalog();
     let service = ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy);
     let service = Arc::new(service.with_service_ports(config.service_ports).with_keyring(keyring.clone()));
@@ -114,6 +117,10 @@ pub async fn start_for_hosts(
     registry.add_source(super::resilience_metrics::source(Arc::clone(&service), eligibility.clone()));
     registry.add_source(super::certificate_metrics::source(Arc::clone(&store), Arc::clone(&clock)));
     registry.add_source(super::usage_metrics::source(Arc::clone(&store), dispatcher.measurements()));
+    let notified = Arc::clone(&dispatcher);
+    let links = Arc::new(api::Links::new(Arc::clone(&catalog), move || notified.notify_catalog_changed()));
+    drop(env::spawn(Arc::clone(&links).run(Arc::clone(&service), shutdown.clone())));
+    registry.add_source(super::datacenter_metrics::source(Arc::clone(&links), Arc::clone(&service)));
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| sources::leader_metrics(&stats, samples)));
@@ -130,6 +137,7 @@ pub async fn start_for_hosts(
         strategy: config.strategy,
         renewals: service.session_renewals(),
         keyring: keyring.clone(),
+        datacenter: config.datacenter,
         dns_ttl: config.dns_ttl,
         acme: config.acme,
     };
@@ -158,6 +166,7 @@ pub async fn start_for_hosts(
         encoded_apps: Arc::default(),
         events: Arc::default(),
         blocking_queries: Arc::new(api::BlockingQueries::new(Arc::clone(&catalog))),
+        links,
         security: security.clone(),
     };
     let router = api::with_default_user(api::router(api_state), config.default_user);

@@ -12,12 +12,15 @@ mod certificate_metrics;
 mod cluster_server;
 #[cfg(not(feature = "sim"))]
 mod credentials_file;
+mod datacenter_metrics;
 #[cfg(not(feature = "sim"))]
 mod dev;
 #[cfg(not(feature = "sim"))]
 mod dev_agents;
 #[cfg(not(feature = "sim"))]
 mod dev_app;
+#[cfg(not(feature = "sim"))]
+mod dev_datacenters;
 #[cfg(not(feature = "sim"))]
 mod dev_dir;
 #[cfg(not(feature = "sim"))]

@@ -74,6 +74,9 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::Token(command) => {
             main_runtime()?.block_on(cli::commands::tokens::run(command, master_client))
         }
+        Command::Datacenters(command) => {
+            main_runtime()?.block_on(cli::commands::datacenters::run(command, master_client))
+        }
         Command::Members(command) => {
             main_runtime()?.block_on(cli::commands::members::run(command, master_client))
         }
@@ -118,7 +121,9 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
 
 async fn install(command: InstallCommand) -> Result<(), ExitError> {
     match command {
-        InstallCommand::Init(flags) => cli::commands::install::init(&flags, run_master_briefly).await,
+        InstallCommand::Init { datacenter, machine } => {
+            cli::commands::install::init(datacenter, &machine, run_master_briefly).await
+        }
         InstallCommand::Join { token, master, machine } => {
             cli::commands::install::join(&token, master, &machine).await
         }
@@ -293,6 +298,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         strategy: settings.placement_strategy,
         service_ports: settings.service_ports,
         app_hosts: Default::default(),
+        datacenter: settings.datacenter,
         dns_ttl,
         liveness: LivenessLimits {
             agent_timeout: settings.agent_timeout,

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::routes::wait_for_change;
 use crate::domain::Level;
 use crate::endpoints::{Catalog, SharedCatalog};
-use crate::protocol::{CatalogChanges, Fence, MasterAddress, protocol_version};
+use crate::protocol::{CatalogChanges, DatacenterChanges, Fence, MasterAddress, protocol_version};
 use crate::store::{StateStore, View};
 
 /// Keeps messages far below the maximum frame size: an instance takes about 200 bytes.
@@ -87,13 +87,14 @@ impl SentCatalog {
     }
 
     /// Returns the messages that update the agent's copy to `view`, which includes all that earlier leaders sent.
-    pub(super) fn next_messages(&mut self, view: &View, fence: Fence) -> Vec<CatalogChanges> {
+    pub(super) fn next_messages(&mut self, view: &View, fence: Fence, agent: Level) -> Vec<CatalogChanges> {
         let catalog = self.catalog.at(view);
         if view.is_braked_after_restore() && !catalog.is_inherited() {
             return Vec::new();
         }
         let fence = Fence { index: catalog.index(), ..fence };
-        let changes = catalog.changes_since(self.sent.as_deref(), fence);
+        let mut changes = catalog.changes_since(self.sent.as_deref(), fence);
+        changes.datacenters.take_if(|_| agent < Level::DATACENTERS);
         self.sent = Some(catalog);
         if changes.is_empty() { Vec::new() } else { split(changes) }
     }
@@ -102,6 +103,7 @@ impl SentCatalog {
 fn split(mut changes: CatalogChanges) -> Vec<CatalogChanges> {
     let apps = std::mem::take(&mut changes.apps);
     let next = CatalogChanges::new(changes.fence.clone(), false);
+    let copies = split_copies(&mut changes);
     let mut messages = vec![changes];
     let mut instances = 0;
     for app in apps {
@@ -114,6 +116,22 @@ fn split(mut changes: CatalogChanges) -> Vec<CatalogChanges> {
         if let Some(last) = messages.last_mut() {
             last.apps.push(app);
         }
+    }
+    messages.extend(copies);
+    messages
+}
+
+/// Moves the catalogs of other datacenters into messages of their own.
+fn split_copies(changes: &mut CatalogChanges) -> Vec<CatalogChanges> {
+    let Some(datacenters) = &mut changes.datacenters else { return Vec::new() };
+    let mut messages = Vec::new();
+    for (name, copy) in std::mem::take(&mut datacenters.catalogs) {
+        messages.extend(split(copy).into_iter().map(|part| {
+            let catalogs = vec![(name.clone(), part)];
+            let datacenters =
+                Some(Box::new(DatacenterChanges { catalogs, ..DatacenterChanges::clone(datacenters) }));
+            CatalogChanges { datacenters, ..CatalogChanges::new(changes.fence.clone(), false) }
+        }));
     }
     messages
 }

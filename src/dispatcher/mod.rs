@@ -25,7 +25,7 @@ pub mod sessions;
 mod task_env;
 mod volumes;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -46,6 +46,7 @@ pub use catalog::MasterAddresses;
 pub use images::Pulls;
 pub use proxies::Proxies;
 pub use sessions::{ConnectionStatus, Sessions};
+pub use task_env::MasterUrls;
 
 /// Interval at which agents send heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -59,6 +60,7 @@ pub struct Dispatcher {
     pulls: Arc<Pulls>,
     measurements: Arc<Measurements>,
     masters: MasterAddresses,
+    master_urls: OnceLock<MasterUrls>,
     keyring: Keyring,
     catalog: Arc<SharedCatalog>,
     /// Index of the latest change of the catalog.
@@ -85,6 +87,7 @@ impl Dispatcher {
             pulls: Arc::default(),
             measurements: Arc::default(),
             masters,
+            master_urls: OnceLock::new(),
             keyring,
             catalog: Arc::default(),
             catalog_changed_at: Arc::default(),
@@ -116,6 +119,16 @@ impl Dispatcher {
     /// The service catalog. It is also available while this master is not the leader.
     pub fn catalog(&self) -> Arc<SharedCatalog> {
         Arc::clone(&self.catalog)
+    }
+
+    /// Sends agents what has changed in the catalog without a change of the state.
+    pub fn notify_catalog_changed(&self) {
+        self.catalog_changed_at.send_modify(|_| ());
+    }
+
+    /// Tasks get them in a variable. Call it once, before agents connect.
+    pub fn set_master_urls(&self, urls: MasterUrls) {
+        self.master_urls.get_or_init(|| urls);
     }
 
     /// Serves one connection of an agent until it is closed or `shutdown` is cancelled.

@@ -59,6 +59,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 incarnation: register.agent.incarnation.clone(),
                 store: Arc::clone(store),
                 keyring: dispatcher.keyring.clone(),
+                master_urls: dispatcher.master_urls.get().cloned(),
                 leadership: store.leadership(),
                 recorder: recorder.clone(),
                 entry,
@@ -124,6 +125,7 @@ struct Session {
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
     sent_routes: Option<SentRoutes>,
+    master_urls: Option<super::MasterUrls>,
     sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
@@ -302,6 +304,7 @@ impl Session {
         is_complete: bool,
     ) -> Result<(), ClosedBy> {
         super::secrets::add_values(&self.keyring, view, &mut assignments);
+        super::task_env::add_cluster_variables(view, self.master_urls.as_ref(), &mut assignments);
         if assignments.is_empty() && !is_complete {
             return Ok(());
         }
@@ -428,7 +431,7 @@ impl Session {
         }
         let view = self.store.snapshot();
         let fence = self.fence(&view)?;
-        for changes in self.sent_catalog.next_messages(&view, fence) {
+        for changes in self.sent_catalog.next_messages(&view, fence, self.agent_level) {
             self.send(&FromMaster::Catalog(changes)).await?;
         }
         Ok(())

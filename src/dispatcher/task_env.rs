@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{Port, RunSpec, Scalar};
+use crate::domain::{Port, RunSpec, Scalar, TaskLaunch};
+use crate::protocol::Assignment;
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Longest name (with prefix) and value of a `MARATHON_APP_LABEL_...` variable. Longer labels are left out.
@@ -37,6 +38,33 @@ pub(super) fn environment(
     env.extend(keys.filter_map(|(name, source)| Some((name.clone(), source.value.clone()?))));
     env.extend(spec.env.clone());
     env
+}
+
+/// Lists the base URLs of the masters' API.
+pub type MasterUrls = std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// Tells tasks where they run, unless their definitions set these variables.
+pub(super) fn add_cluster_variables(
+    state: &ClusterState,
+    urls: Option<&MasterUrls>,
+    assignments: &mut [Assignment],
+) {
+    let urls = std::cell::LazyCell::new(|| urls.map(|urls| urls().join(",")));
+    let add = |launch: &mut TaskLaunch| {
+        let datacenter = ("PLATFORMD_DATACENTER", Some(state.datacenters.name().to_string()));
+        for (name, value) in [datacenter, ("PLATFORMD_MASTER_URLS", Option::clone(&urls))] {
+            if let Some(value) = value {
+                launch.env.entry(name.to_owned()).or_insert(value);
+            }
+        }
+    };
+    for assignment in assignments {
+        let Assignment::Run(launch) = assignment else { continue };
+        if launch.containers.is_empty() {
+            add(launch);
+        }
+        launch.containers.iter_mut().for_each(|container| add(&mut container.launch));
+    }
 }
 
 /// Formats an amount with at least one decimal place: `0.1`, `128.0`.

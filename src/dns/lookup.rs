@@ -11,7 +11,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use crate::domain::{NamedPort, PortProtocol, dns_label};
 use crate::endpoints::Catalog;
 use crate::env;
-use crate::protocol::{DATACENTER, InstanceEndpoint, MasterAddress};
+use crate::protocol::{InstanceEndpoint, MasterAddress};
 
 pub(super) enum Answer {
     /// `additionals` contains the addresses of the names that `answers` refer to.
@@ -24,6 +24,8 @@ pub(super) enum Answer {
     NoSuchName,
     /// The name is in a zone of other servers.
     OtherZone,
+    /// The name is in a linked datacenter, of whose catalog there is no copy yet.
+    NoCopy,
 }
 
 /// A question to answer.
@@ -57,15 +59,27 @@ impl Question<'_> {
         let labels = labels.unwrap_or_default();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         match labels.as_slice() {
-            [rest @ .., DATACENTER, "consul"] | [rest @ .., "consul"] => {
-                self.records(self.find_in_consul(rest), 1).unless_parent(|| self.is_parent_in_consul(rest))
+            [rest @ .., datacenter, "consul"] if *datacenter == self.catalog.datacenter().as_str() => {
+                self.answer_in_consul(rest)
             }
+            [rest @ .., datacenter, "consul"] if self.catalog.is_linked_to(datacenter) => {
+                match self.catalog.copy_of(datacenter) {
+                    Some(copy) => Question { catalog: copy, ..*self }.answer_in_consul(rest),
+                    None => Answer::NoCopy,
+                }
+            }
+            [rest @ .., "consul"] => self.answer_in_consul(rest),
             [rest @ .., "mesos"] => {
                 self.records(self.find_in_mesos(rest), 0).unless_parent(|| is_parent_in_mesos(rest))
             }
             [.., "arpa"] => self.reverse_lookup(),
             _ => Answer::OtherZone,
         }
+    }
+
+    /// `labels` is the name without zone and datacenter.
+    fn answer_in_consul(&self, labels: &[&str]) -> Answer {
+        self.records(self.find_in_consul(labels), 1).unless_parent(|| self.is_parent_in_consul(labels))
     }
 
     /// `priority` is that of SRV records.
@@ -221,8 +235,9 @@ impl Question<'_> {
         let Ok(network) = self.name.parse_arpa_name() else { return Answer::OtherZone };
         let is_single = network.prefix_len() == network.max_prefix_len();
         let node = self.catalog.nodes_with_address(network.addr()).next().filter(|_| is_single);
+        let datacenter = self.catalog.datacenter();
         let name =
-            node.and_then(|node| Name::from_ascii(format!("{}.node.{DATACENTER}.consul.", node.name)).ok());
+            node.and_then(|node| Name::from_ascii(format!("{}.node.{datacenter}.consul.", node.name)).ok());
         match (name, self.kind) {
             (None, _) => Answer::OtherZone,
             (Some(name), RecordType::PTR | RecordType::ANY) => {
@@ -254,7 +269,7 @@ impl Question<'_> {
         let (mut answers, mut additionals) = (Vec::new(), Vec::new());
         let mut named = BTreeSet::new();
         for (address, port) in choose(endpoints, self.answers_max) {
-            let Some(target) = zone_name(&format!("{}.addr", encode_address(address)), self.name) else {
+            let Some(target) = self.address_name(address) else {
                 continue;
             };
             if named.insert(address) {
@@ -263,6 +278,13 @@ impl Question<'_> {
             answers.push(self.record(RData::SRV(SRV::new(priority, 1, port, target))));
         }
         Answer::Records { answers, additionals }
+    }
+
+    /// The name that contains an address. In Consul's zone, it also has the datacenter.
+    fn address_name(&self, address: IpAddr) -> Option<Name> {
+        let is_consul = self.name.iter().next_back()?.eq_ignore_ascii_case(b"consul");
+        let datacenter = if is_consul { format!(".{}", self.catalog.datacenter()) } else { String::new() };
+        zone_name(&format!("{}.addr{datacenter}", encode_address(address)), self.name)
     }
 
     /// The SOA record of the zone. It tells resolvers how long to cache negative answers.
@@ -302,15 +324,13 @@ fn leader(masters: &[MasterAddress]) -> Resolved {
     }
 }
 
-/// Appends the zone of `name` to `host`. In Consul's zone, `.addr` names also get the datacenter.
+/// Appends the zone of `name` to `host`.
 fn zone_name(host: &str, name: &Name) -> Option<Name> {
     let zone = std::str::from_utf8(name.iter().next_back()?).ok()?.to_ascii_lowercase();
     if !matches!(zone.as_str(), "consul" | "mesos") {
         return None;
     }
-    let is_address = host.ends_with(".addr") && zone == "consul";
-    let datacenter = if is_address { format!("{DATACENTER}.") } else { String::new() };
-    Name::from_ascii(format!("{host}.{datacenter}{zone}.")).ok()
+    Name::from_ascii(format!("{host}.{zone}.")).ok()
 }
 
 /// At most `max` different items, in random order.

@@ -78,7 +78,7 @@ fn answer(question: &Question<'_>, response: &mut Message) -> ResponseCode {
         return ResponseCode::ServFail;
     }
     let answer = question.answer();
-    response.metadata.authoritative = !matches!(answer, Answer::OtherZone);
+    response.metadata.authoritative = !matches!(answer, Answer::OtherZone | Answer::NoCopy);
     if matches!(answer, Answer::NoRecords | Answer::NoSuchName) {
         response.authorities.extend(question.start_of_authority());
     }
@@ -90,6 +90,7 @@ fn answer(question: &Question<'_>, response: &mut Message) -> ResponseCode {
         Answer::NoRecords => ResponseCode::NoError,
         Answer::NoSuchName => ResponseCode::NXDomain,
         Answer::OtherZone => ResponseCode::Refused,
+        Answer::NoCopy => ResponseCode::ServFail,
     }
 }
 

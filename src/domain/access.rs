@@ -193,6 +193,18 @@ impl Access {
     pub fn can_see(&self, object: Object<'_>) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope.covers(object))
     }
+
+    /// The rights that both have. `None` if their scopes have nothing in common.
+    pub fn intersect(&self, other: &Self) -> Option<Self> {
+        let scope = match (&self.scope, &other.scope) {
+            (None, scope) | (scope, None) => scope.clone(),
+            (Some(wide), Some(narrow)) if wide.covers_path(narrow.as_str()) => Some(narrow.clone()),
+            (Some(narrow), Some(wide)) if wide.covers_path(narrow.as_str()) => Some(narrow.clone()),
+            (Some(_), Some(_)) => return None,
+        };
+        let highest = if scope.is_some() { AccessRole::Deployer } else { AccessRole::Admin };
+        Some(Self { role: self.role.min(other.role).min(highest), scope })
+    }
 }
 
 /// What a request reads or changes.

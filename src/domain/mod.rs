@@ -13,6 +13,7 @@ pub mod capabilities;
 pub mod confinement;
 pub mod constraint;
 pub mod container;
+pub mod datacenter;
 pub mod deployment;
 pub mod error_rate;
 pub mod every_agent;
@@ -63,6 +64,7 @@ pub use container::{
     Container, ContainerKind, DockerImage, FileKey, Network, PortDefinition, PortMapping, PortProtocol,
     Volume,
 };
+pub use datacenter::DatacenterName;
 pub use deployment::{Action, ActionKind, Plan, Step};
 pub use error_rate::{ERRORS_MIN, ErrorRate, VersionErrorRates};
 pub use evidence::{Evidence, FailedResponse};

@@ -2,9 +2,13 @@
 //!
 //! Masters compute it from the state. Agents merge the changes that the leader sends.
 
+mod datacenters;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use self::datacenters::Datacenters;
+pub use self::datacenters::ExportedCatalog;
 use super::catalog_app::{CatalogApp, ServiceEndpoint, Services};
 use super::instance_changes::{agent_address, instance_changes};
 use crate::domain::{AgentId, AppId, Scope};
@@ -36,6 +40,7 @@ pub struct Catalog {
     is_inherited: bool,
     /// See [`Catalog::within`].
     scope: Option<Scope>,
+    datacenters: Datacenters,
 }
 
 /// State indexes of the latest changes, as this process has seen them. After a restart, everything counts as changed.
@@ -64,6 +69,7 @@ impl Catalog {
     /// Updates the catalog from one state to another. The cost depends on the instances and agents that changed.
     pub fn update(&mut self, old: &ClusterState, new: &ClusterState) {
         (self.index, self.is_known) = (new.index, new.cluster.is_some());
+        self.update_datacenters(new);
         let mut changed_agents = Vec::new();
         for change in new.agents.changes_since(&old.agents) {
             let (before, after) = (change.before.map(|row| node(row)), change.after.map(|row| node(row)));
@@ -192,7 +198,8 @@ impl Catalog {
     pub fn changes_since(&self, old: Option<&Self>, fence: Fence) -> CatalogChanges {
         let empty = Self::default();
         let before = old.unwrap_or(&empty);
-        let mut changes = CatalogChanges::new(fence, old.is_none());
+        let datacenters = self.datacenters.changes_since(&before.datacenters, &fence);
+        let mut changes = CatalogChanges { datacenters, ..CatalogChanges::new(fence, old.is_none()) };
         changes.masters = (self.masters != before.masters).then(|| self.masters.clone());
         for change in self.apps.changes_since(&before.apps) {
             match (change.before, change.after) {
@@ -223,7 +230,14 @@ impl Catalog {
             _ => {}
         }
         if changes.full {
-            *self = Self::default();
+            let old = std::mem::take(self);
+            // A new leader may have no copy of a datacenter that is unreachable.
+            if changes.datacenters.is_some() {
+                self.datacenters = old.datacenters;
+            }
+        }
+        if let Some(datacenters) = changes.datacenters {
+            self.datacenters.merge(*datacenters);
         }
         (self.index, self.is_known) = (changes.fence.index, true);
         self.fence = Some(changes.fence);
@@ -250,8 +264,10 @@ impl Catalog {
     /// state at `index`.
     pub(super) fn inherit(&mut self, copy: CatalogChanges, index: u64) {
         let masters = Some(self.masters.clone());
+        let datacenters = std::mem::take(&mut self.datacenters);
         self.fence = None;
         self.merge(CatalogChanges { fence: Fence { index, ..copy.fence }, full: true, masters, ..copy });
+        self.datacenters = datacenters;
         (self.changed_at.removal, self.is_inherited) = (index, true);
     }
 
@@ -261,9 +277,10 @@ impl Catalog {
 
     /// Ends [`Catalog::inherit`].
     pub(super) fn rebuild(&mut self, state: &ClusterState) {
-        let masters = std::mem::take(&mut self.masters);
-        *self = Self::of(state);
-        self.set_masters(masters);
+        let old = std::mem::take(self);
+        self.datacenters = old.datacenters;
+        self.update(&ClusterState::default(), state);
+        self.set_masters(old.masters);
         self.changed_at.removal = state.index;
     }
 

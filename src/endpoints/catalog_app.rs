@@ -144,14 +144,20 @@ impl CatalogApp {
     pub(super) fn message(&self) -> Arc<AppEndpoints> {
         let message = || {
             let status = self.resolved_status();
-            let group = |group: &Group| {
-                let resolved = group.instances.values().filter(|instance| instance.status == status);
-                let instances = resolved.map(|instance| InstanceEndpoint::clone(instance)).collect();
-                EndpointGroup { ports: group.ports.to_vec(), instances }
-            };
-            Arc::new(AppEndpoints { app: self.app.clone(), groups: self.groups.iter().map(group).collect() })
+            let groups = self.groups_where(|instance| instance.status == status);
+            Arc::new(AppEndpoints { app: self.app.clone(), groups })
         };
         Arc::clone(self.message.get_or_init(message))
+    }
+
+    /// All groups, each with the instances that `is_kept` accepts.
+    pub(super) fn groups_where(&self, is_kept: impl Fn(&InstanceEndpoint) -> bool) -> Vec<EndpointGroup> {
+        let group = |group: &Group| {
+            let kept = group.instances.values().filter(|instance| is_kept(instance));
+            let instances = kept.map(|instance| InstanceEndpoint::clone(instance)).collect();
+            EndpointGroup { ports: group.ports.to_vec(), instances }
+        };
+        self.groups.iter().map(group).collect()
     }
 
     /// Whether an earlier clone differs only in data that is not sent to agents.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::domain::{AppId, AppVersion, Level, RolloutPhase, RoutedPort, RunSpec, SpecVersion, TaskId};
 use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
 
-pub use catalog::Catalog;
+pub use catalog::{Catalog, ExportedCatalog};
 pub use catalog_app::{CatalogApp, ServiceEndpoint};
 pub use host_status::{HostList, HostProblem, HostProblemCode, HostStatus, Ingresses};
 pub use hosts::{AppHosts, cluster_hosts};

@@ -38,6 +38,9 @@ impl SharedCatalog {
                 None if !is_braked => catalog.rebuild(state),
                 None => {}
             }
+            if catalog.is_inherited() {
+                catalog.update_datacenters(state);
+            }
             *previous = state.clone();
         }
         Arc::clone(&latest.catalog)
@@ -55,6 +58,16 @@ impl SharedCatalog {
             Arc::make_mut(&mut latest.catalog).set_masters(masters);
         }
         is_changed
+    }
+
+    /// Stores the copy of the catalog of a datacenter that `state` links to. Returns whether it is a new one.
+    pub fn set_copy(&self, state: &ClusterState, copy: &Arc<Catalog>) -> bool {
+        let is_new =
+            !self.at(state).copy_of(copy.datacenter().as_str()).is_some_and(|it| Arc::ptr_eq(it, copy));
+        if is_new {
+            Arc::make_mut(&mut self.lock().catalog).set_copy(Arc::clone(copy));
+        }
+        is_new
     }
 
     /// Counts a request for the copy of an agent. Returns the number of requests so far.

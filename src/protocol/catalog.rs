@@ -8,11 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Fence;
+use super::{DatacenterChanges, Fence};
 use crate::domain::{AgentId, AppId, NamedPort, TaskId};
-
-/// Name of the only datacenter in DNS and in Consul's API.
-pub const DATACENTER: &str = "dc1";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogChanges {
@@ -29,6 +26,9 @@ pub struct CatalogChanges {
     /// All masters, the leader first. `None` if they did not change.
     #[serde(default)]
     pub masters: Option<Vec<MasterAddress>>,
+    /// `None` if they did not change. In a full catalog, `None` means `dc1` without links.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub datacenters: Option<Box<DatacenterChanges>>,
 }
 
 impl CatalogChanges {
@@ -41,6 +41,7 @@ impl CatalogChanges {
             nodes: Vec::new(),
             removed_nodes: Vec::new(),
             masters: None,
+            datacenters: None,
         }
     }
 
@@ -78,7 +79,7 @@ pub struct InstanceEndpoint {
 }
 
 /// Whether an instance receives requests, and if not, why.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndpointStatus {
     /// Receives requests.
     #[default]

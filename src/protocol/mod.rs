@@ -10,6 +10,7 @@
 //!   committed.
 
 mod catalog;
+mod datacenters;
 mod exec;
 mod ingress;
 mod measurements;
@@ -28,9 +29,9 @@ use crate::domain::{
 };
 
 pub use catalog::{
-    AppEndpoints, CatalogChanges, DATACENTER, EndpointGroup, EndpointStatus, InstanceEndpoint, MasterAddress,
-    Node,
+    AppEndpoints, CatalogChanges, EndpointGroup, EndpointStatus, InstanceEndpoint, MasterAddress, Node,
 };
+pub use datacenters::{CatalogExport, DatacenterChanges};
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use ingress::{AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport};
 pub use measurements::{

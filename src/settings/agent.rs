@@ -150,7 +150,7 @@ fn hostname(raw: String) -> Result<String, BadSetting> {
 }
 
 /// The error does not contain the value, which may have a password.
-fn log_sink(url: String) -> Result<LogTarget, BadSetting> {
+pub(super) fn log_sink(url: String) -> Result<LogTarget, BadSetting> {
     LogTarget::parse(&url).map_err(|problem| BadSetting::new("--log-sink", "...", problem))
 }
 

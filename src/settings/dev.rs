@@ -1,6 +1,6 @@
 //! Checked settings of `platformd dev`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use super::{
     Address, Allow, BadSetting, DevFlags, DnsSettings, LogSettings, ResourceSettings, Runtime, agent, dns,
     machine, values,
 };
-use crate::agent::IngressSettings;
-use crate::domain::Attributes;
+use crate::agent::{IngressSettings, LogTarget};
+use crate::domain::{Attributes, DatacenterName};
 
 /// API and cluster addresses are on loopback. Only `--proxy`, `--dns` and the ingress accept other addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,11 @@ pub struct DevSettings {
     pub masters: Option<u8>,
     /// 1 to [`AGENTS_MAX`]. `None` means as many as in the data directory, or 1 in a new one.
     pub agents: Option<u16>,
+    /// 1 to [`DATACENTERS_MAX`]. `None` means as many as in the data directory, or 1 in a new one.
+    pub datacenters: Option<u8>,
+    /// The number of the datacenter that these settings are for, counted from 1.
+    pub datacenter: u8,
+    pub log_sink: Option<LogTarget>,
     pub runtime: Runtime,
     pub allow: Allow,
     /// `None` lets the agents search for an engine.
@@ -52,6 +57,7 @@ pub struct DevSettings {
 
 /// Maximum number of agents. They all share this machine's CPUs and 1,000 task ports.
 pub const AGENTS_MAX: u16 = 64;
+pub const DATACENTERS_MAX: u8 = 3;
 const FREE_PORT: &str = "127.0.0.1:0";
 /// Hides openraft's warnings about masters that start or stop, since here all of them do so together.
 const DEFAULT_FILTER: &str = "warn,openraft=error";
@@ -78,6 +84,10 @@ impl DevSettings {
                 format!("expected 1 to {AGENTS_MAX}"),
             ));
         }
+        if let Some(invalid) = flags.datacenters.filter(|count| !(1..=DATACENTERS_MAX).contains(count)) {
+            let expected = format!("expected 1 to {DATACENTERS_MAX}");
+            return Err(BadSetting::new("--datacenters", invalid.to_string(), expected));
+        }
         let settings = Self {
             file: flags.file,
             http,
@@ -85,6 +95,9 @@ impl DevSettings {
             cluster,
             masters: flags.masters,
             agents: flags.agents,
+            datacenters: flags.datacenters,
+            datacenter: 1,
+            log_sink: flags.log_sink.map(agent::log_sink).transpose()?,
             runtime: agent::runtime(flags.runtime.as_deref())?,
             allow: Allow { exec: true, ..agent::allow(flags.allow)? },
             docker_socket: flags.docker_socket,
@@ -110,6 +123,53 @@ impl DevSettings {
         Ok(settings)
     }
 
+    /// The settings of datacenter `number` of `count`. From the second on, each has the same ports on a loopback address of
+    /// its own. Host names get the next ports instead, since browsers look for `APP.localhost` on 127.0.0.1.
+    pub fn for_datacenter(&self, number: u8, count: u8) -> Result<Self, BadSetting> {
+        let mut settings = Self { datacenters: Some(count), datacenter: number, ..self.clone() };
+        if number == 1 {
+            return Ok(settings);
+        }
+        let own = settings.first_address();
+        let moved = |flag, address: &mut IpAddr| match std::mem::replace(address, own.into()) {
+            given if given.is_loopback() => Ok(()),
+            given => {
+                Err(BadSetting::new(flag, given.to_string(), "several datacenters need a loopback address"))
+            }
+        };
+        if let Some(proxy) = &mut settings.proxy {
+            moved("--proxy", proxy)?;
+        }
+        if let Some(dns) = &mut settings.dns {
+            let mut address = dns.address.ip();
+            moved("--dns", &mut address)?;
+            dns.address.set_ip(address);
+        }
+        settings.http = values::address("--http", Some(format!("{own}:{}", self.http.port())), "")?;
+        settings.cluster = values::address("--cluster", Some(format!("{own}:{}", self.cluster.port())), "")?;
+        let next_port = |address: SocketAddr| match address.port() {
+            0 => address,
+            port => SocketAddr::new(address.ip(), port.saturating_add(u16::from(number - 1))),
+        };
+        (settings.ingress.http, settings.ingress.https) =
+            (self.ingress.http.map(next_port), self.ingress.https.map(next_port));
+        Ok(Self { data_dir: self.data_dir_of(number), ..settings })
+    }
+
+    /// Call it on the settings of the first datacenter.
+    pub fn data_dir_of(&self, datacenter: u8) -> PathBuf {
+        self.data_dir.join(format!("dc{datacenter}"))
+    }
+
+    pub fn datacenter_name(&self) -> DatacenterName {
+        format!("dc{}", self.datacenter).parse().unwrap_or_default()
+    }
+
+    /// The address of the first agent. The others follow it.
+    pub fn first_address(&self) -> Ipv4Addr {
+        if self.datacenter == 1 { Ipv4Addr::LOCALHOST } else { Ipv4Addr::new(127, 0, self.datacenter, 1) }
+    }
+
     /// Sets `--resources`.
     pub fn set_resources(&mut self, text: String) -> Result<(), BadSetting> {
         self.resources = machine::resources(Some(text.clone()))?;
@@ -119,8 +179,10 @@ impl DevSettings {
 
     /// Rejects ports reserved for a role if there are several agents: they would all reserve the same ports.
     pub fn check_agent_count(&self, agents: u16) -> Result<(), BadSetting> {
-        if agents > 1 && self.resources.reserved.values().any(|part| part.ports.count() > 0) {
-            let problem = "several agents cannot reserve the same ports for a role; use --agents 1";
+        let is_shared = agents > 1 || self.datacenters > Some(1);
+        if is_shared && self.resources.reserved.values().any(|part| part.ports.count() > 0) {
+            let problem =
+                "several agents cannot reserve the same ports for a role; use --agents 1, and one datacenter";
             return Err(BadSetting::new("--resources", "ports(ROLE)", problem));
         }
         Ok(())

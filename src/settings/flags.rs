@@ -44,6 +44,9 @@ pub struct MasterFlags {
     /// Cluster addresses of a running cluster, whose leader admits this master; instead of --masters
     #[arg(long, env = "PLATFORMD_JOIN", value_name = "HOST:PORT,...")]
     pub join: Option<String>,
+    /// Name of this cluster among linked ones, in DNS and in Consul's API [default: the name that it has, at first dc1]
+    #[arg(long, env = "PLATFORMD_DATACENTER", value_name = "NAME")]
+    pub datacenter: Option<String>,
     /// API address that others connect to; required if --http is 0.0.0.0 [default: --http]
     #[arg(long, env = "PLATFORMD_ADVERTISE_HTTP", value_name = "HOST:PORT")]
     pub advertise_http: Option<String>,
@@ -125,6 +128,7 @@ impl MasterFlags {
     pub fn or(mut self, file: Self) -> Self {
         fill!(self from file: https, advertise_https, tls_cert, tls_key);
         fill!(self from file: acme_email, acme_directory, acme_ca_file);
+        fill!(self from file: datacenter);
         fill!(self from file: join, audit_log, backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
@@ -264,6 +268,12 @@ pub struct DevFlags {
     /// Number of agents [default: as in the data directory, else 1]
     #[arg(long, env = "PLATFORMD_AGENTS", value_name = "COUNT")]
     pub agents: Option<u16>,
+    /// Number of linked clusters, 1 to 3; dc2 has the same ports on 127.0.2.1 [default: as in the data directory, else 1]
+    #[arg(long, env = "PLATFORMD_DATACENTERS", value_name = "COUNT")]
+    pub datacenters: Option<u8>,
+    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT
+    #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
+    pub log_sink: Option<String>,
     /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
     #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
     pub runtime: Option<String>,
@@ -316,7 +326,7 @@ impl DevFlags {
     /// Completes these flags with those of the settings file.
     #[must_use]
     pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: ingress_http, ingress_https);
+        fill!(self from file: ingress_http, ingress_https, datacenters, log_sink);
         fill!(self from file: file, http, http_hosts, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
               docker_config, docker_socket, volume_retention, dns, data_dir, fresh, log, log_format);
         self

@@ -10,7 +10,7 @@ use super::{
     AcmeSettings, Address, BackupSettings, BadSetting, DnsSettings, LogSettings, MasterFlags, acme, backup,
     dns,
 };
-use crate::domain::Strategy;
+use crate::domain::{DatacenterName, Strategy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {
@@ -25,6 +25,8 @@ pub struct MasterSettings {
     pub masters: Vec<Address>,
     /// Cluster addresses of the cluster that is to admit this master. If there are any, `masters` is empty.
     pub join: Vec<Address>,
+    /// `None` keeps the name that the cluster has.
+    pub datacenter: Option<DatacenterName>,
     /// Address at which other masters and agents reach this master.
     pub advertise_cluster: Address,
     /// File with the cluster secret; without it connections are not encrypted.
@@ -118,6 +120,7 @@ impl MasterSettings {
             cluster,
             masters,
             join,
+            datacenter: flags.datacenter.as_deref().map(datacenter).transpose()?,
             advertise_cluster,
             cluster_secret_file: flags.cluster_secret_file,
             http_credentials: flags.http_credentials,
@@ -163,6 +166,10 @@ impl MasterSettings {
             max => Ok(max),
         }
     }
+}
+
+fn datacenter(raw: &str) -> Result<DatacenterName, BadSetting> {
+    raw.parse::<DatacenterName>().map_err(|error| BadSetting::new("--datacenter", raw, error.to_string()))
 }
 
 fn strategy(given: Option<&str>) -> Result<Strategy, BadSetting> {

@@ -23,7 +23,7 @@ pub use address::Address;
 pub use agent::{AgentSettings, Allow, Runtime};
 pub use api_addresses::{CertificateFiles, HttpsSettings, ListenAddress};
 pub use backup::BackupSettings;
-pub use dev::{AGENTS_MAX, DevSettings};
+pub use dev::{AGENTS_MAX, DATACENTERS_MAX, DevSettings};
 pub use dns::DnsSettings;
 pub use file::{Roles, SettingsFile};
 pub use flags::{AgentFlags, DevFlags, MasterFlags};

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::authority::AuthorityRow;
 use super::brake::Brake;
 use super::certificates::Certificates;
+use super::datacenters::Datacenters;
 use super::failures::DeploymentFailures;
 use super::groups::GroupVersionRow;
 use super::history::History;
@@ -57,6 +58,9 @@ pub struct ClusterState {
     pub(super) unknown_tasks: Table<AgentId, Vec<TaskId>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) authority: Option<Arc<AuthorityRow>>,
+    /// The name of this datacenter, and its links (`ChangeDatacenter`).
+    #[serde(skip_serializing_if = "Datacenters::is_default")]
+    pub datacenters: Datacenters,
     /// Term of the latest recorded leader.
     #[serde(default)]
     pub leader_term: u64,

@@ -252,6 +252,9 @@ pub enum Command {
     RecordTokenUse { digest: String, at: Timestamp },
     /// Sets, deletes or encrypts a secret. Proposed by `service` and `controllers::data_key`, from [`Level::ACCESS`] on.
     ChangeSecret { name: String, change: SecretChange },
+    /// Names this datacenter, or changes the link to another. Proposed by `service`, `controllers::manager` and
+    /// `controllers::data_key`, from [`Level::DATACENTERS`] on.
+    ChangeDatacenter { name: crate::domain::DatacenterName, change: super::DatacenterChange },
     /// Creates, changes or deletes a job. Proposed by `service`. Refused when the job changed since planning.
     PutJob(Box<PutJob>),
     /// Starts a run of a job. Proposed by `controllers::jobs` and `service`. Refused when its scheduled time was
@@ -483,6 +486,7 @@ impl Command {
             Self::RevokeToken { .. } => "revoke_token",
             Self::RecordTokenUse { .. } => "record_token_use",
             Self::ChangeSecret { .. } => "change_secret",
+            Self::ChangeDatacenter { .. } => "change_datacenter",
             Self::PutJob(_) => "put_job",
             Self::StartRun(_) => "start_run",
             Self::StopRun { .. } => "stop_run",

@@ -10,6 +10,7 @@ pub mod certificates;
 mod cluster_state;
 pub mod codec;
 pub mod command;
+mod datacenters;
 pub mod digest;
 pub mod event;
 mod failures;
@@ -44,6 +45,7 @@ pub use command::{
     AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LogEntry, PinnedRun, Placement, PutJob,
     RequestKey, StartDeployment, StartRun,
 };
+pub use datacenters::{DatacenterChange, Datacenters, LinkRow};
 pub use event::{Event, Origin};
 pub use failures::{DeploymentFailures, FailedTask};
 pub use groups::{EarlierGroups, GroupChangeRecord, GroupVersionRow};

@@ -50,6 +50,7 @@ fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
     (view.cluster, view.brake) = (new.cluster.clone(), new.brake.clone());
     (view.agents, view.drains, view.proxies) = (new.agents.clone(), new.drains.clone(), new.proxies);
     (view.by_agent, view.agents_changed_at) = (new.by_agent.clone(), new.agents_changed_at);
+    view.datacenters = new.datacenters.clone();
     view.kv = new.kv.clone();
 }
 

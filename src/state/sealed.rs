@@ -49,6 +49,7 @@ impl ClusterState {
         self.authority.iter().any(|row| !row.key.is_clear())
             || self.secret_values.values().any(|value| !value.is_clear())
             || self.certificates.has_encrypted_values()
+            || self.datacenters.has_encrypted_values()
     }
 
     pub fn has_recovery_key(&self) -> bool {

@@ -126,6 +126,10 @@ metrics! {
     BACKUP_FAILURES = "platformd_backup_failures_total" Counter Count Master [] "Scheduled backups that failed";
     CERTIFICATE_EXPIRY = "platformd_certificate_expiry_days" Gauge Days Master ["source"]
         "Time until the first certificate of an app's host name expires; source is own, acme or cluster";
+    DATACENTER_REACHABLE = "platformd_datacenter_reachable" Gauge Count Master ["datacenter"]
+        "1 if this master reaches the linked datacenter, else 0";
+    DATACENTER_ROUND_TRIP = "platformd_datacenter_round_trip_seconds" Gauge Seconds Master ["datacenter"]
+        "Latest round trip to a linked datacenter; only while it is reachable";
     TERMS_LED = "platformd_terms_led_total" Counter Count Master [] "Number of times that this master became leader";
     STALLS = "platformd_leader_stalls_total" Counter Count Master []
         "Number of times that the leader process was paused; agents then get extra time to report";

@@ -282,6 +282,7 @@ pub fn add_master(
                 strategy: Default::default(),
                 service_ports: platformd::service::SERVICE_PORTS,
                 app_hosts: Default::default(),
+                datacenter: None,
                 dns_ttl: Duration::ZERO,
                 liveness: LivenessLimits::default(),
                 raft_runtime: None,

@@ -185,6 +185,9 @@ impl ProxyClient {
     /// Host at which this machine reaches the service ports.
     pub fn host(&self) -> String {
         match self.settings.listen {
+            IpAddr::V4(listen) if listen.is_loopback() && listen.octets() != [127, 0, 0, 1] => {
+                listen.to_string()
+            }
             listen if listen.is_loopback() || listen.is_unspecified() => "localhost".to_owned(),
             IpAddr::V4(listen) => listen.to_string(),
             IpAddr::V6(listen) => format!("[{listen}]"),

@@ -9,12 +9,12 @@ use serde_json::{Map, Value, json};
 
 use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
-use super::query::{check_datacenter, json_response};
+use super::query::json_response;
 use super::records::{self, NodeRecord, ServiceRecord};
 use crate::api::context::Context;
 use crate::api::server::extract::Query;
 use crate::endpoints::Catalog;
-use crate::protocol::{DATACENTER, EndpointStatus};
+use crate::protocol::EndpointStatus;
 use crate::service::Caller;
 use crate::state::ClusterState;
 use crate::store::View;
@@ -30,22 +30,17 @@ const REGISTRATION_BLOCKED: &str = "Endpoint is blocked by agent configuration: 
                                     set the labels of the app";
 
 /// This master's copy of the state, with the services that the caller may see.
-async fn read(
-    context: &Context,
-    caller: &Caller,
-    query: &Query,
-) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {
-    check_datacenter(query)?;
+async fn read(context: &Context, caller: &Caller) -> Result<(std::sync::Arc<Catalog>, View), ConsulError> {
     let view = context.read(/* stale */ true).await?;
     Ok((context.catalog.at(&view).within(caller.access.scope.as_ref()), view))
 }
 
 /// `GET /v1/agent/self`
 pub(super) async fn agent_self(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let node = records::master_node(context.local_master.node, &catalog, &view);
     let config = json!({
-        "Datacenter": DATACENTER,
+        "Datacenter": catalog.datacenter(),
         "NodeName": node.as_ref().map_or(context.local_master.http.as_str(), |node| node.name.as_str()),
         "NodeID": node.as_ref().map_or("", |node| node.id.as_str()),
         "Revision": "",
@@ -58,7 +53,7 @@ pub(super) async fn agent_self(State(context): State<Context>, caller: Caller, q
     let consul = json!({
         "acl": "disabled",
         "bootstrap": "false",
-        "known_datacenters": "1",
+        "known_datacenters": (view.datacenters.links().len() + 1).to_string(),
         "leader": leadership.is_leader.to_string(),
         "leader_addr": leadership.leader.map(|leader| leader.cluster).unwrap_or_default(),
         "server": "true",
@@ -80,7 +75,7 @@ fn member_json(node: &NodeRecord, is_master: bool) -> Value {
         "Addr": node.address,
         "Port": MEMBER_PORT,
         "Tags": {
-            "dc": DATACENTER,
+            "dc": node.datacenter,
             "id": node.id,
             "role": if is_master { "consul" } else { "node" },
             "build": CONSUL_VERSION,
@@ -99,7 +94,7 @@ fn member_json(node: &NodeRecord, is_master: bool) -> Value {
 
 /// `GET /v1/agent/members`
 pub(super) async fn members(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let masters = records::service(records::CONSUL, &catalog, &view);
     let masters: BTreeSet<&str> = masters.iter().map(|master| master.node.id.as_str()).collect();
     let nodes = records::nodes(&catalog, &view);
@@ -117,7 +112,7 @@ fn local_services(query: &Query, catalog: &Catalog, state: &ClusterState) -> Vec
 
 /// `GET /v1/agent/services`
 pub(super) async fn services(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let services: Map<String, Value> =
         services.map(|record| (record.id.clone(), record.service_json())).collect();
@@ -131,14 +126,14 @@ pub(super) async fn service(
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let unknown = || ConsulError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}"));
     Ok(json_response(&query, &find_instance(&id, &catalog, &view).ok_or_else(unknown)?.service_json()))
 }
 
 /// `GET /v1/agent/checks`
 pub(super) async fn checks(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let checks: Map<String, Value> =
         services.map(|record| (record.check_id(), record.check_json())).collect();
@@ -152,7 +147,7 @@ pub(super) async fn service_health(
     Path(name): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     Ok(health_response(
         &query,
         records::service(&records::service_name(&name), &catalog, &view),
@@ -167,7 +162,7 @@ pub(super) async fn instance_health(
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let records = find_instance(&id, &catalog, &view).into_iter().collect();
     Ok(health_response(&query, records, |mut instances| instances.pop().unwrap_or_default()))
 }
@@ -200,14 +195,13 @@ fn find_instance(id: &str, catalog: &Catalog, state: &ClusterState) -> Option<Se
 
 /// `GET /v1/status/leader`: the leader's cluster address, or an empty string if there is no leader.
 pub(super) async fn leader(State(context): State<Context>, query: Query) -> ConsulResult {
-    check_datacenter(&query)?;
     let leader = context.leadership().leader.map(|leader| leader.cluster).unwrap_or_default();
     Ok(json_response(&query, &leader))
 }
 
 /// `GET /v1/status/peers`: the addresses of the masters, in the same format as in [`leader`].
 pub(super) async fn peers(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
-    let (catalog, _) = read(&context, &caller, &query).await?;
+    let (catalog, _) = read(&context, &caller).await?;
     let address = |master: &crate::protocol::MasterAddress| match master.host.contains(':') {
         true => format!("[{}]:{}", master.host, master.port),
         false => format!("{}:{}", master.host, master.port),
@@ -224,8 +218,7 @@ pub(super) async fn register(
     caller: Caller,
     request: Request,
 ) -> ConsulResult {
-    let query = Query::of(request.uri());
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     let body = Object::of(read_json(request.into_body()).await?)?;
     if body.text("Name")?.is_empty() {
         return Err(ConsulError::bad_request("Missing service name"));
@@ -243,9 +236,8 @@ pub(super) async fn deregister(
     State(context): State<Context>,
     caller: Caller,
     Path(id): Path<String>,
-    query: Query,
 ) -> ConsulResult {
-    let (catalog, view) = read(&context, &caller, &query).await?;
+    let (catalog, view) = read(&context, &caller).await?;
     if find_instance(&id, &catalog, &view).is_some() { Err(blocked()) } else { Ok(accepted()) }
 }
 

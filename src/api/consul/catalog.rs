@@ -13,9 +13,9 @@ use super::query::ReadQuery;
 use super::records::{self, CONSUL, NodeRecord, ServiceRecord};
 use crate::api::context::Context;
 use crate::api::server::extract::JSON;
+use crate::api_types::datacenters::DatacenterInfo;
 use crate::domain::Scope;
 use crate::endpoints::{Catalog, SharedCatalog};
-use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
 
 /// The catalog for one request. The index in a response must match its content, so both come from the same catalog.
@@ -44,6 +44,12 @@ async fn answer(
     index: impl Fn(&Catalog) -> u64 + Send + Sync,
     content: impl FnOnce(&Catalog, &ClusterState) -> Value + Send,
 ) -> ConsulResult {
+    if let Some(copy) = &query.last_copy {
+        let catalog = Arc::clone(&copy.catalog).within(query.access.scope.as_ref());
+        let index = index(&catalog);
+        let content = || query.json(&content(&catalog, &ClusterState::default()));
+        return Box::pin(query.answer_from_copy(copy, index, content)).await;
+    }
     let reader = CatalogReader {
         shared: &context.catalog,
         scope: query.access.scope.as_ref(),
@@ -65,9 +71,14 @@ fn service_index(name: &str) -> impl Fn(&Catalog) -> u64 {
     }
 }
 
-/// `GET /v1/catalog/datacenters`
-pub(super) async fn datacenters() -> Response {
-    ([(header::CONTENT_TYPE, JSON)], json!([DATACENTER]).to_string()).into_response()
+/// `GET /v1/catalog/datacenters`: this one, then the nearest ones, then those that are not reachable.
+pub(super) async fn datacenters(State(context): State<Context>) -> Response {
+    let mut linked = context.links.describe(&context.service, context.now());
+    let distance = |link: &DatacenterInfo| link.round_trip_millis.unwrap_or(f64::INFINITY);
+    linked.sort_by(|a, b| distance(a).total_cmp(&distance(b)));
+    let own = context.store().snapshot().datacenters.name().to_string();
+    let names: Vec<String> = std::iter::once(own).chain(linked.into_iter().map(|link| link.name)).collect();
+    ([(header::CONTENT_TYPE, JSON)], json!(names).to_string()).into_response()
 }
 
 /// `GET /v1/catalog/services`: all names with their tags.

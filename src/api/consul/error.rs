@@ -43,6 +43,11 @@ impl ConsulError {
     pub(super) fn no_leader() -> Self {
         Self::failed("No cluster leader")
     }
+
+    pub(super) fn no_path_to_datacenter(may_have_changed: bool) -> Self {
+        let outcome = if may_have_changed { ": the change may or may not have happened" } else { "" };
+        Self::failed(format!("No path to datacenter{outcome}"))
+    }
 }
 
 /// Codes that Consul does not use become 400 or 500, since some clients handle only Consul's codes.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::blocking_queries::Topic;
 use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
-use super::query::{Content, ReadQuery, check_datacenter, json_response};
+use super::query::{Content, ReadQuery, json_response};
 use crate::api::context::Context;
 use crate::api::server::extract::{JSON, Query, declared_length, read_body};
 use crate::domain::{Object as AccessObject, Permission, Scope, authorize};
@@ -123,7 +123,6 @@ fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str, listed: &str) -> Content 
 /// `PUT /v1/kv/KEY`: writes a value; with `cas`, `acquire` or `release` only under a condition.
 pub(super) async fn put(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
-    check_datacenter(&query)?;
     let key = parse_key(request.uri())?;
     if key.is_empty() {
         return Err(ConsulError::bad_request("Missing key name"));
@@ -167,7 +166,6 @@ pub(super) async fn put(State(context): State<Context>, caller: Caller, request:
 /// `DELETE /v1/kv/KEY`, with `recurse` for all keys with a prefix.
 pub(super) async fn delete(State(context): State<Context>, caller: Caller, uri: Uri) -> ConsulResult {
     let query = Query::of(&uri);
-    check_datacenter(&query)?;
     let key = parse_key(&uri)?;
     let operation = match (query.has("recurse"), parse_number(&query, "cas")?) {
         (true, Some(_)) => {
@@ -228,7 +226,6 @@ pub(super) async fn transaction(
     request: Request,
 ) -> ConsulResult {
     let query = Query::of(request.uri());
-    check_datacenter(&query)?;
     let Value::Array(items) = read_json(request.into_body()).await? else {
         return Err(ConsulError::bad_request("Failed to parse body: expected a list of operations"));
     };

@@ -24,12 +24,12 @@ use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
 use crate::api::access::caller_of;
 use crate::api::context::Context;
+use crate::api::datacenters::LastCopy;
 use crate::api::server::connections::{BlockingQueryGuard, Connection};
 use crate::api::server::extract::{JSON, Query};
 use crate::api::server::leader_proxy;
 use crate::domain::Access;
 use crate::env;
-use crate::protocol::DATACENTER;
 use crate::state::ClusterState;
 use crate::store::{Leadership, View};
 
@@ -68,6 +68,8 @@ pub(super) struct ReadQuery {
     /// All query parameters, so that endpoints can read their own.
     pub(super) parameters: Query,
     pub(super) access: Access,
+    /// Set if the request is for the catalog of a datacenter that is not reachable.
+    pub(super) last_copy: Option<LastCopy>,
     /// The client has seen this index and waits for a later one. With 0, the query does not block.
     index: u64,
     wait: Duration,
@@ -99,7 +101,6 @@ pub(super) enum Content {
 impl ReadQuery {
     fn of(parts: &Parts) -> Result<Self, ConsulError> {
         let parameters = Query::of(&parts.uri);
-        check_datacenter(&parameters)?;
         if parameters.get("filter").is_some_and(|filter| !filter.is_empty()) {
             return Err(ConsulError::bad_request("filter is not supported; filter the response instead"));
         }
@@ -118,6 +119,7 @@ impl ReadQuery {
             is_pretty: parameters.has("pretty"),
             parameters,
             access: caller_of(parts)?.access,
+            last_copy: parts.extensions.get::<LastCopy>().cloned(),
             index,
             wait: if wait.is_zero() { WAIT_DEFAULT } else { wait.min(WAIT_MAX) },
             credentials: parts.headers.get(header::AUTHORIZATION).cloned(),
@@ -158,7 +160,28 @@ impl ReadQuery {
             view = self.wait_for_change(context, wakeup, &index).await?;
         }
         let mut response = content(&view).into_response();
-        self.add_headers(context, index(&view), response.headers_mut());
+        self.add_headers(leaderless_for(context), index(&view), response.headers_mut());
+        Ok(response)
+    }
+
+    /// As [`ReadQuery::answer`], for a stale read. A copy does not change, so a blocking query waits for the link.
+    pub(super) async fn answer_from_copy(
+        &self,
+        copy: &LastCopy,
+        index: u64,
+        content: impl FnOnce() -> Content + Send,
+    ) -> ConsulResult {
+        if !matches!(self.consistency, Consistency::Stale { age_max } if age_max.is_none_or(|max| copy.age() <= max))
+        {
+            return Err(ConsulError::no_path_to_datacenter(false));
+        }
+        if self.index > 0 && index <= self.index {
+            let _guard = self.begin_blocking_query()?;
+            let waiting = self.shutdown.run_until_cancelled(copy.link_recovered());
+            let _may_still_be_down = tokio::time::timeout_at(copy.asked_at + self.wait, waiting).await;
+        }
+        let mut response = content().into_response();
+        self.add_headers(Some(copy.age()), index, response.headers_mut());
         Ok(response)
     }
 
@@ -229,13 +252,12 @@ impl ReadQuery {
         Ok(context.store().snapshot())
     }
 
-    fn add_headers(&self, context: &Context, index: u64, headers: &mut HeaderMap) {
+    fn add_headers(&self, leaderless_for: Option<Duration>, index: u64, headers: &mut HeaderMap) {
         let consistency = match self.consistency {
             Consistency::Leader => "leader",
             Consistency::Consistent => "consistent",
             Consistency::Stale { .. } => "stale",
         };
-        let leaderless_for = leaderless_for(context);
         let has_leader = leaderless_for.is_none();
         let last_contact = u64::try_from(leaderless_for.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
         // Never 0: a client that sends index 0 back would not block.
@@ -261,17 +283,6 @@ fn consistency(parameters: &Query) -> Result<Consistency, ConsulError> {
         (true, false) => Ok(Consistency::Stale { age_max }),
         (false, true) => Ok(Consistency::Consistent),
         (false, false) => Ok(Consistency::Leader),
-    }
-}
-
-/// # Errors
-/// 500 if the request is for another datacenter.
-pub(super) fn check_datacenter(parameters: &Query) -> Result<(), ConsulError> {
-    match parameters.get("dc") {
-        Some(name) if !name.is_empty() && name != DATACENTER => {
-            Err(ConsulError::failed("No path to datacenter"))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -349,7 +360,6 @@ mod tests {
             ("/?index=x", "Invalid index"),
             ("/?wait=5", "Invalid wait time"),
             ("/?stale&consistent", "Cannot specify ?stale with ?consistent, conflicting semantics."),
-            ("/?dc=dc2", "No path to datacenter"),
             ("/?filter=a==b", "filter is not supported; filter the response instead"),
         ] {
             let Err(error) = parse(target) else { panic!("accepted {target}") };

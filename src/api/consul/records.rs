@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::domain::{AgentId, dns_label};
+use crate::domain::{AgentId, DatacenterName, dns_label};
 use crate::endpoints::{Catalog, CatalogApp, ServiceEndpoint};
-use crate::protocol::{DATACENTER, EndpointStatus, MasterAddress, Node};
+use crate::protocol::{EndpointStatus, MasterAddress, Node};
 use crate::state::ClusterState;
 
 /// Name of the service whose instances are the masters.
@@ -22,6 +22,7 @@ pub(super) struct NodeRecord {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) address: String,
+    pub(super) datacenter: DatacenterName,
     /// Attributes of the agent.
     meta: BTreeMap<String, String>,
     is_reachable: bool,
@@ -42,14 +43,15 @@ pub(super) struct ServiceRecord {
 }
 
 impl NodeRecord {
-    fn of(node: &Node, state: &ClusterState) -> Self {
+    fn of(node: &Node, catalog: &Catalog, state: &ClusterState) -> Self {
         let attributes = state.agents.get(&node.agent).map(|row| &row.info.attributes);
         let meta = attributes.into_iter().flatten().map(|(name, value)| (name.clone(), value.to_string()));
         Self {
             id: node.agent.to_string(),
             name: node.name.clone(),
             address: node.address.map_or_else(|| node.name.clone(), |address| address.to_string()),
-            meta: meta.collect(),
+            datacenter: catalog.datacenter().clone(),
+            meta: catalog.imported_attributes(&node.agent).cloned().unwrap_or_else(|| meta.collect()),
             is_reachable: node.is_reachable,
         }
     }
@@ -58,12 +60,13 @@ impl NodeRecord {
     fn of_master(master: &MasterAddress, catalog: &Catalog, state: &ClusterState) -> Self {
         let address: Option<IpAddr> = master.host.parse().ok();
         if let Some(node) = address.and_then(|address| catalog.nodes_with_address(address).next()) {
-            return Self::of(node, state);
+            return Self::of(node, catalog, state);
         }
         Self {
             id: format!("{:08x}-0000-0000-0000-000000000000", master.node & 0xffff_ffff),
             name: master.host.clone(),
             address: master.host.clone(),
+            datacenter: catalog.datacenter().clone(),
             meta: BTreeMap::new(),
             is_reachable: master.is_reachable,
         }
@@ -82,7 +85,7 @@ impl NodeRecord {
             "ID": self.id,
             "Node": self.name,
             "Address": self.address,
-            "Datacenter": DATACENTER,
+            "Datacenter": self.datacenter,
             "TaggedAddresses": { "lan": self.address, "wan": self.address },
             "Meta": self.meta,
             "CreateIndex": changed_at,
@@ -119,7 +122,7 @@ impl NodeRecord {
 pub(super) fn nodes(catalog: &Catalog, state: &ClusterState) -> Vec<NodeRecord> {
     let masters = catalog.masters().iter().map(|master| NodeRecord::of_master(master, catalog, state));
     let mut nodes: Vec<NodeRecord> =
-        catalog.nodes().map(|node| NodeRecord::of(node, state)).chain(masters).collect();
+        catalog.nodes().map(|node| NodeRecord::of(node, catalog, state)).chain(masters).collect();
     nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     nodes.dedup_by(|a, b| a.id == b.id);
     nodes
@@ -128,7 +131,7 @@ pub(super) fn nodes(catalog: &Catalog, state: &ClusterState) -> Vec<NodeRecord> 
 impl ServiceRecord {
     fn of(endpoint: ServiceEndpoint<'_>, catalog: &Catalog, state: &ClusterState) -> Option<Self> {
         let ServiceEndpoint { app, service, instance, port_index, port } = endpoint;
-        let node = NodeRecord::of(catalog.node(&instance.agent)?, state);
+        let node = NodeRecord::of(catalog.node(&instance.agent)?, catalog, state);
         let mut meta = service.meta.clone();
         meta.insert("marathon-app".to_owned(), app.to_string());
         meta.insert("marathon-task".to_owned(), instance.task.to_string());
@@ -170,7 +173,7 @@ impl ServiceRecord {
             "ID": node.id,
             "Node": node.name,
             "Address": node.address,
-            "Datacenter": DATACENTER,
+            "Datacenter": node.datacenter,
             "TaggedAddresses": { "lan": node.address, "wan": node.address },
             "NodeMeta": node.meta,
             "ServiceKind": "",
@@ -293,6 +296,9 @@ pub(super) fn services_on(node: &str, catalog: &Catalog, state: &ClusterState) -
         catalog.nodes_with_name(&node.to_ascii_lowercase()).map(|node| &node.agent).collect();
     let mut apps: Vec<_> =
         agents.iter().flat_map(|agent| state.live_instances_on(agent)).map(|row| &row.app).collect();
+    if catalog.is_imported() {
+        apps.extend(catalog.app_ids());
+    }
     apps.sort();
     apps.dedup();
     let endpoints = apps.into_iter().flat_map(|app| catalog.app(app)).flat_map(CatalogApp::endpoints);

@@ -65,7 +65,8 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .scoped(Handler)
             .query(BLOCKING_QUERY)
             .ok("Sessions"),
-        route("GET /v1/catalog/datacenters", View, catalog::datacenters, "Show the name of the datacenter")
+        route("GET /v1/catalog/datacenters", View, catalog::datacenters, "List the names of datacenters")
+            .ignoring_datacenter()
             .scoped(Open)
             .ok("ConsulJson"),
         route("GET /v1/catalog/services", View, catalog::services, "List services with their tags")

@@ -11,7 +11,7 @@ use super::blocking_queries::Topic;
 use super::body::{Object, read_json};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
-use super::query::{ReadQuery, check_datacenter, json_response};
+use super::query::{ReadQuery, json_response};
 use super::records::{self, NODE_CHECK};
 use crate::api::context::Context;
 use crate::api::server::extract::Query;
@@ -65,7 +65,6 @@ fn session_json(session: &Session) -> SessionJson<'_> {
 /// `PUT /v1/session/create`.
 pub(super) async fn create(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
     let query = Query::of(request.uri());
-    check_datacenter(&query)?;
     let fields = Object::of(read_json(request.into_body()).await?)?;
     let view = context.read(/* stale */ false).await?;
     let master = &context.local_master;
@@ -170,7 +169,6 @@ pub(super) async fn renew(
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    check_datacenter(&query)?;
     match context.service.renew_session(&caller, &id).await? {
         Some(session) => Ok(json_response(&query, &[session_json(&session)])),
         None => Err(ConsulError::new(StatusCode::NOT_FOUND, format!("Session id '{id}' not found"))),
@@ -184,7 +182,6 @@ pub(super) async fn destroy(
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
-    check_datacenter(&query)?;
     context.service.end_session(&caller, &id).await?;
     Ok(json_response(&query, &true))
 }

@@ -230,7 +230,7 @@ async fn respond<Responding: Future<Output = Response>>(
 }
 
 /// A copy of the request, if it is a read without a body.
-fn copy_if_repeatable(request: &Request) -> Option<Request> {
+pub(crate) fn copy_if_repeatable(request: &Request) -> Option<Request> {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if !is_read || !request.body().is_end_stream() {
         return None;
@@ -469,7 +469,7 @@ fn client_response(response: hyper::Response<hyper::body::Incoming>, local_maste
 }
 
 /// Removes hop-by-hop headers.
-fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
+pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()

@@ -17,11 +17,11 @@ use super::extract::{self, BODY_BYTES_MAX, Query};
 use super::{headers, leader_proxy, response_memory, write_request};
 use crate::api::access::cross_origin;
 use crate::api::access::{self, AuditEntry, Credential};
-use crate::api::consul;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::route::{Dialect, Route, ServedBy};
 use crate::api::router::Resolved;
+use crate::api::{consul, datacenters};
 use crate::service::ServiceError;
 
 /// Responds to a request, and counts it under the `pattern` that its path has matched.
@@ -63,6 +63,9 @@ async fn respond(context: &Context, resolved: Resolved, mut request: Request) ->
         && let Some(response) = consul::response_to_invalid_path(request.uri())
     {
         return response;
+    }
+    if let Some(name) = datacenters::other_datacenter(context, route, request.uri()) {
+        return Box::pin(datacenters::forward(context, route, &name, request)).await;
     }
     if route.served_by == ServedBy::AnyMasterIfRead && route.is_read(request.method()) {
         let connection = request.extensions().get::<Arc<Connection>>().cloned();
@@ -128,7 +131,9 @@ fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
     if route.dialect != Dialect::Native || route.is_refusal() {
         return Ok(());
     }
-    let Some(name) = query.names().find(|name| route.query.iter().all(|known| known != name)) else {
+    let Some(name) =
+        query.names().find(|name| *name != "dc" && route.query.iter().all(|known| known != name))
+    else {
         return Ok(());
     };
     let known = if route.query.is_empty() { "none".to_owned() } else { route.query.join(", ") };

@@ -145,6 +145,7 @@ fn other_problems(context: &Context, state: &ClusterState) -> Vec<Problem> {
     problems.extend(super::error_rates::problems(context, state));
     problems.extend(certificates::problems(context, state));
     problems.extend(notices::wrong_clocks(context.members.clocks()));
+    problems.extend(crate::api::datacenters::routes::problems(context));
     problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state));
     problems.extend(context.backups.problem().map(|message| of_master(ProblemCode::BackupFailing, message)));

@@ -55,7 +55,8 @@ const EQUIVALENTS: [(&str, &str); 44] = [
 ];
 
 /// Commands that list something if no subcommand follows.
-const LIST_COMMANDS: [&str; 7] = ["agents", "cert", "context", "members", "job", "kv", "volumes"];
+const LIST_COMMANDS: &[&str] =
+    &["agents", "cert", "context", "datacenters", "members", "job", "kv", "volumes"];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
 pub(crate) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {

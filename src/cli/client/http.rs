@@ -156,6 +156,7 @@ pub(crate) async fn send_change(
         let may_retry = match &mut result {
             Ok(response) => {
                 [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status)
+                    && (is_retry || response.code != ErrorCode::DatacenterUnreachable)
             }
             Err(failure) => {
                 failure.may_have_changed |= is_retry;

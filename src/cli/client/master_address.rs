@@ -11,6 +11,7 @@ use super::master_client::{CredentialSource, MasterClient, Trust};
 use super::master_urls::MasterUrls;
 use crate::cli::commands::cluster::print_note;
 use crate::cli::{ExitError, exit_code};
+use crate::domain::DatacenterName;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 
@@ -27,6 +28,9 @@ pub struct MasterAddress {
     /// Cluster that 'platformd login' has stored [default: the current one]
     #[arg(long, env = "PLATFORMD_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
+    /// Let the master pass all requests on to this linked datacenter
+    #[arg(long, env = "PLATFORMD_DC", value_name = "NAME")]
+    pub dc: Option<String>,
     /// File with NAME:PASSWORD of an API user in its first line [default: the token in PLATFORMD_TOKEN, or of the context]
     #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
     pub http_credentials: Option<PathBuf>,
@@ -79,6 +83,9 @@ impl MasterAddress {
         let mut client = MasterClient::with(urls, authorization, trust)?;
         client.source = source;
         client.context = context.map(|(name, _)| (name.to_owned(), Arc::new(Once::new())));
+        let datacenter = self.dc.as_deref().filter(|name| !name.is_empty()).map(str::parse::<DatacenterName>);
+        let invalid = |error| ExitError::new(exit_code::USAGE, format!("invalid --dc: {error}"));
+        client.datacenter = datacenter.transpose().map_err(invalid)?;
         Ok(client)
     }
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -14,8 +15,10 @@ use hyper::{Request, Response, StatusCode, header};
 use tokio::time::timeout;
 
 use super::master_urls::{MasterUrl, MasterUrls};
+use crate::api_types::datacenters::DATACENTERS_PATH;
 use crate::cli::commands::cluster::print_note;
 use crate::cli::{ExitError, exit_code};
+use crate::domain::DatacenterName;
 use crate::env::net::TcpStream;
 use crate::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
 
@@ -33,6 +36,10 @@ pub struct MasterClient {
     pub(crate) source: CredentialSource,
     /// The stored login that applies, and whether its name has been printed.
     pub(crate) context: Option<(String, Arc<Once>)>,
+    /// To which the master passes all requests on.
+    pub(crate) datacenter: Option<DatacenterName>,
+    /// Whether the master is known to do so.
+    has_datacenters: Arc<AtomicBool>,
     /// `None` unless the URLs start with `https://`.
     https: Option<HttpsConnector>,
 }
@@ -68,6 +75,8 @@ pub(crate) struct NoResponse {
     handshake: Option<HandshakeProblem>,
     /// Whether a master may have received a write.
     pub(crate) may_have_changed: bool,
+    /// Replaces the advice that follows from the other fields.
+    advice: Option<&'static str>,
 }
 
 impl MasterClient {
@@ -103,7 +112,8 @@ impl MasterClient {
         };
         let https = url.is_https().then(connector).transpose();
         let https = https.map_err(|text| ExitError::new(exit_code::USAGE, text))?;
-        Ok(Self { url, authorization, source: CredentialSource::Other, context: None, https })
+        let (source, has_datacenters) = (CredentialSource::Other, Arc::default());
+        Ok(Self { url, authorization, source, context: None, datacenter: None, has_datacenters, https })
     }
 
     /// A client for other URLs, with the same trust and without credentials.
@@ -112,7 +122,7 @@ impl MasterClient {
         if url.is_https() && self.https.is_none() {
             return Self::with(url, None, Trust::System);
         }
-        Ok(Self { url, authorization: None, context: None, ..self.clone() })
+        Ok(Self { url, authorization: None, context: None, datacenter: None, ..self.clone() })
     }
 
     /// Prints the name of the context once. Call it before a change, or a question about one.
@@ -159,10 +169,38 @@ impl MasterClient {
             };
             let _none_may_be_ready = self.try_each(Effect::Reads, FAILOVER_TIMEOUT, ask).await;
         }
+        self.check_for_datacenters().await?;
         if effect == Effect::Writes {
             self.announce();
         }
         self.try_each(effect, limit, send).await
+    }
+
+    /// An older master would ignore `dc` on Marathon's paths, and change its own datacenter.
+    async fn check_for_datacenters(&self) -> Result<(), NoResponse> {
+        if self.datacenter.is_none() || self.has_datacenters.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let ask = |connection: MasterConnection| async move {
+            let local = MasterConnection { datacenter: None, ..connection };
+            let status =
+                local.send(Request::builder(), DATACENTERS_PATH, Empty::<Bytes>::new()).await?.status();
+            Ok((status, status))
+        };
+        match self.try_each(Effect::Reads, CONNECT_TIMEOUT, ask).await? {
+            StatusCode::OK => self.has_datacenters.store(true, Ordering::Relaxed),
+            // The request itself is refused, too, with a better message.
+            StatusCode::UNAUTHORIZED => {}
+            status => {
+                let advice =
+                    Some("--dc needs masters that know datacenters; upgrade them, or check their leader");
+                return Err(NoResponse {
+                    advice,
+                    ..NoResponse::new(self, format!("{status} for {DATACENTERS_PATH}"))
+                });
+            }
+        }
+        Ok(())
     }
 
     async fn try_each<T, Sending: Future<Output = anyhow::Result<(StatusCode, T)>>>(
@@ -171,7 +209,8 @@ impl MasterClient {
         limit: Duration,
         mut send: impl FnMut(MasterConnection) -> Sending,
     ) -> Result<T, NoResponse> {
-        let mut failure = NoResponse { problems: Vec::new(), handshake: None, may_have_changed: false };
+        let mut failure =
+            NoResponse { problems: Vec::new(), handshake: None, may_have_changed: false, advice: None };
         let mut server_error = None;
         for (position, url) in self.url.in_turn() {
             let connection = match self.connect(url).await {
@@ -219,7 +258,8 @@ impl MasterClient {
         let limit = if self.url.has_several() { FAILOVER_TIMEOUT } else { CONNECT_TIMEOUT };
         let late = |_| io::Error::other(format!("no connection within {} s", limit.as_secs()));
         let stream = timeout(limit, connecting).await.map_err(late)??;
-        Ok(MasterConnection { stream, url: url.clone(), authorization: self.authorization.clone() })
+        let (authorization, datacenter) = (self.authorization.clone(), self.datacenter.clone());
+        Ok(MasterConnection { stream, url: url.clone(), authorization, datacenter })
     }
 }
 
@@ -228,6 +268,7 @@ pub(crate) struct MasterConnection {
     stream: Box<dyn Io>,
     url: MasterUrl,
     authorization: Option<String>,
+    datacenter: Option<DatacenterName>,
 }
 
 impl MasterConnection {
@@ -240,7 +281,9 @@ impl MasterConnection {
         if let Some(authorization) = self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        let request = request.uri(format!("{}{path}", self.url.prefix));
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let datacenter = self.datacenter.map(|name| format!("{separator}dc={name}")).unwrap_or_default();
+        let request = request.uri(format!("{}{path}{datacenter}", self.url.prefix));
         let request = request.header(header::HOST, self.url.address.as_str()).body(body)?;
         Ok(send_http(self.stream, request, std::future::pending()).await?)
     }
@@ -248,7 +291,12 @@ impl MasterConnection {
 
 impl NoResponse {
     pub(crate) fn new(master: &MasterClient, problem: String) -> Self {
-        Self { problems: vec![(master.url.to_string(), problem)], handshake: None, may_have_changed: false }
+        Self {
+            problems: vec![(master.url.to_string(), problem)],
+            handshake: None,
+            may_have_changed: false,
+            advice: None,
+        }
     }
 }
 
@@ -274,6 +322,7 @@ impl From<NoResponse> for ExitError {
             }
             None => "check that it is running, or name another with --url or PLATFORMD_URL",
         };
+        let advice = failure.advice.unwrap_or(advice);
         Self::new(exit_code::FAILED, format!("no usable response from {problems}; {advice}"))
     }
 }

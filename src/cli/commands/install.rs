@@ -34,7 +34,13 @@ pub enum InstallCommand {
     ///
     /// Writes settings, secrets and systemd units, logs you in, and prints the recovery key and the command that adds
     /// other machines. Needs root. Repeating it changes nothing.
-    Init(MachineFlags),
+    Init {
+        /// Name of this cluster among linked ones [default: dc1]
+        #[arg(long, value_name = "NAME")]
+        datacenter: Option<crate::domain::DatacenterName>,
+        #[command(flatten)]
+        machine: MachineFlags,
+    },
     /// Add this machine to a cluster, with a token from 'platformd token create --join'
     ///
     /// Sets up and starts an agent with a key of its own. Needs root. It can be repeated, also after a failure.

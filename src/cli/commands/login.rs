@@ -1,6 +1,6 @@
 //! `platformd login`, `logout`, `context` and `ca`.
 
-mod prompt;
+pub(super) mod prompt;
 mod trust;
 
 use std::path::PathBuf;

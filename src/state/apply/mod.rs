@@ -228,6 +228,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::SetDataKey { expected, data_key } => {
             secrets::set_data_key(state, expected.as_ref(), data_key, record);
         }
+        Command::ChangeDatacenter { name, change } => state.datacenters.apply(name, change),
         Command::CreateToken { digest, token } => {
             state.create_token(digest, token).unwrap_or_else(|refusal| record.refuse(refusal));
         }

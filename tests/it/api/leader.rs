@@ -90,6 +90,7 @@ impl Leader {
             renewals: Arc::default(),
             keyring: Default::default(),
             acme: None,
+            datacenter: None,
             dns_ttl: Duration::ZERO,
         };
         let stop = CancellationToken::new();

@@ -285,6 +285,7 @@ impl TestApi {
             encoded_apps: Arc::default(),
             events: Arc::default(),
             blocking_queries: Arc::default(),
+            links: Arc::default(),
             security: Security::off(),
         };
         Self { router: router(state), store, clock, fakes }

@@ -87,6 +87,7 @@ impl Leader {
             renewals: Arc::default(),
             keyring: Default::default(),
             acme: None,
+            datacenter: None,
             dns_ttl: Duration::ZERO,
         };
         tokio::spawn(manager.run(CancellationToken::new()));

@@ -6,6 +6,7 @@ mod check_targets;
 mod cli;
 mod container_settings;
 mod container_stops;
+mod datacenters;
 mod dev;
 mod dns;
 mod docker;

@@ -21,7 +21,7 @@ use crate::cli::client::json::Json;
 use crate::cli::commands::cluster::{print, print_note};
 use crate::cli::commands::{join_tokens, secrets};
 use crate::cli::{ExitError, exit_code};
-use crate::domain::AccessRole;
+use crate::domain::{AccessRole, DatacenterName};
 use crate::env;
 use crate::settings::{MasterFlags, MasterSettings};
 use crate::state::joins::JoinRole;
@@ -33,7 +33,11 @@ pub type RunMaster = fn(MasterSettings, CancellationToken) -> Result<(), ExitErr
 const MORE_TOKENS: &str = "'platformd token create --join' prints a token for agents, and '--join master' one for a \
                            master.\n";
 
-pub async fn init(flags: &MachineFlags, run_master: RunMaster) -> Result<(), ExitError> {
+pub async fn init(
+    datacenter: Option<DatacenterName>,
+    flags: &MachineFlags,
+    run_master: RunMaster,
+) -> Result<(), ExitError> {
     let layout = Layout::new(flags.root.as_deref())?;
     let _lock = layout.lock()?;
     if let Some(settings) = layout.own_settings()?.filter(|_| !layout.is_unfinished(Attempt::Init)) {
@@ -43,7 +47,9 @@ pub async fn init(flags: &MachineFlags, run_master: RunMaster) -> Result<(), Exi
     let settings = write_files(&layout, &machine, flags)?;
     // Without `join`, a single master creates a cluster.
     let first = MasterFlags { join: None, dns: Some("off".to_owned()), ..settings.file.master.clone() };
-    let first = MasterSettings::from_flags(first)?;
+    // The state keeps the name, so the settings need none.
+    let first =
+        MasterSettings::from_flags(MasterFlags { datacenter: datacenter.map(String::from), ..first })?;
     let stop = CancellationToken::new();
     let (master_settings, master_stop) = (first.clone(), stop.clone());
     let running = async {

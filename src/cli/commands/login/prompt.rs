@@ -11,7 +11,7 @@ use crate::cli::{ExitError, exit_code};
 use crate::env::text;
 
 /// `None` if the input is empty.
-pub(super) async fn read_token() -> Result<Option<String>, ExitError> {
+pub(crate) async fn read_token() -> Result<Option<String>, ExitError> {
     let read = if io::stdin().is_terminal() {
         ask().await.map_err(|error| error.to_string())
     } else {
