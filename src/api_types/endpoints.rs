@@ -17,6 +17,8 @@ pub struct Service {
     pub service_port: u16,
     pub app: String,
     pub mode: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port_name: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
     pub endpoints: Vec<Endpoint>,

@@ -16,6 +16,9 @@ use crate::domain::AppId;
 /// Minimum similarity of a suggested name, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.6;
 
+/// Maximum number of a group's apps in an error.
+const MEMBERS_SHOWN: usize = 8;
+
 /// Parses the path of an app. The leading slash is optional.
 pub(super) fn parse_name(name: &str) -> Result<AppId, ExitError> {
     AppId::parse(name).map_err(|error| {
@@ -105,6 +108,15 @@ pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
     }
     let Apps { apps } = http::get(master, "/v2/apps").await.unwrap_or_default();
     let names: Vec<&str> = apps.iter().map(|app| app.id.as_str()).collect();
+    let members: Vec<&str> = names.iter().copied().filter(|name| is_in_group(name, app)).collect();
+    if !members.is_empty() {
+        let more = if members.len() > MEMBERS_SHOWN { ", ..." } else { "" };
+        let shown = members.into_iter().take(MEMBERS_SHOWN).collect::<Vec<_>>().join(", ");
+        return ExitError::new(
+            exit_code::FAILED,
+            format!("{app} is a group; name one of its apps: {shown}{more}"),
+        );
+    }
     let advice = match closest(app.as_str(), &names) {
         Some(name) => format!("did you mean {name}?"),
         None if job.len() == SHORT_ID_CHARS && job.chars().all(|c| c.is_ascii_hexdigit()) => {
@@ -113,6 +125,10 @@ pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
         None => "'platformd ps' lists all apps".to_owned(),
     };
     ExitError::new(exit_code::FAILED, format!("app {app} not found; {advice}"))
+}
+
+pub(super) fn is_in_group(app: &str, group: &AppId) -> bool {
+    app.strip_prefix(group.as_str()).is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// The only one of `names` with the same last segment as `name`, or else the most similar one.

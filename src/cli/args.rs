@@ -42,7 +42,7 @@ pub enum AppCommand {
     Ps {
         #[command(flatten)]
         master: MasterAddress,
-        /// Path of an app, such as /web; the leading slash is optional
+        /// Path of an app or a group, such as /web; the leading slash is optional
         app: Option<String>,
         /// Output format; 'wide' adds columns
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]

@@ -24,6 +24,9 @@ pub struct HostStatus {
     pub is_from_label: bool,
     /// `None` while no agent listens for the host.
     pub url: Option<String>,
+    /// Set if `url` has plain HTTP, and an agent serves HTTPS, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https_url: Option<String>,
     pub problem: Option<HostProblem>,
 }
 
@@ -90,13 +93,15 @@ impl Ingresses {
                     code: HostProblemCode::Shared,
                     message: format!("may lead to {other}, which has it, too; remove it from one app"),
                 });
+                let (url, https_url) = self.urls(groups, route);
                 found.push(HostStatus {
                     host: route.host.clone(),
                     path: route.path.clone(),
                     app: app.to_string(),
                     service_port: service.service_port,
                     is_from_label: state.apps_with_route(route).any(|it| it == app),
-                    url: self.url(groups, route),
+                    url,
+                    https_url,
                     problem: problem.clone().or(shared),
                 });
             }
@@ -135,13 +140,15 @@ impl Ingresses {
         Some(HostProblem { code, message })
     }
 
-    /// HTTPS if an agent has it, except for names below `localhost`, whose certificates no browser trusts at first.
-    fn url(&self, groups: Option<&str>, route: &HostRoute) -> Option<String> {
-        let http = || self.reports_for(groups).find_map(|(_, it)| Some(("http", 80, it.http?.port())));
-        let https = || self.reports_for(groups).find_map(|(_, it)| Some(("https", 443, it.https?.port())));
+    /// HTTPS if an agent has it. It comes second for names below `localhost`, whose certificates no browser trusts at first.
+    fn urls(&self, groups: Option<&str>, route: &HostRoute) -> (Option<String>, Option<String>) {
+        let url = |scheme: &str, default: u16, port: u16| {
+            let port = if port == default { String::new() } else { format!(":{port}") };
+            format!("{scheme}://{}{port}{}", route.host, route.path)
+        };
+        let http = self.reports_for(groups).find_map(|(_, it)| Some(url("http", 80, it.http?.port())));
+        let https = self.reports_for(groups).find_map(|(_, it)| Some(url("https", 443, it.https?.port())));
         let is_local = route.host.rsplit('.').next() == Some("localhost") && !route.redirects;
-        let (scheme, default, port) = if is_local { http().or_else(https) } else { https().or_else(http) }?;
-        let port = if port == default { String::new() } else { format!(":{port}") };
-        Some(format!("{scheme}://{}{port}{}", route.host, route.path))
+        if is_local && http.is_some() { (http, https) } else { (https.or(http), None) }
     }
 }

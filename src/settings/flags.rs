@@ -181,8 +181,8 @@ pub struct AgentFlags {
     /// Disk space in MiB for the output of tasks that have ended [default: 256]
     #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
     pub log_budget: Option<u32>,
-    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT;
-    /// for TLS, add +tls to the scheme, and ?ca-file=FILE for a private CA
+    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT], logstash://HOST:PORT or
+    /// syslog://HOST:PORT; for TLS, add +tls to the scheme, and ?ca-file=FILE for a private CA
     #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
     pub log_sink: Option<String>,
     /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]

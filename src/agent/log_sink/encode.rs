@@ -1,4 +1,4 @@
-//! Formats of Elasticsearch's bulk API, Loki's push API and syslog.
+//! Formats of Elasticsearch's bulk API, Loki's push API, Logstash and syslog.
 
 use std::collections::BTreeMap;
 
@@ -33,20 +33,29 @@ fn document(line: &LogLine, message: &str, agent: &str) -> Value {
     })
 }
 
+fn document_with_host(line: &LogLine, agent: &str, is_ecs: bool) -> Value {
+    let mut document = document(line, &message(line), agent);
+    if let Some(fields) = document.as_object_mut() {
+        fields.insert("host".to_owned(), json!({ "name": agent }));
+        // In the Elastic Common Schema, `agent` is an object.
+        if is_ecs {
+            fields.remove("agent");
+        }
+    }
+    document
+}
+
 /// An action and a document per line.
 pub(super) fn elasticsearch(lines: &[LogLine], agent: &str, is_ecs: bool) -> String {
-    let entry = |line: &LogLine| {
-        let mut document = document(line, &message(line), agent);
-        if let Some(fields) = document.as_object_mut() {
-            fields.insert("host".to_owned(), json!({ "name": agent }));
-            // In the Elastic Common Schema, `agent` is an object.
-            if is_ecs {
-                fields.remove("agent");
-            }
-        }
-        format!("{{\"create\":{{}}}}\n{document}\n")
-    };
-    lines.iter().map(entry).collect()
+    lines
+        .iter()
+        .map(|line| format!("{{\"create\":{{}}}}\n{}\n", document_with_host(line, agent, is_ecs)))
+        .collect()
+}
+
+/// Logstash follows the Elastic Common Schema by default.
+pub(super) fn logstash(lines: &[LogLine], agent: &str) -> String {
+    lines.iter().map(|line| format!("{}\n", document_with_host(line, agent, true))).collect()
 }
 
 /// Loki drops a line that has the time and the text of the previous one.

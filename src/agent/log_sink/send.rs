@@ -22,7 +22,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 1 << 20;
 /// Longest time to send a batch.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for a syslog server to close the connection.
+/// Longest wait for Logstash or a syslog server to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// First delay after a failure. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -146,8 +146,12 @@ async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), 
             let text = encode::loki(lines, agent);
             post(target, "/loki/api/v1/push", "application/json", text).await.map(drop)
         }
+        Kind::Logstash => {
+            let sending = send_stream(target, encode::logstash(lines, agent));
+            sending.await.map_err(|error| SendError::Unavailable(error.to_string()))
+        }
         Kind::Syslog { message_bytes_max } => {
-            let sending = send_syslog(target, encode::syslog(lines, agent, *message_bytes_max));
+            let sending = send_stream(target, encode::syslog(lines, agent, *message_bytes_max));
             sending.await.map_err(|error| SendError::Unavailable(error.to_string()))
         }
     }
@@ -222,7 +226,7 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
 }
 
 /// Waits for the server to close the connection, which shows that it has read everything.
-async fn send_syslog(target: &LogTarget, text: String) -> io::Result<()> {
+async fn send_stream(target: &LogTarget, text: String) -> io::Result<()> {
     let mut stream = connect(target).await?;
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;

@@ -44,6 +44,8 @@ pub(super) enum Kind {
     Loki {
         tenant: Option<String>,
     },
+    /// A JSON document per line, over TCP.
+    Logstash,
     /// A line whose message would be longer than `message_bytes_max` is sent as several messages.
     Syslog {
         message_bytes_max: usize,
@@ -57,8 +59,8 @@ impl std::fmt::Debug for LogTarget {
     }
 }
 
-const EXPECTED: &str = "expected elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT; \
-                        for TLS, add +tls to the scheme, as in loki+tls://HOST:PORT";
+const EXPECTED: &str = "expected elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT], logstash://HOST:PORT or \
+                        syslog://HOST:PORT; for TLS, add +tls to the scheme, as in loki+tls://HOST:PORT";
 
 /// rsyslog does not accept a longer frame by default (`MaxFrameSize` of imtcp).
 const MESSAGE_BYTES_DEFAULT: usize = 200_000;
@@ -96,6 +98,7 @@ impl LogTarget {
         let kind = match kind {
             "elasticsearch" => elasticsearch(path, option)?,
             "loki" if option.is_none() => loki(path)?,
+            "logstash" if option.is_none() && path.is_empty() && user.is_none() => Kind::Logstash,
             "loki" => return Err("unknown option; expected ca-file=FILE"),
             "syslog" if path.is_empty() && user.is_none() => syslog(option)?,
             _ => return Err(EXPECTED),
@@ -193,6 +196,8 @@ mod tests {
             "elasticsearch://a:1",
             "elasticsearch://a:1/b/c",
             "elasticsearch://a:1/b?schema=x",
+            "logstash://a:1/b",
+            "logstash://ann:x@a:1",
             "syslog://a:x",
             "syslog+https://a:1",
             "syslog://a:1?max-message-bytes=2047",

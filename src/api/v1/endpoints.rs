@@ -82,7 +82,10 @@ fn service(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&ClosedP
         };
         agents.map(closed_port).collect()
     });
+    let mut ports = state.current(&routes.app).into_iter().flat_map(|current| current.spec.ports());
+    let port = ports.find(|port| port.service_port == routes.service_port);
     Service {
+        port_name: port.and_then(|port| port.name).map(str::to_owned),
         service_port: routes.service_port,
         app: routes.app.to_string(),
         mode: routes.mode.as_str().to_owned(),

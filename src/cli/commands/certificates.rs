@@ -80,7 +80,12 @@ pub async fn run(
 ) -> Result<(), ExitError> {
     match command {
         CertCommand::Add { master, chain, key } => {
+            let is_combined = key.is_none();
             let key = read(key.as_ref().unwrap_or(&chain))?;
+            if is_combined && !key.contains("PRIVATE KEY-----") {
+                let text = format!("{} has no private key; pass its file with --key", chain.display());
+                return Err(ExitError::new(exit_code::USAGE, text));
+            }
             add(&connect(master)?, &CertificateRequest { chain: read(&chain)?, key }).await
         }
         CertCommand::List { master, output } => list(&connect(master)?, output).await,

@@ -7,17 +7,22 @@ use crate::endpoints::HostList;
 
 const LINES_MAX: usize = 10;
 
-/// A line for each host name that a label sets. Empty if the master is too old for host names.
+/// A line for each host name that a label sets, and for one app also for the name that it has in `platformd dev`. Empty
+/// if the master is too old for host names.
 pub(crate) async fn host_lines(master: &MasterClient, app: Option<&AppId>) -> Vec<String> {
     let path = app.map_or_else(|| "/v1/hosts".to_owned(), |app| format!("/v1/hosts?app={app}"));
     let HostList { mut hosts } = get::<HostList>(master, &path).await.unwrap_or_default();
-    hosts.retain(|host| host.is_from_label);
+    let has_label = hosts.iter().any(|host| host.is_from_label);
+    hosts.retain(|host| host.is_from_label || app.is_some() && !has_label && host.problem.is_none());
     let more = hosts.len().saturating_sub(LINES_MAX);
     let lines = hosts.into_iter().take(LINES_MAX).map(|host| {
         let (app, name) = (host.app, host.url.unwrap_or(host.host + &host.path));
         escape_line(&match host.problem {
             Some(problem) => format!("{app}: {name} {}", problem.message),
-            None => format!("{app} is served at {name}"),
+            None => format!(
+                "{app} is served at {name}{}",
+                host.https_url.map(|url| format!(" and {url}")).unwrap_or_default()
+            ),
         })
     });
     lines.chain((more > 0).then(|| format!("{more} more host names: GET {path}"))).collect()

@@ -92,6 +92,9 @@ pub struct MachineFlags {
     /// Port of the agent, from which masters read logs
     #[arg(long, value_name = "PORT", default_value_t = 5051, value_parser = port())]
     pub agent_port: u16,
+    /// Run only a master, so that this machine gets no tasks
+    #[arg(long)]
+    pub no_agent: bool,
     /// Only write the files, and show how to start the services
     #[arg(long)]
     pub no_start: bool,

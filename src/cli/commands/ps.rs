@@ -12,7 +12,9 @@ use crate::cli::output::failure::describe_failure;
 use crate::cli::output::screen::Screen;
 use crate::cli::output::table::{Column, Width, age, column, count_of, format_table, join};
 use crate::cli::{ExitError, OutputFormat};
-use crate::domain::Timestamp;
+use crate::domain::{AppId, Timestamp};
+
+const APPS_PATH: &str = "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods";
 
 const APP_COLUMNS: &[Column<AppWithSummary>] = &[
     column("APP", Width::Shrinks, |it, _| it.app.id.clone()),
@@ -69,13 +71,27 @@ pub(crate) async fn ps(
     if format == OutputFormat::Json {
         return Json::of(&apps::get::<OneApp<OnlyTasks>>(master, &id, "").await?.app).print();
     }
-    let table =
-        format_instances(&apps::find_with_summary(master, &id).await?, now(), format, &Screen::stdout());
+    let table = match apps::find_with_summary(master, &id).await {
+        Ok(app) => format_instances(&app, now(), format, &Screen::stdout()),
+        Err(error) => return list_group(master, &id, format).await.unwrap_or(Err(error)),
+    };
     print(&(table + &super::hosts::host_footer(master, Some(&id)).await))
 }
 
+/// `None` if no app is known to be in this group.
+async fn list_group(
+    master: &MasterClient,
+    group: &AppId,
+    format: OutputFormat,
+) -> Option<Result<(), ExitError>> {
+    let Apps { mut apps } = get(master, &format!("{APPS_PATH}&id={group}/")).await.ok()?;
+    apps.retain(|app| apps::is_in_group(&app.id, group));
+    let apps = apps::with_summaries(master, apps, "").await.ok().filter(|apps| !apps.is_empty())?;
+    Some(print(&format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout())))
+}
+
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json = get(master, "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods").await?;
+    let response: Json = get(master, APPS_PATH).await?;
     if format == OutputFormat::Json {
         return response.print();
     }

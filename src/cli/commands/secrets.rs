@@ -21,6 +21,7 @@ use crate::cli::output::table::{Column, Width, age, column, format_table};
 use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
 use crate::domain::{SECRET_BYTES_MAX, parse_secret_name};
 use crate::env::text::{self, TextError};
+use crate::transport::random_text;
 
 /// What to print together with a new recovery key.
 pub const RECOVERY_KEY_ADVICE: &str = "Keep the recovery key apart from the masters and the backups. It opens the \
@@ -31,6 +32,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request is repeated while the masters elect a leader, or the leader creates the data key.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+const GENERATED_CHARS: usize = 32;
 
 /// A terminal cuts lines of this length.
 const TERMINAL_LINE_BYTES_MAX: usize = 4095;
@@ -67,6 +70,9 @@ pub enum AppSecretCommand {
         master: MasterAddress,
         /// Path of the secret, such as /shop/db-password
         name: String,
+        /// Store 32 random letters and digits instead, unless the secret exists
+        #[arg(long)]
+        generate: bool,
         /// Catches a value on the command line, so that no error repeats it.
         #[arg(hide = true)]
         unexpected: Vec<String>,
@@ -113,7 +119,13 @@ pub async fn run(
             "the value is read from standard input, since other users can see arguments: platformd secret set NAME \
              < FILE",
         )),
-        AppSecretCommand::Set { master, name, .. } => set(&connect(master)?, &parse_name(&name)?).await,
+        AppSecretCommand::Set { master, name, generate: true, .. } => {
+            generate(&connect(master)?, &parse_name(&name)?).await
+        }
+        AppSecretCommand::Set { master, name, .. } => {
+            let (master, name) = (connect(master)?, parse_name(&name)?);
+            set(&master, &name, read_value(&name)?.into()).await
+        }
         AppSecretCommand::List { master, output } => list(&connect(master)?, output).await,
         AppSecretCommand::Delete { master, name, force } => {
             delete(&connect(master)?, &parse_name(&name)?, force).await
@@ -136,8 +148,19 @@ fn parse_name(text: &str) -> Result<String, ExitError> {
     parse_secret_name(text).map_err(usage)
 }
 
-async fn set(master: &MasterClient, name: &str) -> Result<(), ExitError> {
-    let value = Bytes::from(read_value(name)?);
+async fn generate(master: &MasterClient, name: &str) -> Result<(), ExitError> {
+    let list: SecretList =
+        decode(master, send_patiently(master, Method::GET, "/v1/secrets", Bytes::new()).await?)?;
+    if list.secrets.iter().any(|secret| secret.name == name) {
+        return print(&format!("{name}: unchanged\n"));
+    }
+    let random =
+        random_text::<96>().map_err(|error| ExitError::new(exit_code::FAILED, format!("secret {error}")))?;
+    // Other characters would need quoting in URLs and in settings.
+    set(master, name, random.bytes().filter(u8::is_ascii_alphanumeric).take(GENERATED_CHARS).collect()).await
+}
+
+async fn set(master: &MasterClient, name: &str, value: Bytes) -> Result<(), ExitError> {
     // Setting the same value twice changes nothing, so the request can be repeated.
     let response = send_patiently(master, Method::PUT, &format!("/v1/secrets{name}"), value).await?;
     let SecretResult { result, warnings, .. } = decode(master, response)?;

@@ -74,7 +74,9 @@ pub(crate) async fn status(
     if let Ok(id) = parse_name(name)
         && (name.starts_with('/') || get_optional::<Json>(master, &api_path(&id)).await?.is_some())
     {
-        return app(master, &id, format, &screen).await;
+        app(master, &id, format, &screen).await?;
+        let is_json = format == OutputFormat::Json;
+        return if is_json { Ok(()) } else { print(&super::hosts::host_footer(master, Some(&id)).await) };
     }
     match get_optional::<Json>(master, &format!("/v1/deployments/{}", encode_segment(name))).await? {
         Some(found) if format == OutputFormat::Json => return found.print(),

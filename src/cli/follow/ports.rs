@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::api_types::endpoints::EndpointList;
+use crate::api_types::endpoints::{EndpointList, Service};
 use crate::cli::client::http::{MasterClient, get};
 use crate::domain::AppId;
 
@@ -12,6 +12,13 @@ use crate::domain::AppId;
 const PORT_TIMEOUT: Duration = Duration::from_secs(8);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Such as ` (metrics, private)`.
+fn remarks(service: &Service) -> String {
+    let name = service.port_name.as_deref().filter(|name| *name != "default");
+    let remarks: Vec<&str> = name.into_iter().chain(service.is_private.then_some("private")).collect();
+    if remarks.is_empty() { String::new() } else { format!(" ({})", remarks.join(", ")) }
+}
 
 /// Waits until the apps answer at their service ports, and returns a line about each port.
 pub(super) async fn service_ports(master: &MasterClient, apps: &[&AppId]) -> Vec<String> {
@@ -39,7 +46,10 @@ pub(super) async fn service_ports(master: &MasterClient, apps: &[&AppId]) -> Vec
                     let (host, reason) = (&closed.hostname, &closed.reason);
                     lines.push(format!("{id}: service port {port} is closed on {host}: {reason}"));
                 } else {
-                    lines.push(format!("{id} answers at localhost:{port} on every machine with an agent"));
+                    lines.push(format!(
+                        "{id} answers at localhost:{port}{} on every machine with an agent",
+                        remarks(service)
+                    ));
                 }
             }
             lines.extend(crate::cli::commands::hosts::host_lines(master, Some(*id)).await);

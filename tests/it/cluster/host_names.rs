@@ -57,8 +57,8 @@ fn answers_all_requests_by_name_during_upgrade_and_change_of_settings() {
     let (is_running, output) = run("shop");
     let url = format!("/shop is served at http://shop.example.com:{}", ingress.rsplit(':').next().unwrap());
     assert!(is_running && output.contains(&url), "{output}");
-    for command in ["ps", "status"] {
-        assert!(cli(&api, &[command]).1.contains(&url), "{command}");
+    for command in [["ps"].as_slice(), &["status"], &["status", "shop"]] {
+        assert!(cli(&api, command).1.contains(&url), "{command:?}");
     }
     wait_for_answer(&ingress, "shop.example.com", "hello from /shop");
     assert!(curl(&ingress, "other.example.com").ends_with("404"));

@@ -53,3 +53,29 @@ fn second_master_votes_once_a_third_has_joined() {
     eventually("three masters vote again", || (voters() == (3, 3)).then_some(()));
     assert_eq!(first.run(&["kv", "get", "written"]).expect_success().trim(), "alone");
 }
+
+#[test]
+fn sets_up_masters_without_agents() {
+    let (first, second) = (Machine::new(), Machine::new());
+    let output = first.set_up(&["init", "--no-agent"]).expect_success();
+    let _first_master = first.start_master();
+    second.set_up(&["join", &first.create_token(&[]), "--no-agent"]).expect_error(2, "join with --master");
+    let joined =
+        second.set_up(&["join", &first.create_token(&["master"]), "--master", "--no-agent"]).expect_success();
+    let _second_master = second.start_master();
+    let agent_unit = "etc/systemd/system/platformd-agent.service";
+    for (machine, output) in [(&first, output), (&second, joined)] {
+        assert!(output.contains(".toml master\n") && !output.contains(".toml agent\n"), "{output}");
+        assert!(!machine.path(agent_unit).exists());
+    }
+    assert_eq!((first.list("members").len(), first.list("agents").len()), (2, 0));
+
+    let settings = first.read(SETTINGS);
+    let (start, end) = (settings.find("# [agent]").unwrap(), settings.find("\n[master]").unwrap());
+    let table: String = settings[start..end].lines().map(|line| format!("{}\n", &line[2..])).collect();
+    fs::write(first.path(SETTINGS), [&settings[..start], &table, &settings[end..]].concat()).unwrap();
+    first.set_up(&["init", "--no-agent"]).expect_success();
+    assert!(first.path(agent_unit).exists());
+    let _agent = first.start_agent();
+    assert_eq!(first.list("agents").len(), 1);
+}

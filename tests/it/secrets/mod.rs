@@ -260,3 +260,18 @@ fn marked_secret_reaches_tasks_and_nothing_else() {
     assert_eq!(backup.state.secret_values.len(), 3);
     assert_unmarked("the state in the backup", &platformd::state::codec::encode(&backup.state));
 }
+
+#[test]
+fn generates_a_secret_only_once() {
+    let (cluster, _) = Cluster::start_secured();
+    cluster.expect("secret set /db --generate", 0, "/db: created");
+    cluster.expect("secret set /db --generate", 0, "/db: unchanged");
+    let command =
+        format!("printf %s \"$DB\" > {0}.new; mv {0}.new {0}; exec sleep 1000", cluster.file("value"));
+    assert_eq!(
+        cluster.run(&["run", "--name", "/shop/db", "--secret", "DB=/db", "-d", "--", &command], b"").0,
+        0
+    );
+    let value = eventually("the task has the value", || fs::read_to_string(cluster.file("value")).ok());
+    assert!(value.len() == 32 && value.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{value}");
+}

@@ -109,7 +109,9 @@ fn write_files(
         if !layout.is_unfinished(Attempt::Join) {
             layout.expect_no_agent()?;
         }
-        Service::all(true).iter().try_for_each(|service| service.expect_no_other_unit(layout))?;
+        Service::all(true, !flags.no_agent)
+            .iter()
+            .try_for_each(|service| service.expect_no_other_unit(layout))?;
     }
     machine.check_ports(true, true)?;
     layout.begin(Attempt::Init)?;

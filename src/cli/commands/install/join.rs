@@ -30,6 +30,12 @@ const SECOND_MASTER: &str = "Masters get their votes in pairs: a second master v
 
 pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags) -> Result<(), ExitError> {
     let token = read_token(token, as_master)?;
+    if flags.no_agent && !as_master {
+        return Err(ExitError::new(
+            exit_code::USAGE,
+            "--no-agent leaves nothing to run; omit it, or join with --master",
+        ));
+    }
     let layout = Layout::new(flags.root.as_deref())?;
     let _lock = layout.lock()?;
     if layout.is_unfinished(Attempt::Init) {

@@ -44,6 +44,7 @@ pub(super) struct OwnSettings {
     pub(super) text: String,
     pub(super) file: SettingsFile,
     pub(super) has_master: bool,
+    pub(super) has_agent: bool,
 }
 
 impl Layout {
@@ -89,7 +90,8 @@ impl Layout {
             return Err(foreign(&self.settings));
         }
         let file = SettingsFile::load(Some(&self.settings))?;
-        Ok(Some(OwnSettings { has_master: SettingsFile::roles(&text).has_master, file, text }))
+        let roles = SettingsFile::roles(&text);
+        Ok(Some(OwnSettings { has_master: roles.has_master, has_agent: roles.has_agent, file, text }))
     }
 
     /// The settings that this run has written or found.

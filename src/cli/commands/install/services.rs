@@ -32,8 +32,12 @@ pub(super) enum Service {
 }
 
 impl Service {
-    pub(super) fn all(has_master: bool) -> &'static [Self] {
-        if has_master { &[Self::Master, Self::Agent] } else { &[Self::Agent] }
+    pub(super) fn all(has_master: bool, has_agent: bool) -> &'static [Self] {
+        match (has_master, has_agent) {
+            (true, true) => &[Self::Master, Self::Agent],
+            (true, false) => &[Self::Master],
+            (false, _) => &[Self::Agent],
+        }
     }
 
     fn command(self) -> &'static str {
@@ -97,7 +101,7 @@ pub(super) async fn start(
     flags: &MachineFlags,
     has_new_key: bool,
 ) -> Result<bool, ExitError> {
-    let services = Service::all(settings.has_master);
+    let services = Service::all(settings.has_master, settings.has_agent);
     for service in services {
         if let Some((path, text)) = service.own_unit(layout)?.filter(|(path, _)| !path.exists()) {
             write_file(&path, &text, PUBLIC)?;

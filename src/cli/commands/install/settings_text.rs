@@ -66,7 +66,12 @@ impl<'a> Machine<'a> {
             (for_master, "--https-port", flags.https_port, self.listening(flags.https_port)),
             (for_master, "--http-port", flags.http_port, self.plain_http()),
             (for_master, "--cluster-port", flags.cluster_port, self.listening(flags.cluster_port)),
-            (for_agent, "--agent-port", flags.agent_port, self.listening(flags.agent_port)),
+            (
+                for_agent && !flags.no_agent,
+                "--agent-port",
+                flags.agent_port,
+                self.listening(flags.agent_port),
+            ),
         ];
         // All stay open until the end, so that a port that is given twice fails, too.
         let listeners =
@@ -86,11 +91,8 @@ impl<'a> Machine<'a> {
     pub(super) fn agent_settings(&self, layout: &Layout, masters: &[String]) -> String {
         // The setting takes an odd number.
         let masters = masters.iter().take(masters.len().saturating_sub(1) | 1).cloned();
-        format!(
-            "{HEADER}
-# Keys are the flags of 'platformd agent' and 'platformd master'. Restart the service after a change.
-
-[agent]
+        let mut table = format!(
+            "[agent]
 data-dir = {}
 cluster-secret-file = {}
 # The agent learns the addresses of further masters from the cluster.
@@ -107,13 +109,24 @@ http = {}
             quote(&self.listening(self.flags.agent_port)),
             self.ingress_setting("ingress-http", 80),
             self.ingress_setting("ingress-https", 443),
+        );
+        if self.flags.no_agent {
+            let advice =
+                "To run tasks here, uncomment this table, and repeat the command that set up this machine.";
+            table = std::iter::once(advice).chain(table.lines()).map(|line| format!("# {line}\n")).collect();
+        }
+        format!(
+            "{HEADER}
+# Keys are the flags of 'platformd agent' and 'platformd master'. Restart the service after a change.
+
+{table}"
         )
     }
 
     /// Is a comment if another program has the port, since the proxy would take it when that program restarts.
     fn ingress_setting(&self, key: &str, port: u16) -> String {
         let setting = format!("{key} = {}\n", quote(&self.listening(port)));
-        let Some(owner) = process_on_port(port) else { return setting };
+        let Some(owner) = process_on_port(port).filter(|_| !self.flags.no_agent) else { return setting };
         print_note(&format!(
             "port {port} is in use by {owner}; to serve host names here, free it and set {key} in the settings"
         ));

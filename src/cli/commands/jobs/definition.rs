@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{TaskFlags, how_to_change, not_found, path, send_job_request};
 use crate::cli::args::task_flags::{add_secrets, command_field, quote, variables};
-use crate::cli::client::http::{MasterClient, encode_segment, send};
+use crate::cli::client::http::{MasterClient, encode_segment, get, send};
 use crate::cli::client::json::Json;
 use crate::cli::client::metronome::Schedule;
 use crate::cli::commands::cluster::print;
@@ -149,9 +149,13 @@ pub(super) async fn deploy(master: &MasterClient, file: &Path) -> Result<(), Exi
     for (index, job) in documents.values.iter().enumerate() {
         let (name, job) = (id_of(job), Json::of(job));
         let path = format!("/v0/scheduled-jobs/{}", encode_segment(name));
+        let stored_path = format!("/v1/jobs/{}?embed=schedules", encode_segment(name));
+        let stored = async || get::<Json>(master, &stored_path).await.ok();
+        let before = stored().await;
         let updated = send(master, Method::PUT, &path, Some(job.clone())).await?;
         let (what, response) = match updated.status {
             StatusCode::NOT_FOUND => ("created", send(master, Method::POST, "/v1/jobs", Some(job)).await?),
+            _ if before.is_some() && before == stored().await => ("unchanged", updated),
             _ => ("updated", updated),
         };
         print_warnings(&response.warnings)?;

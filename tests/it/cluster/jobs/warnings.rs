@@ -29,5 +29,8 @@ fn warns_about_unused_secret() {
     let file = cluster.data_dir("job.json");
     std::fs::write(&file, job.to_string()).unwrap();
     let output = platformd(&["job", "deploy", &file]).env("PLATFORMD_URL", api).output().unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("Warning: {expected}\nreport: updated\n"));
+    assert_eq!(
+        String::from_utf8(output.stdout).unwrap(),
+        format!("Warning: {expected}\nreport: unchanged\n")
+    );
 }

@@ -192,6 +192,23 @@ fn elasticsearch_gets_host_name_and_for_ecs_no_agent() {
 }
 
 #[test]
+fn logstash_gets_one_document_per_line() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let cluster = with_sink("process", &format!("logstash://{}", listener.local_addr().unwrap()));
+    apply(&cluster.http[0], "/web", &app("echo first; echo last; exec sleep 1000"));
+    let mut text = String::new();
+    eventually("both lines arrive", || {
+        text += &std::io::read_to_string(listener.accept().ok()?.0).unwrap();
+        text.contains("last").then_some(())
+    });
+    let documents = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let fields: Vec<Value> =
+        documents.map(|it| json!([it["app"], it["host"]["name"], it["message"]])).collect();
+    assert_eq!(fields, [json!(["/web", "localhost", "first"]), json!(["/web", "localhost", "last"])]);
+}
+
+#[test]
 fn sends_nothing_to_server_with_unknown_certificate() {
     let (address, requests) = start_server(true);
     let cluster = with_sink("process", &format!("elasticsearch+tls://{address}/apps"));
