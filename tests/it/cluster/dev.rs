@@ -301,7 +301,8 @@ fn dev_lists_resumed_apps_at_start() {
     first.signal(Signal::INT);
     assert!(first.wait().success(), "{}", first.text());
 
-    let (mut second, _api) = dev.start(&["--runtime", "process"]);
+    // Otherwise, the number of lines would depend on whether another test has the port of DNS.
+    let (mut second, _api) = dev.start(&["--runtime", "process", "--dns", "off"]);
     eventually("dev has printed every line", || second.text().contains("\nState ").then_some(()));
     let text = second.text();
     assert!(text.contains("\nApps     1 running, 11 scaled to 0: platformd ps "), "{text}");

@@ -299,7 +299,7 @@ fn rollback_skips_failed_version_that_the_history_has_dropped() {
 async fn commands_tell_a_group_from_a_missing_app() {
     let master = Master::start().await;
     master.deploy("id: /shop\napps: [{id: web, cmd: serve, instances: 0}]\n").await.expect(0, &[]);
-    master.deploy("{id: /other/shop/db, cmd: unrelated, instances: 0}\n").await.expect(0, &[]);
+    master.deploy("id: /other/shop/db\ncmd: unrelated\ninstances: 0\n").await.expect(0, &[]);
     master.run("ps shop", "").await.expect(0, &["/shop/web"]);
     master.run("logs shop", "").await.expect(1, &["/shop is a group; name one of its apps: /shop/web\n"]);
     master.run("ps sho", "").await.expect(1, &["app /sho not found"]);
