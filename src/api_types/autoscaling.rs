@@ -52,6 +52,13 @@ impl From<PolicyRequest> for AutoscalePolicy {
     }
 }
 
+impl From<Policy> for AutoscalePolicy {
+    fn from(policy: Policy) -> Self {
+        let Policy { min, max, cpu_percent, requests_per_second, cooldown_seconds } = policy;
+        Self { min, max, cpu_percent, requests_per_second, cooldown_seconds }
+    }
+}
+
 impl From<AutoscalePolicy> for Policy {
     fn from(policy: AutoscalePolicy) -> Self {
         let AutoscalePolicy { min, max, cpu_percent, requests_per_second, cooldown_seconds } = policy;

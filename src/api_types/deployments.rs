@@ -161,7 +161,7 @@ pub struct Upgrade {
     /// Only while the upgrade is being judged by its requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_error_percent: Option<f64>,
-    /// The upgrade stays in its phase, unless it is rolled back.
+    /// The upgrade stays in its phase for its errors, because it is not rolled back automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_too_many_errors: bool,
 }

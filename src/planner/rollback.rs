@@ -183,6 +183,11 @@ fn roll_back(
     let app = &earlier.app;
     let version = next_version(state, now);
     let mut spec = earlier.spec.clone();
+    if let Some(current) =
+        state.current(app).filter(|_| state.apps.get(app).is_some_and(|row| row.autoscaling.is_some()))
+    {
+        spec.instances = current.spec.instances; // The load has not gone back with the version.
+    }
     fit_to_agents(state, &mut spec);
     let mut change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
     if let Some((restored, current)) = change.content.as_mut().zip(state.current(app)) {

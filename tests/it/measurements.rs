@@ -272,6 +272,16 @@ fn yields_to_users() {
 }
 
 #[test]
+fn keeps_autoscaled_number_in_automatic_rollback() {
+    let mut it = Measured::autoscaled(None, Some(100));
+    it.cluster.put(&web().instances(3));
+    it.load(15, 450);
+    it.cluster.deploy(&web().instances(5).cmd("new").rollout(canary()));
+    it.serve(3, 0, 10);
+    assert_eq!((it.failure().is_some(), it.instances()), (true, 5));
+}
+
+#[test]
 fn keeps_an_hour_of_even_points() {
     let mut it = Measured::new();
     let usage = UsageTotals { tasks: 1, cpu_micros: 15_000_000, throttled_micros: 0, memory_bytes: 100 };

@@ -7,7 +7,10 @@ use tokio::time::Instant;
 use crate::api::context::Context;
 use crate::api_types::deployments::AppDeployment;
 use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::{AppId, ERRORS_MIN, ErrorRate, MAX_ERROR_PERCENT, RolloutPhase, SpecVersion};
+use crate::domain::{
+    AppId, ERRORS_MIN, ErrorRate, MAX_ERROR_PERCENT, RolloutPhase, SpecVersion, VersionErrorRates,
+};
+use crate::service::rollback_target;
 use crate::state::ClusterState;
 
 /// Those with the most errors are listed.
@@ -31,7 +34,7 @@ pub(super) fn problems(context: &Context, state: &ClusterState) -> Vec<Problem> 
         if age < UPGRADE_AGE_MAX && after.is_clearly_above(before, points) && is_upgrade(state, &app, config)
         {
             let message = format!(
-                "errors rose with its upgrade, from {before} to {after}; 'platformd rollback {app}' restores the \
+                "errors rose after its upgrade, from {before} to {after}; 'platformd rollback {app}' restores the \
                  previous version"
             );
             let since = Some(config.to_string());
@@ -43,7 +46,22 @@ pub(super) fn problems(context: &Context, state: &ClusterState) -> Vec<Problem> 
         let message = format!("{recent} failed in the last {seconds} s; 'platformd logs {app}' may show why");
         is_high.then(|| Problem::new(ProblemCode::AppErrors, subject, message))
     };
-    apps.into_iter().filter_map(problem).take(PROBLEMS_MAX).collect()
+    let mut held = context.measurements.all_version_errors(state, now);
+    held.retain(|app, rates| is_held(state, app, rates));
+    apps.retain(|(app, _)| !held.contains_key(app));
+    let of_held = held.iter().map(|(app, rates)| {
+        let message = format!(
+            "its upgrade is held, because {rates}; 'platformd rollback {app}' restores the old version"
+        );
+        Problem::new(ProblemCode::UpgradeErrors, Subject::App(app.to_string()), message)
+    });
+    of_held.chain(apps.into_iter().filter_map(problem)).take(PROBLEMS_MAX).collect()
+}
+
+/// Whether an upgrade fails its requests, and is not about to be rolled back.
+fn is_held(state: &ClusterState, app: &AppId, rates: &VersionErrorRates) -> bool {
+    state.current(app).is_some_and(|current| rates.is_failure(&current.spec.upgrade.options))
+        && state.app_deployments(app).all(|row| rollback_target(state, row).is_none())
 }
 
 /// Whether the instances of `config` get requests, and a rollback would not return to a version that has failed.
@@ -67,9 +85,8 @@ pub(super) fn add_version_errors(context: &Context, state: &ClusterState, deploy
     for (version, rate) in [(&mut deployment.old, rates.old), (&mut deployment.new, rates.new)] {
         (version.requests, version.errors) = (Some(rate.requests), Some(rate.errors));
     }
-    let options = &current.spec.upgrade.options;
-    upgrade.max_error_percent = Some(options.max_error_percent().to_f64());
-    if rates.is_failure(options) {
+    upgrade.max_error_percent = Some(current.spec.upgrade.options.max_error_percent().to_f64());
+    if is_held(state, &current.app, &rates) {
         upgrade.has_too_many_errors = true;
         (upgrade.problem, upgrade.phase_ends_in_seconds) = (Some(rates.to_string()), None);
         "a rollback, a promotion or fewer errors".clone_into(&mut upgrade.waits_for);

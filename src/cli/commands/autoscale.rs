@@ -7,10 +7,11 @@ use hyper::{Method, StatusCode};
 use super::cluster::{now, print};
 use crate::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
 use crate::cli::apps::{self, parse_name};
-use crate::cli::client::http::{MasterClient, send, send_change};
+use crate::cli::client::http::{MasterClient, get, send, send_change};
 use crate::cli::client::json::Json;
 use crate::cli::output::screen::Screen;
 use crate::cli::output::table::{Column, Width, column, format_table};
+use crate::cli::output::terminal::escape_line;
 use crate::cli::{ExitError, OutputFormat, exit_code};
 use crate::domain::{AppId, AutoscalePolicy};
 use crate::settings::parse_duration;
@@ -90,6 +91,16 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
         (Some(app), None) => format!("{app} is not autoscaled\n"),
         (None, _) => "No app is autoscaled.\n".to_owned(),
     })
+}
+
+/// A line for `platformd status APP`. Empty if the app is not autoscaled, or the master is too old.
+pub(super) async fn status_line(master: &MasterClient, app: &AppId) -> String {
+    let AutoscaledApps { apps } =
+        get(master, &format!("/v1/autoscaling?app={app}")).await.unwrap_or_default();
+    let line = |it: &AutoscaledApp| {
+        format!("\nAutoscaling:  {}; {}\n", AutoscalePolicy::from(it.policy), escape_line(&it.message))
+    };
+    apps.first().map(line).unwrap_or_default()
 }
 
 /// Either the app or the route does not exist.

@@ -213,7 +213,8 @@ async fn app(
         versions.push((version, definition));
     }
     let images = Images::get(master, id).await;
-    print(&format_app(&found, &explanation, (&versions, &images), &deployments, now(), format, screen))
+    let text = format_app(&found, &explanation, (&versions, &images), &deployments, now(), format, screen);
+    print(&(text + &super::autoscale::status_line(master, id).await))
 }
 
 fn format_app(
@@ -308,6 +309,8 @@ fn describe_app(it: &AppDeployment) -> Vec<String> {
     let Some(upgrade) = &it.upgrade else { return vec![format!("{}: {}", it.app, it.action)] };
     let mut lines = vec![format!("{}: {}", it.app, describe_phase(upgrade))];
     lines.extend(upgrade.problem.as_ref().map(|problem| format!("  Note: {problem}")));
+    let rates = it.error_rates().filter(|_| !upgrade.has_too_many_errors);
+    lines.extend(rates.map(|rates| format!("  So far, {rates}")));
     for (name, side) in [("new", &it.new), ("old", &it.old)] {
         let (running, ready, share) = (side.running, side.ready, side.share * 100.0);
         let image = side.image.as_deref().or(side.version.as_deref()).unwrap_or_default();

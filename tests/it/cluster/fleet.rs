@@ -44,4 +44,11 @@ fn runs_each_instance_once_despite_leader_failure() {
         known.iter().map(|(task, _)| TaskId::new(task.as_str()).parts().unwrap().0.to_string()).collect();
     assert_eq!(instances.len() as u64, INSTANCES);
     assert_eq!(simulated_agents.stats().duplicates, 0);
+    let has_all_tasks = |history: &serde_json::Value| {
+        history["points"].as_array().unwrap().iter().any(|it| it["tasks"] == INSTANCES)
+    };
+    eventually("the new leader has the usage of all tasks", || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        Some(cluster.ask("/v1/usage/history?app=/fleet")?.json()).filter(has_all_tasks)
+    });
 }

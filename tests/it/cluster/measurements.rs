@@ -113,6 +113,8 @@ fn rolls_back_versions_that_fail_requests() {
         "{held}"
     );
     assert_eq!((&held["phase"], &held["maxErrorPercent"]), (&json!("canary"), &json!(0.5)));
+    let status = cluster.ask("/v1/status").unwrap().body;
+    assert!(status.contains("its upgrade is held, because the new version failed "), "{status}");
 }
 
 #[test]
@@ -193,6 +195,7 @@ fn decides_who_sets_the_number_of_autoscaled_instances() {
     run(&cluster, "autoscale web --min 2 --max 3 --cpu 99", 0);
     cluster.running("/web", 2);
 
+    assert!(run(&cluster, "status web", 0).contains("Autoscaling:  2 to 3 instances, at 99 % CPU each; "));
     assert!(run(&cluster, "scale web 4", 1).contains("autoscaled between 2 and 3"));
     assert!(run(&cluster, "scale web 3", 0).contains("may undo this after 300 s"));
     let upgrade = put(api, "/web", &json!({"cmd": "exec sleep 2000", "instances": 1})).unwrap();

@@ -6,6 +6,7 @@
 
 mod first_release;
 
+mod autoscaling;
 mod images;
 mod jobs;
 mod typed_rows;

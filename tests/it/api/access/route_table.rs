@@ -132,6 +132,7 @@ impl Objects {
             ("POST", "/v2/apps") => container(&id("other")),
             (_, "/v2/apps") => json!([{"id": id("web"), "instances": 2}]),
             (_, "/v2/apps/{app}") => json!({"instances": 2}),
+            ("PUT", "/v1/apps/{app}/autoscaling") => json!({"min": 1, "max": 2, "cpuPercent": 50}),
             ("POST", "/v2/pods") => pod(&id("other")),
             ("PUT", "/v2/pods/{pod}") => pod(&id("pod")),
             (_, "/v2/pods/{pod}::instances") => json!([self.pod_instance]),
