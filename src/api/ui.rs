@@ -17,11 +17,13 @@ macro_rules! embed {
 /// Each file with its path below `/ui/`.
 const FILES: &[(&str, &[u8])] = embed! {
     "index.html" "icon.svg" "style.css"
-    "actions.js" "api.js" "boot.js" "brake.js" "controls.js" "deployment.js" "dialog.js" "format.js" "html.js" "login.js"
-    "main.js" "palette.js" "router.js" "session.js" "status.js" "store.js" "topology.js"
+    "actions.js" "api.js" "autoscaling.js" "boot.js" "brake.js" "controls.js" "datacenters.js" "deployment.js" "dialog.js"
+    "format.js" "graphs.js" "html.js" "login.js" "main.js" "palette.js" "problems.js" "router.js" "session.js" "status.js"
+    "store.js" "topology.js"
     "views/agent.js" "views/agents.js" "views/app.js" "views/apps.js" "views/cluster.js" "views/edit.js"
-    "views/events.js" "views/form.js" "views/jobs.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/reference.js"
-    "views/versions.js"
+    "views/events.js" "views/flags.js" "views/form.js" "views/frameworks.js" "views/hosts.js" "views/job-form.js"
+    "views/jobs.js" "views/keys.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/quotas.js"
+    "views/reference.js" "views/versions.js" "views/volumes.js"
 };
 
 /// The page may run only its own scripts, and connect only to the master that served it.
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     /// Limit for the uncompressed size of all files together.
-    const TOTAL_BYTES_MAX: usize = 200_000;
+    const TOTAL_BYTES_MAX: usize = 300_000;
 
     #[test]
     fn embeds_every_file_within_size_limit() {

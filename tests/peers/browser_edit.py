@@ -146,7 +146,7 @@ def edit_only_what_changed(browser, master, send):
 
 def name_volumes_before_deletion(browser, master, send):
     container = {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 5}}]}
-    send("POST", f"{master}/v2/apps", {"id": "/edit/db", "cmd": "sleep 1000", "cpus": 0.1, "mem": 32, "container": container})
+    send("POST", f"{master}/v2/apps", {"id": "/edit/db", "cmd": "sleep 1000", "cpus": 0.1, "mem": 32, "ports": [], "container": container})
     browser.open(f"{master}/ui/#/apps/edit/db")
     browser.wait("//main//tbody[tr[td='healthy']]")
     volume = send("GET", f"{master}/v1/volumes?app=/edit/db")["volumes"][0]

@@ -18,7 +18,7 @@ from browser import SECONDS_MAX, Browser
 
 LOGIN = "//*[@id='login']"
 PASSWORD = "pass wörd"
-CHANGES = ["Restart", "Scale", "Edit", "Replace", "New app", "Run now", "Delete", "Roll back", "Start now"]
+CHANGES = ["Restart", "Scale", "Edit", "Replace", "New app", "Run now", "Delete", "Roll back", "Start now", "New job", "New key", "Autoscale"]
 
 
 class Master:
@@ -115,10 +115,14 @@ def use_viewer(browser, master, directory):
     job = {"id": "shop.report", "run": {"cmd": "echo report is done", "cpus": 0.1, "mem": 32, "disk": 0}}
     master.send("POST", "/v1/jobs", job)
     master.send("POST", "/v1/jobs/shop.report/runs", {})
+    master.send("PUT", "/v1/kv/shop/color", "green")
+    master.send("PUT", "/v1/kv/bank/ledger", "red")
     token = master.token("reader", "viewer")
     log_in(browser, token)
     expect_user(browser, "reader", "viewer of /shop")
     pages = [("overview", "Cluster map"), ("apps", "web"), ("apps/shop/web", "Each has"), ("apps/shop/web?tab=edit", "Each has")]
+    pages += [("keys?key=shop/color", "green"), ("volumes", "No volumes"), ("hosts", "No host names"), ("frameworks", "No frameworks")]
+    pages += [("apps/shop/web?tab=graphs", "Response time")]
     pages += [("agents", "localhost"), ("events", "/shop/web"), ("cluster", "Leader"), ("jobs/shop.report", "succeeded")]
     for page in pages:
         expect_no_controls(browser, master, [page], CHANGES)
@@ -136,7 +140,7 @@ def use_viewer(browser, master, directory):
     browser.open(f"{master.url}/ui/#/apps/shop/web?tab=logs")
     browser.text("tick")
     last = script(browser, "return document.querySelector('.lines').lastChild.textContent")
-    browser.text(f"tick {int(last.split()[1]) + 3}")
+    browser.text(f"tick {int(last.split()[-1]) + 3}")
     browser.save("viewer")
     expect_no_token_in_urls(browser, token)
     log_out(browser)

@@ -1,7 +1,7 @@
 // A deployment, drawn live: the old and the new instances and how requests divide between them.
 
 import { html } from './html.js';
-import { formatAgo, formatDuration, formatPercent, plural, versionLabel } from './format.js';
+import { formatAgo, formatDuration, formatNumber, formatPercent, plural, versionLabel } from './format.js';
 import { linkToApp } from './router.js';
 import { may } from './session.js';
 import { icon } from './status.js';
@@ -50,18 +50,19 @@ const setOf = (kind, label, side) => html`
   <section class="set ${kind}">
     <h3><i></i>${label}<span>${labelOf(side)}</span></h3>
     <div class="dots" aria-label="${plural(side.instances.length, 'instance')}">${side.instances.slice(0, DOTS).map((it) => icon(it.state, it.state))}${!side.instances.length && 'no instances'}</div>
-    <dl><div><dt>Requests</dt><dd>${formatPercent(side.share)}</dd></div><div><dt>Ready</dt><dd>${side.ready} of ${side.desired ?? side.running}</dd></div></dl>
+    <dl><div><dt>Requests</dt><dd>${formatPercent(side.share)}</dd></div><div><dt>Ready</dt><dd>${side.ready} of ${side.desired ?? side.running}</dd></div>
+      ${side.requests !== undefined && html`<div><dt>Failed</dt><dd class="${side.errors > 0 && 'problem'}">${formatNumber(side.errors)} of ${formatNumber(side.requests)}</dd></div>`}</dl>
   </section>`;
 
 /** Only upgrades have a phase and old instances. */
 export function deploymentPanel({ id, deployment, upgradeStrategy }) {
-  const { phase, isBlueGreen, old, new: fresh, problem, rollsBackTo } = deployment, start = (HEIGHT - THICK) / 2;
+  const { phase, isBlueGreen, old, new: fresh, problem, rollsBackTo, maxErrorPercent } = deployment, start = (HEIGHT - THICK) / 2;
   const isPlanned = { start: true, canary: upgradeStrategy?.canary, bake: upgradeStrategy?.bakeSeconds, replace: true };
   const phases = isBlueGreen ? Object.keys(PHASES).filter((it) => isPlanned[it] || it === phase) : [], at = phases.indexOf(phase);
   return html`<section class="panel deployment" key="deployment">
     <header>
       <div><h2>${deployment.isRollback ? 'Rolling back to' : 'Deploying'} ${labelOf(fresh)}</h2><p>${describeProgress(deployment)}</p></div>
-      <div class="buttons">${buttons(deployment, id, 'primary')}</div>
+      <div class="buttons">${buttons(deployment, id, problem ? '' : 'primary')}</div>
     </header>
     ${phases.length > 0 && html`<ol class="phases">${phases.map((name, n) => html`<li class="${n < at ? 'done' : n === at ? 'now' : ''}" ${n === at && html`aria-current="step"`}>${PHASES[name]}</li>`)}</ol>`}
     <div class="flow">${split(fresh.share)}
@@ -70,6 +71,7 @@ export function deploymentPanel({ id, deployment, upgradeStrategy }) {
         ${ribbon('new', fresh.share, start, HEIGHT / 4)}${ribbon('old', old.share, start + fresh.share * THICK, HEIGHT * 3 / 4)}</svg>
       <div class="sets">${setOf('new', 'New version', fresh)}${setOf('old', 'Old version', old)}</div>
     </div>
-    ${(problem || rollsBackTo) && html`<footer>${problem && `${problem[0].toUpperCase()}${problem.slice(1)}. `}${rollsBackTo && 'If the new version fails, the previous one is restored.'}</footer>`}
+    ${(problem || rollsBackTo) && html`<footer>${problem && html`<span class="problem">${problem[0].toUpperCase()}${problem.slice(1)}.</span> `}
+      ${maxErrorPercent !== undefined && `The new version fails if its share of failed requests is over ${maxErrorPercent} points above that of the old one. `}${rollsBackTo && 'If the new version fails, the previous one is restored.'}</footer>`}
   </section>`;
 }

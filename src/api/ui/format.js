@@ -11,6 +11,10 @@ export const formatNumber = (value, digits = 1) =>
 export const formatMemory = (mib) =>
   mib >= 1024 ? `${formatNumber(mib / 1024, mib >= 10240 ? 0 : 1)} GB` : `${formatNumber(mib, 0)} MB`;
 
+export const formatBytes = (bytes) => (bytes < 1024 ? plural(bytes, 'byte') : bytes < 2 ** 20 ? `${formatNumber(bytes / 1024, 0)} kB` : formatMemory(bytes / 2 ** 20));
+
+export const formatMillis = (millis) => (millis >= 1000 ? `${formatNumber(millis / 1000)} s` : `${formatNumber(millis, millis < 10 ? 1 : 0)} ms`);
+
 export const formatPercent = (share) => `${Math.round(share * 100)}%`;
 
 /** 95 → "1 min 35 s", or "1 min" with one unit. Numbers stay with their units: the spaces do not break. */

@@ -9,10 +9,10 @@ import { agentState, APP_STATES, icon } from './status.js';
 const LISTED = 9;
 const dialog = document.getElementById('dialog');
 
-const entriesOf = (cluster) => [
+const entriesOf = (cluster, sections) => [
   ...[...cluster.apps.values()].map((app) => ({ name: app.id, note: APP_STATES[app.state].label, shape: APP_STATES[app.state].shape, link: linkToApp(app.id) })),
   ...[...cluster.agents.values()].map((agent) => ({ name: agent.hostname, note: `Agent, ${agentState(agent).label.toLowerCase()}`, shape: agentState(agent).shape, link: linkToAgent(agent.id) })),
-  ...['overview', 'apps', 'agents', 'jobs', 'events', 'cluster'].map((page) => ({ name: page[0].toUpperCase() + page.slice(1), note: 'Page', shape: page, link: linkTo(page) })),
+  ...sections.map(([page, name]) => ({ name, note: 'Page', shape: page, link: linkTo(page) })),
   { name: 'API', note: 'Reference', shape: 'events', link: linkTo('api') },
   { name: 'Documentation', note: 'All pages', shape: 'events', link: 'docs/' },
   ...(may('deployer') ? [{ name: 'New app', note: 'Action', shape: 'add', link: linkTo('apps', 'new', { tab: 'edit' }) }] : []),
@@ -27,8 +27,8 @@ function rank(text, query) {
   return 100 + from;
 }
 
-export function openPalette(cluster) {
-  const entries = entriesOf(cluster);
+export function openPalette(cluster, sections) {
+  const entries = entriesOf(cluster, sections);
   let query = '', selected = 0, found = [];
   const show = () => {
     found = entries.map((entry) => ({ ...entry, rank: rank(entry.name, query.toLowerCase().trim()) }))

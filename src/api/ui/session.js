@@ -11,9 +11,14 @@ const STORAGE_KEY = 'platformd.authorization';
 /** From the lowest to the highest. */
 const ROLES = ['viewer', 'deployer', 'admin'];
 
+/** The datacenter that the page shows, as in /ui/?dc=dc2. Empty for that of this master. */
+export const datacenter = new URLSearchParams(location.search).get('dc') ?? '';
+
 export const session = {
   /** @type {Identity | null} Of /v1/whoami. Null until a master has accepted the credentials. */
   identity: null,
+  /** @type {Identity | null} The rights in another datacenter, which its link may lower. */
+  remote: null,
   /** The value of the Authorization header; empty without a login. */
   authorization: '',
 };
@@ -44,10 +49,10 @@ export const credentialHeaders = (authorization = session.authorization) => ({ '
  * Whether the user has this role or a higher one.
  * @param {Role} role
  */
-export const may = (role) => ROLES.indexOf(session.identity?.role ?? 'viewer') >= ROLES.indexOf(role);
+export const may = (role) => ROLES.indexOf((session.remote ?? session.identity)?.role ?? 'viewer') >= ROLES.indexOf(role);
 
 /** The path to which the user is limited, such as "/shop"; empty for the whole cluster. */
-export const scope = () => session.identity?.scope ?? '';
+export const scope = () => (session.remote ?? session.identity)?.scope ?? '';
 
 /** The arguments with which curl sends the user's credentials, without their secret. */
 export function curlCredentials() {

@@ -4,7 +4,7 @@
 // table for screen readers.
 
 import { formatMemory, formatNumber, formatPercent } from './format.js';
-import { agentState, isAvailable } from './status.js';
+import { agentState, isAvailable, nameOfState } from './status.js';
 
 const LABEL = 18, GAP = 8, RACK_LABEL = 24, RACK_GAP = 24, EDGE = 2;
 
@@ -56,7 +56,10 @@ export function layOut(cluster, canvasWidth, resource) {
 function fill(tile, placements, apps, resource) {
   // An agent can have more booked than it has, when it shrank.
   const capacity = Math.max(tile.agent.totals[resource], tile.agent.used[resource]);
-  const items = placements.map((placement) => ({ ...placement, share: (apps.get(placement.app)?.[resource] ?? 0) / capacity }))
+  // Tasks of jobs and frameworks share what the apps have not booked.
+  const others = placements.filter((it) => !apps.has(it.app)).length;
+  const rest = Math.max(0, placements.reduce((left, it) => left - (apps.get(it.app)?.[resource] ?? 0), tile.agent.used[resource])) / (others || 1);
+  const items = placements.map((placement) => ({ ...placement, share: (apps.get(placement.app)?.[resource] ?? rest) / capacity }))
     .sort((a, b) => b.share - a.share || (a.app < b.app ? -1 : a.app > b.app ? 1 : 0));
   const total = items.reduce((sum, item) => sum + item.share, 0);
   const columns = Math.max(1, Math.round(total * tile.width / Math.sqrt(total * tile.width * tile.height / (items.length || 1))));
@@ -82,7 +85,7 @@ const colours = () => {
   const style = getComputedStyle(document.documentElement);
   const read = (name) => style.getPropertyValue(`--${name}`).trim();
   return { text: read('text'), soft: read('soft'), tile: read('tile'), page: read('page'), line: read('line-strong'), focus: read('focus'),
-    fills: Object.fromEntries(['healthy', 'starting', 'unhealthy', 'unreachable', 'stopping'].map((state) => [state, read(`block-${state}`)])),
+    fills: Object.fromEntries(['healthy', 'not_listening', 'starting', 'unhealthy', 'unreachable', 'stopping'].map((state) => [state, read(`block-${state}`)])),
     marks: Object.fromEntries(['starting', 'unhealthy', 'unreachable', 'stopping'].map((state) => [state, read(state)])) };
 };
 
@@ -112,10 +115,10 @@ export function draw(canvas, map, { hovered, app }) {
     for (const block of tile.blocks) {
       pen.globalAlpha = highlighted && block.app !== highlighted ? 0.28 : 1;
       // In small tiles a pale problem would be overlooked.
-      pen.fillStyle = map.hasTileLabels ? colour.fills[block.state] : colour.marks[block.state] ?? colour.fills.healthy;
+      pen.fillStyle = map.hasTileLabels ? colour.fills[block.state] : colour.marks[block.state] ?? colour.fills[block.state];
       const inner = inset(block);
       box(pen, inner, map.hasTileLabels ? Math.min(3, inner.height / 4) : 0, block.state === 'stopping' && colour.marks.stopping);
-      if (!['healthy', 'stopping'].includes(block.state) && inner.width > 8 && inner.height > 8) mark(pen, block.state, inner, colour.marks[block.state]);
+      if (!['healthy', 'not_listening', 'stopping'].includes(block.state) && inner.width > 8 && inner.height > 8) mark(pen, block.state, inner, colour.marks[block.state]);
     }
   }
   pen.globalAlpha = 1;
@@ -181,7 +184,8 @@ export function findAt(map, x, y) {
 /** Two short lines for the pointer. */
 export function describe({ tile, block }, cluster) {
   const { hostname, used, totals } = tile.agent, app = block && cluster.apps.get(block.app);
-  if (app) return { title: app.id, state: block.state, detail: `${formatNumber(app.cpus, 2)} CPU, ${formatMemory(app.mem)} on ${hostname}` };
+  if (block && !app) return { title: block.app, state: nameOfState(block.state), detail: `a task of a job or a framework on ${hostname}` };
+  if (app) return { title: app.id, state: nameOfState(block.state), detail: `${formatNumber(app.cpus, 2)} CPU, ${formatMemory(app.mem)} on ${hostname}` };
   return { title: hostname, state: agentState(tile.agent).label.toLowerCase(),
     detail: `${formatNumber(used.cpus)} of ${totals.cpus} CPUs and ${formatMemory(used.mem)} of ${formatMemory(totals.mem)} booked, ${tile.blocks.length} instances` };
 }

@@ -4,9 +4,10 @@ import { describeMoves, whatIf } from '../actions.js';
 import { apiButton, tableHead } from '../controls.js';
 import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
 import { html } from '../html.js';
-import { linkToApp } from '../router.js';
+import { problemNote } from '../problems.js';
+import { linkTo, linkToApp } from '../router.js';
 import { may, scope } from '../session.js';
-import { agentState, icon, isAvailable } from '../status.js';
+import { agentState, icon, isAvailable, nameOfState } from '../status.js';
 import { useBar } from './agents.js';
 
 const CHECK_EVERY_MS = 10_000;
@@ -46,11 +47,12 @@ export const agentView = {
       ${agent.drain && html`<section class="panel"><header><div><h2>${agent.drain.status === 'drained' ? 'Drained' : `Draining: ${plural(agent.drain.instancesLeft, 'instance')} left`}</h2>
         <p>${agent.drain.status === 'drained' ? 'Nothing runs here any more. You can stop or update this machine.' : `Each one stops when its replacement is ready.${agent.drain.deadline ? ` The others stop ${formatDuration(-secondsSince(agent.drain.deadline))} from now.` : ''}`}</p></div></header></section>`}
       ${agent.conditions.map((text) => html`<p class="note">${icon('warning')}${text[0].toUpperCase() + text.slice(1)}</p>`)}
+      ${cluster.problems.filter((it) => it.agentId === agent.id && it.code === 'agent_failing_starts').map(problemNote)}
       <div class="columns"><section><h2>Instances here</h2>
         <table>${tableHead('App', 'State', ['CPU', 'number'], ['Memory', 'number'])}
           <tbody>${[...here].sort().map(([key, { app, state: name, count }]) => {
-            const { cpus = 0, mem = 0 } = cluster.apps.get(app) ?? {};
-            return html`<tr key="${key}"><th scope="row"><a class="cover" data-row href="${linkToApp(app)}">${icon(name)}${app}${count > 1 && html`<span class="soft">× ${count}</span>`}</a></th><td>${name}</td><td class="number">${formatNumber(cpus * count, 2)}</td><td class="number">${formatMemory(mem * count)}</td></tr>`;
+            const { cpus, mem } = cluster.apps.get(app) ?? {}, isApp = cluster.apps.has(app);
+            return html`<tr key="${key}"><th scope="row"><a class="cover" data-row href="${isApp ? linkToApp(app) : linkTo(/\/Framework-[^/]*$/.test(app) ? 'frameworks' : 'jobs')}">${icon(name)}${app}${count > 1 && html`<span class="soft">× ${count}</span>`}</a></th><td>${nameOfState(name)}</td><td class="number">${isApp ? formatNumber(cpus * count, 2) : '–'}</td><td class="number">${isApp ? formatMemory(mem * count) : '–'}</td></tr>`;
           })}</tbody></table>
         ${!here.size && html`<p class="calm">Nothing${scope() && ` of ${scope()}`} runs here.</p>`}</section>
         ${!scope() && html`<section class="prose"><h2>${isAvailable(agent) ? 'If it were lost' : 'If it does not return'}</h2>${data.loss ? describeMoves(data.loss) : html`<p>Checking…</p>`}

@@ -1,14 +1,18 @@
 // One app: what runs, why something does not, and everything that can be done about it.
 
-import { get, readLines } from '../api.js';
-import { apiButton, tableHead } from '../controls.js';
+import { get, getOptional, readLines } from '../api.js';
+import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autoscaling.js';
+import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
-import { formatAgo, formatDuration, formatMemory, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
+import { contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
+import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
+import { problemNote } from '../problems.js';
 import { linkToAgent, linkToApp, linkToGroup } from '../router.js';
 import { may } from '../session.js';
-import { APP_STATES, describeState, icon } from '../status.js';
+import { APP_STATES, describeState, icon, isAvailable, nameOfState } from '../status.js';
 import { editTab } from './edit.js';
+import { hostLink } from './hosts.js';
 import { logsTab } from './logs.js';
 import { pendingPanel } from './pending.js';
 import { diffView, previousDefinition, versionsTab } from './versions.js';
@@ -22,6 +26,7 @@ function taskState(task) {
   if (/UNREACHABLE/.test(task.state)) return 'unreachable';
   if (task.state === 'TASK_KILLING') return 'stopping';
   if (task.state !== 'TASK_RUNNING') return 'starting';
+  if (task.isNotListening) return 'not_listening';
   return task.healthCheckResults?.some((it) => !it.alive) ? 'unhealthy' : 'healthy';
 }
 
@@ -34,7 +39,7 @@ const useVersionButton = (app, version, label) => version && may('deployer') && 
 
 function crashPanel(app, versions, output) {
   const previous = previousDefinition(versions);
-  return html`<section class="panel" key="crash">
+  return html`<section class="panel failure" key="crash">
     <header><div><h2>Keeps crashing since the last change, ${formatAgo(app.versionInfo.lastConfigChangeAt)}</h2>
       <p>${app.lastTaskFailure.message}. ${app.retryInSeconds ? `Next try in ${formatDuration(app.retryInSeconds)}.` : 'Starting again now.'}</p></div>
       <div class="buttons">${may('deployer') && html`<button data-do="retryNow" data-app="${app.id}">Start now</button>`}${useVersionButton(app, previous, `Roll back to ${versionLabel(previous)}`)}</div></header>
@@ -44,7 +49,7 @@ function crashPanel(app, versions, output) {
 /** An upgrade that platformd has rolled back. */
 function failedPanel(app, versions, output) {
   const { to, reason, endedAt } = app.failed, version = versions.find((it) => it.version === to), failure = app.lastTaskFailure;
-  return html`<section class="panel" key="failed">
+  return html`<section class="panel failure" key="failed">
     <header><div><h2>The upgrade ${version && `to ${versionLabel(version)} `}failed ${formatAgo(endedAt)}</h2><p>${reason[0].toUpperCase()}${reason.slice(1)}. The version before it serves all requests.</p></div>
       <div class="buttons">${useVersionButton(app, version, 'Try again')}${may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a>`}</div></header>
     ${failure?.version === to && evidence(failure, output, versions[0], version)}</section>`;
@@ -53,52 +58,40 @@ function failedPanel(app, versions, output) {
 // ---- requests, CPU and memory ------------------------------------------------------------------------------------
 
 const MEASURE_EVERY_MS = 5000;
-const MEASUREMENTS_KEPT = 60;
-/** Measurements that the trend has room for at first. */
-const TREND_MIN = 12;
 /** The page that is measured. */
 let open = null;
 
 /** Until another page is shown. Each measurement asks all agents. */
 async function measure(context) {
   const { data } = context;
-  Object.assign(data, { rates: [] });
   open = context;
   while (open === context) {
     const started = performance.now();
     if (!document.hidden) {
       await get(usagePath(context)).then((usage) => {
-        const traffic = usage.apps[0]?.traffic;
-        Object.assign(data, { usage, rates: [...data.rates, traffic ? traffic.requestsPerSecond + traffic.connectionsPerSecond : 0].slice(-MEASUREMENTS_KEPT) });
+        data.usage = usage;
         context.refresh();
       }, () => {});
+      await loadHistory(context, idOf(context));
+      context.refresh();
     }
     await new Promise((done) => { setTimeout(done, Math.max(MEASURE_EVERY_MS, (performance.now() - started) * 5)); });
   }
 }
 const usagePath = (context) => `/v1/usage?app=${encodeURIComponent(idOf(context))}`;
 
-const formatMillis = (millis) => (millis >= 1000 ? `${formatNumber(millis / 1000)} s` : `${formatNumber(millis, millis < 10 ? 1 : 0)} ms`);
-
-/** The rates since the page was opened. */
-function trend(rates) {
-  const max = Math.max(...rates, 1), step = 100 / Math.max(rates.length - 1, TREND_MIN);
-  const points = rates.map((rate, at) => `${(100 - (rates.length - 1 - at) * step).toFixed(1)},${(19 - (rate / max) * 18).toFixed(1)}`);
-  return html`<svg class="trend" viewBox="0 0 100 20" preserveAspectRatio="none" aria-hidden="true"><polyline points="${points.join(' ')}"/></svg>`;
-}
-
-function vitals({ usage, rates }) {
+function vitals({ usage, history }) {
   const [measured] = usage?.apps ?? [];
   if (!measured) return '';
   const { traffic, used, totals } = measured;
-  const fact = (label, value, note) => html`<div><dt>${label}</dt><dd>${value}${note && html` <small>${note}</small>`}</dd></div>`;
+  const fact = (graph, label, value, note, isBad) => html`<div><dt>${label}</dt><dd class="${isBad && 'problem'}">${value}${note && html` <small>${note}</small>`}</dd>${graph && sparkline(graph, history)}</div>`;
   const isTcp = traffic?.connectionsPerSecond > 0 && !traffic.requestsPerSecond, rate = isTcp ? traffic.connectionsPerSecond : traffic?.requestsPerSecond;
   return html`<dl class="vitals usage" key="vitals">
-    ${traffic && html`<div><dt>${isTcp ? 'Connections' : 'Requests'}</dt><dd>${formatNumber(rate, rate < 10 ? 1 : 0)} <small>per second</small></dd>${rates.length > 1 && trend(rates)}</div>
-      ${!isTcp && fact('Failed', rate ? `${formatNumber((traffic.errorsPerSecond / rate) * 100)}%` : '–', rate > 0 && '5xx or no response')}
-      ${!isTcp && fact('Response time', traffic.p50Millis === null ? '–' : formatMillis(traffic.p50Millis), traffic.p99Millis !== null && `99% within ${formatMillis(traffic.p99Millis)}`)}`}
-    ${fact('CPU', formatNumber(used.cpus, 2), `of ${formatNumber(totals.cpus, 2)}`)}
-    ${fact('Memory', formatMemory(used.mem), `of ${formatMemory(totals.mem)}`)}</dl>`;
+    ${traffic && html`${fact(!isTcp && 'requests', isTcp ? 'Connections' : 'Requests', formatNumber(rate, rate < 10 ? 1 : 0), 'per second')}
+      ${!isTcp && fact('errors', 'Failed', rate ? `${formatNumber((traffic.errorsPerSecond / rate) * 100)}%` : '–', rate > 0 && '5xx or no response', traffic.errorsPerSecond > 0)}
+      ${!isTcp && fact('time', 'Response time', traffic.p50Millis === null ? '–' : formatMillis(traffic.p50Millis), traffic.p99Millis !== null && `99% within ${formatMillis(traffic.p99Millis)}`)}`}
+    ${fact('cpus', 'CPU', formatNumber(used.cpus, 2), `of ${formatNumber(totals.cpus, 2)}`)}
+    ${fact('mem', 'Memory', formatMemory(used.mem), `of ${formatMemory(totals.mem)}`)}</dl>`;
 }
 
 // ---- instances ---------------------------------------------------------------------------------------------------
@@ -106,8 +99,8 @@ function vitals({ usage, rates }) {
 const instanceRow = (app, task, version, usage) => {
   const state = taskState(task), cause = task.healthCheckResults?.find((it) => !it.alive)?.lastFailureCause, [port] = task.ports ?? [];
   return html`<tr key="${task.id}">
-    <th scope="row"><a class="cover mono" data-row href="${linkToApp(app.id, { tab: 'logs', tasks: task.id })}">${icon(state, state)}${shortId(task.id)}</a></th>
-    <td>${state}${cause && html`<span class="soft">, ${cause}</span>`}</td>
+    <th scope="row"><a class="cover mono" data-row href="${linkToApp(app.id, { tab: 'logs', tasks: task.id })}">${icon(state, nameOfState(state))}${shortId(task.id)}</a></th>
+    <td class="${state === 'unhealthy' && 'problem'}">${nameOfState(state)}${cause && html`<span class="soft">, ${cause}</span>`}</td>
     <td><a class="above" href="${linkToAgent(task.slaveId)}">${task.host}</a></td>
     <td class="mono wide">${port ? html`<a class="above" href="http://${task.host}:${port}" target="_blank" rel="noreferrer">${task.host}:${port}</a>` : '–'}</td>
     <td class="wide">${versionLabel(version)}</td>
@@ -117,7 +110,9 @@ const instanceRow = (app, task, version, usage) => {
     <td class="number">${may('deployer') && html`<button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button>`}</td></tr>`;
 };
 
-const ORDER = ['unhealthy', 'unreachable', 'starting', 'healthy', 'stopping'];
+const ORDER = ['unhealthy', 'unreachable', 'starting', 'not_listening', 'healthy', 'stopping'];
+/** Other problems have a panel, or are among the notes of the explanation. */
+const NOTED_PROBLEMS = ['app_errors', 'upgrade_errors', 'app_on_one_host'];
 const ROWS = 200;
 
 const instancesTab = {
@@ -127,10 +122,12 @@ const instancesTab = {
     const sorted = [...tasks].sort((a, b) => ORDER.indexOf(taskState(a)) - ORDER.indexOf(taskState(b)) || b.version.localeCompare(a.version) || a.id.localeCompare(b.id));
     return html`
       ${vitals(data)}
+      ${app.problems.filter((it) => NOTED_PROBLEMS.includes(it.code)).map(problemNote)}
       ${app.state === 'failing' && app.lastTaskFailure && output && crashPanel(app, versions, output)}
       ${app.deployment?.old?.instances.length > 0 && deploymentPanel(app)}
       ${app.failed && failedPanel(app, versions, output)}
       ${app.state === 'pending' && explanation?.pending > 0 && pendingPanel(app, explanation)}
+      ${data.autoscaling && autoscalingPanel(data.autoscaling)}
       ${!app.deployment && explanation?.notes.map((note) => html`<p class="note" key="${note}">${icon('warning')}${note[0].toUpperCase() + note.slice(1).replace(/\.?$/, '.')}</p>`)}
       ${tasks.length ? html`<table key="instances">${tableHead('Instance', 'State', 'Agent', ['Address', 'wide'], ['Version', 'wide'], ['CPU', 'wide number'], ['Memory', 'wide number'], ['Started', 'wide'], '')}
         <tbody>${sorted.slice(0, ROWS).map((task) => instanceRow(app, task, versions.find((it) => it.version === task.version), usages.get(task.id)))}</tbody></table>
@@ -139,8 +136,22 @@ const instancesTab = {
   },
 };
 
-const tabs = () => ({ '': ['Instances', instancesTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], ...(may('deployer') && { edit: ['Edit', editTab] }) });
-const tabOf = ({ route }) => tabs()[route.query.get('tab') ?? '']?.[1] ?? instancesTab;
+const graphsTab = { render: (context) => graphs(context, 'All instances') };
+
+const parts = () => ({ '': ['Instances', instancesTab], graphs: ['Graphs', graphsTab], logs: ['Logs', logsTab], versions: ['Versions', versionsTab], ...(may('deployer') && { edit: ['Edit', editTab] }) });
+const tabOf = ({ route }) => parts()[route.query.get('tab') ?? '']?.[1] ?? instancesTab;
+
+const ADDRESSES_SHOWN = 10;
+
+/** Host names, and service ports on a host where they are open. */
+function addresses({ hosts, endpoints }, { agents }) {
+  const ready = [...agents.values()].filter(isAvailable).map((agent) => agent.hostname), host = ready.includes(location.hostname) ? location.hostname : ready[0];
+  const ports = endpoints.hasProxies && host ? endpoints.services : [];
+  const portLink = ({ servicePort, mode, isPrivate }) => html`${mode === 'http' && !isPrivate ? html`<a href="http://${host}:${servicePort}" target="_blank" rel="noreferrer">http://${host}:${servicePort}</a>` : `${host}:${servicePort}`}
+    <span class="soft">${[mode !== 'http' && mode, isPrivate && 'private'].filter(Boolean).join(', ')}</span>`;
+  return html`${hosts.length > 0 && html`<div><dt>URL</dt>${hosts.slice(0, ADDRESSES_SHOWN).map((it) => html`<dd class="breaks">${hostLink(it)}</dd>`)}</div>`}
+    ${ports.length > 0 && html`<div><dt>${hosts.length || ports[0].mode !== 'http' ? 'Service port' : 'URL'} on every agent</dt>${ports.slice(0, ADDRESSES_SHOWN).map((it) => html`<dd>${portLink(it)}</dd>`)}</div>`}`;
+}
 
 async function lastOutput(task) {
   const lines = [];
@@ -150,8 +161,9 @@ async function lastOutput(task) {
 
 export const appView = {
   title: ({ route }) => (route.rest === 'new' ? 'New app' : idOf({ route })),
-  requests: (context) => [...['', '/explain', '/versions'].map((path) => `/v2/apps${idOf(context)}${path}`), usagePath(context)],
-  actions: { ...versionsTab.actions, ...editTab.actions, ...logsTab.actions },
+  requests: (context) => [...['', '/explain', '/versions'].map((path) => `/v2/apps${idOf(context)}${path}`), usagePath(context),
+    historyPath(idOf(context)), autoscalingPath(idOf(context)), ...tabOf(context).requests?.(context) ?? []],
+  actions: { ...versionsTab.actions, ...editTab.actions, ...autoscalingActions },
   close: () => { open = null; logsTab.close(); },
 
   async load(context) {
@@ -169,9 +181,11 @@ export const appView = {
       data.failed = failure.taskId;
       data.output = await lastOutput(failure.taskId);
     }
-    // An older master has no host names.
-    const { hosts } = await get(`/v1/hosts?app=${app.id}`).catch(() => ({ hosts: [] }));
-    Object.assign(data, { hosts, tasks: app.tasks.filter((task) => !HAS_ENDED.test(task.state)), isMissing: false, explanation: await get(`${path}/explain`) });
+    const [explanation, endpoints, hosts, autoscaling, summaries] = await Promise.all([get(`${path}/explain`), get(`/v1/endpoints?app=${id}`),
+      ...[`/v1/hosts?app=${id}`, autoscalingPath(id), `/v1/apps?app=${id}`].map(getOptional)]);
+    const notListening = new Set(summaries?.apps[0]?.notListeningTasks);
+    const tasks = app.tasks.filter((task) => !HAS_ENDED.test(task.state)).map((task) => ({ ...task, isNotListening: notListening.has(task.id) }));
+    Object.assign(data, { explanation, endpoints, tasks, hosts: hosts?.hosts ?? [], canAutoscale: Boolean(autoscaling), autoscaling: autoscaling?.apps[0], isMissing: false });
   },
 
   render(context) {
@@ -180,25 +194,29 @@ export const appView = {
     if (id === '/new') return html`<header class="page"><h1>New app</h1></header>${editTab.render(context, null)}`;
     const app = cluster.apps.get(id);
     if (data.isMissing) return html`<div class="empty"><h1>${id} does not exist</h1><p>See <a href="#/events?q=${id}">its last events</a> or <a href="#/apps">all apps</a>.</p></div>`;
-    if (!app || !data.tasks) return html`<p class="loading">Loading ${id}…</p>`;
-    const group = groupOf(id), port = app.ports?.[0];
+    if (!app || !data.tasks) return placeholder(context);
+    const group = groupOf(id), hasImage = Boolean(app.containers || app.container?.docker);
     return html`
       <p class="crumbs"><a href="#/apps">Apps</a> / ${group !== '/' && html`<a href="${linkToGroup(group)}">${group.slice(1)}</a> / `}</p>
       <header class="page app"><h1>${nameOf(id)}</h1><span class="status">${icon(APP_STATES[app.state].shape)}${describeState(app) || 'healthy'}</span>
-        <div class="buttons">${apiButton}${may('deployer') && html`<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button>`}</div></header>
+        <div class="buttons">${apiButton}${may('deployer') && html`<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button>
+          ${data.canAutoscale && html`<button data-do="autoscale" data-app="${id}">Autoscale</button>`}`}</div></header>
       <dl class="facts">
-        <div><dt>Address</dt><dd>${port ? html`<a href="http://${location.hostname}:${port}" target="_blank" rel="noreferrer">port ${port}</a> of every agent` : 'none, it has no port'}</dd></div>
-        ${data.hosts.length > 0 && html`<div><dt>Host names</dt><dd>${data.hosts.slice(0, 10).map(({ host, path, url }) =>
-          (url && !host.startsWith('*') ? html`<a href="${url}" target="_blank" rel="noreferrer">${url}</a> ` : `${host}${path} `))}</dd></div>`}
+        <div><dt>${hasImage ? 'Image' : 'Command'}</dt><dd><span class="${hasImage ? 'breaks' : 'content'}" title="${contentOf(app)}">${contentOf(app)}</span></dd></div>
+        ${addresses(data, cluster)}
         <div><dt>Instances</dt><dd>${app.instances}</dd></div>
         <div><dt>Each has</dt><dd>${plural(app.cpus, 'CPU')}, ${formatMemory(app.mem)}</dd></div>
         <div><dt>Changed</dt><dd>${formatAgo(app.version)}</dd></div>
         ${Object.keys(app.labels).length > 0 && html`<div><dt>Labels</dt><dd>${Object.entries(app.labels).map(([key, value]) => html`<a href="#/apps?q=${encodeURIComponent(`${key}=${value}`)}">${key}=${value}</a> `)}</dd></div>`}
       </dl>
-      <div class="tabs" role="navigation" aria-label="Parts of ${id}">${Object.entries(tabs()).map(([name, [label]]) => html`<a href="${linkToApp(id, { tab: name })}" ${name === tab && html`aria-current="page"`}>${label}</a>`)}</div>
+      ${tabs(`Parts of ${id}`, Object.entries(parts()).map(([name, [label]]) => [label, linkToApp(id, { tab: name }), name === tab]))}
       ${tabOf(context).render(context, app)}`;
   },
 
-  update(root, context) { tabOf(context).update?.(root, context); },
+  update(root, context) {
+    // Also on other tabs, to end the stream.
+    logsTab.update(root, context);
+    followPointer(root, context);
+  },
   input(element, context) { (idOf(context) === '/new' ? editTab : tabOf(context)).input?.(element, context); },
 };

@@ -1,7 +1,7 @@
 // All apps: by group, or flat once searched, filtered or sorted.
 
 import { toCurl } from '../api.js';
-import { apiButton, commandLine, queryButton, sortHeader } from '../controls.js';
+import { apiButton, commandLine, moreRows, queryButton, sortHeader } from '../controls.js';
 import { contentOf, formatAgo, formatMemory, formatNumber, groupOf, nameOf, plural } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToApp, linkToGroup } from '../router.js';
@@ -93,7 +93,7 @@ export const appsView = {
         <thead><tr>${Object.entries(COLUMNS).map(([id, { label, kind }]) => sortHeader(id === 'name' ? '' : id, label, (sort || 'name') === id, kind))}</tr></thead>
         ${isFlat ? html`<tbody key="all">${shown.slice(0, ROWS).map((app) => row(app, html`<span><span class="soft">${groupOf(app.id)}/</span>${nameOf(app.id)}</span>`))}</tbody>` : groups(shown)}
       </table>
-      ${isFlat && shown.length > ROWS && html`<p class="lede">${plural(shown.length - ROWS, 'more app')}. Filter to see them.</p>`}
+      ${isFlat && moreRows(shown.length, ROWS, 'app')}
       ${!shown.length && html`<div class="empty"><h2>No app matches</h2><p>${plural(inGroup.length, 'app')} ${inGroup.length === 1 ? 'is' : 'are'} hidden by the filter. <a href="#/apps">Show all</a></p>
         <p>The same search in the API:</p>${commandLine(toCurl('GET', `/v2/apps?id=${encodeURIComponent(search)}`))}</div>`}`;
   },

@@ -117,7 +117,7 @@ export const editTab = {
         ${isJson ? jsonView(data) : html`<div class="form">${shown.map((name) => fieldView(name, data))}</div>
           ${data.errors.filter((error) => !shown.some((name) => FIELDS[name].path(data.base) === error.path)).map((error) => html`<p class="problem">${error.path} ${error.errors.join(', ')}</p>`)}`}</section>
       <aside><h2>${app ? 'Your changes' : 'What will happen'}</h2>
-        <div class="outlook" role="status">${data.errors.length ? `${plural(data.errors.length, 'problem')} to fix first` : problem || data.outlook}
+        <div class="outlook ${(data.errors.length || problem) ? 'problem' : ''}" role="status">${data.errors.length ? `${plural(data.errors.length, 'problem')} to fix first` : problem || data.outlook}
           ${isJson && html`<ul class="errors">${[...linesOf(data)].map(([line, error]) => html`<li><button data-do="showLine" data-line="${line}">Line ${line + 1}</button><span>${error.path && html`<b>${error.path}</b> `}${error.errors.join(', ')}</span></li>`)}</ul>`}</div>
         <div class="buttons"><button class="primary" data-do="saveApp" data-id="${id}" ${!canSave && html`disabled`}>${app ? 'Deploy' : 'Create app'}</button>${app && html`<button data-do="resetDraft">Reset</button>`}
         ${app && html`<button class="quiet" data-do="deleteApp" data-app="${id}">Delete app</button>`}</div>
@@ -165,7 +165,7 @@ export const editTab = {
         await request(change.method, change.path, change.body);
         done();
       } catch (error) {
-        if (error.status === 409) return confirmAction({ title: `Deploy ${id}`, label: 'Deploy', done, toRequest: () => change });
+        if (error.isLocked) return confirmAction({ title: `Deploy ${id}`, label: 'Deploy', done, toRequest: () => change });
         Object.assign(data, { errors: error.details ?? [], problem: describeError(error) });
         context.refresh();
       }

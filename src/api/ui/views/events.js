@@ -1,7 +1,7 @@
 // What happened, newest first, in sentences.
 
 import { get } from '../api.js';
-import { apiButton, queryButton } from '../controls.js';
+import { apiButton, placeholder, queryButton } from '../controls.js';
 import { formatTime } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToAgent, linkToApp } from '../router.js';
@@ -42,8 +42,8 @@ export const eventsView = {
   requests: ({ route }) => [addressFor(route.query.get('kind'))],
   async load({ data, route }) { data.events = (await get(addressFor(route.query.get('kind')))).events; },
 
-  render({ data, route }) {
-    if (!data.events) return html`<h1>Events</h1><p class="loading">Loading…</p>`;
+  render({ data, route, error }) {
+    if (!data.events) return html`<header class="page"><h1>Events</h1></header>${placeholder({ error })}`;
     const kind = route.query.get('kind') ?? '', search = (route.query.get('q') ?? '').toLowerCase(), days = new Map();
     for (const event of data.events) {
       if (!JSON.stringify(event).toLowerCase().includes(search)) continue;

@@ -1,21 +1,23 @@
 // Work that ends: schedules, the last runs of each job, and what went wrong.
 
-import { get, readLines } from '../api.js';
-import { apiButton, commandLine, tableHead } from '../controls.js';
-import { confirmAction, showDialog } from '../dialog.js';
+import { get } from '../api.js';
+import { apiButton, commandLine, placeholder, tableHead } from '../controls.js';
+import { confirmAction } from '../dialog.js';
 import { formatAgo, formatDuration, plural, secondsSince } from '../format.js';
 import { html } from '../html.js';
 import { linkTo } from '../router.js';
 import { may } from '../session.js';
 import { icon } from '../status.js';
+import { newJob } from './job-form.js';
 
 const LIST = '/v1/jobs?embed=activeRuns,history&historyLimit=20';
 const historyOf = (id) => `/v1/jobs/${encodeURIComponent(id)}/history`;
 const RUNS_SHOWN = 30;
-const OUTPUT_LINES_SHOWN = 500;
 
 const SHAPES = { SUCCESS: 'healthy', FAILED: 'unhealthy', ACTIVE: 'starting', STARTING: 'pending' };
 const LABELS = { SUCCESS: 'succeeded', FAILED: 'failed', ACTIVE: 'running', STARTING: 'waiting' };
+
+const resultOf = ({ status }) => html`<span class="${status === 'FAILED' && 'problem'}">${LABELS[status]}</span>`;
 
 const secondsOf = (run) => (run.finishedAt ? (Date.parse(run.finishedAt) - Date.parse(run.createdAt)) / 1000 : secondsSince(run.createdAt));
 
@@ -45,7 +47,7 @@ const detail = ({ id, run, activeRuns = [] }, runs) => html`<section class="more
   <p class="lede"><code>${run.cmd ?? run.docker?.image ?? run.ucr?.image.id}</code></p>
   <table>${tableHead('Started', 'Result', 'Duration', ['Agent', 'wide'], '')}
     <tbody>${runs.slice(0, RUNS_SHOWN).map((it) => html`<tr key="${it.id}"><th scope="row">${icon(SHAPES[it.status])} &nbsp;${formatAgo(it.createdAt)}</th>
-      <td>${LABELS[it.status]}${it.reason && html`<span class="soft">, ${it.reason}</span>`}</td><td>${formatDuration(secondsOf({ ...it, finishedAt: it.endedAt }))}</td>
+      <td>${resultOf(it)}${it.reason && html`<span class="soft">, ${it.reason}</span>`}</td><td>${formatDuration(secondsOf({ ...it, finishedAt: it.endedAt }))}</td>
       <td class="wide">${it.tasks.at(-1)?.host ?? '–'}</td><td>${outputOf(it)}</td></tr>`)}</tbody></table></section>`;
 
 export const jobsView = {
@@ -56,9 +58,9 @@ export const jobsView = {
     // Not every browser reads Metronome's form of UTC.
     Object.assign(data, { jobs: JSON.parse(JSON.stringify(jobs).replaceAll('+0000"', 'Z"')), runs: history?.runs ?? [] });
   },
-  render({ route, data }) {
-    const { jobs, runs } = data, head = html`<header class="page"><h1>Jobs</h1>${apiButton}</header>`;
-    if (!jobs) return html`${head}<p class="loading">Loading…</p>`;
+  render({ route, data, error }) {
+    const { jobs, runs } = data, head = html`<header class="page"><h1>Jobs</h1>${apiButton}${may('deployer') && html`<button class="primary" data-do="newJob">New job</button>`}</header>`;
+    if (!jobs) return html`${head}${placeholder({ error })}`;
     if (!jobs.length) return html`${head}<div class="empty"><h2>No jobs yet</h2><p>A job runs to its end: a backup, a report, a migration. This one runs every night at 02:30:</p>
       ${commandLine("platformd job schedule backup '30 2 * * *' --timezone Europe/Vienna -- './backup.sh'")}</div>`;
     const selected = jobs.find((job) => job.id === route.rest);
@@ -67,19 +69,13 @@ export const jobsView = {
         <tbody>${jobs.map((job) => {
           const all = runsOf(job), [last] = all, [schedule] = job.schedules;
           return html`<tr key="${job.id}"><th scope="row"><a class="cover" data-row href="${linkTo('jobs', job.id)}" ${job === selected && html`aria-current="true"`}>${icon(SHAPES[last?.status] ?? 'stopped')}${job.id}</a></th>
-            <td>${last ? html`${LABELS[last.status]} <span class="soft">${formatAgo(last.createdAt)}</span>` : html`<span class="soft">never</span>`}</td>
+            <td>${last ? html`${resultOf(last)} <span class="soft">${formatAgo(last.createdAt)}</span>` : html`<span class="soft">never</span>`}</td>
             <td class="wide">${runsBar(all)}</td><td class="wide">${schedule?.cron} <span class="soft">${schedule?.timezone}</span></td><td>${nextRun(job)}</td></tr>`;
         })}</tbody></table>
       ${selected && detail(selected, runs)}`;
   },
   actions: {
-    async showOutput({ task }) {
-      const path = `/v1/tasks/${encodeURIComponent(task)}/logs`, lines = [];
-      await readLines(`${path}?tail=${OUTPUT_LINES_SHOWN}`, (more) => lines.push(...more)).catch((error) => lines.push(error.message));
-      showDialog(html`<form method="dialog"><h2 id="dialog-title">${lines.length < OUTPUT_LINES_SHOWN ? 'Output' : `The last ${OUTPUT_LINES_SHOWN} lines`}</h2>
-        <pre class="output" tabindex="0">${lines.length ? lines.join('\n') : 'It printed nothing.'}</pre>
-        <footer><button type="button" data-do="download" data-path="${path}" data-name="${task}.log">Download</button><button autofocus>Close</button></footer></form>`, 'broad');
-    },
+    newJob,
     runJob({ job }) {
       confirmAction({
         title: `Run ${job} now?`, text: 'It starts as soon as an agent has room, whatever its schedule is.', label: 'Run', done: `Started ${job}`,

@@ -1,93 +1,177 @@
-// Live output of up to three instances side by side.
+// Live output of all instances of an app, merged by time, or of one.
 
 import { readLines } from '../api.js';
+import { queryButton } from '../controls.js';
+import { formatNumber, formatTime, plural, shortId } from '../format.js';
 import { html } from '../html.js';
-import { shortId, versionLabel } from '../format.js';
-import { replaceQuery } from '../router.js';
-import { icon } from '../status.js';
 
-// Browsers allow six connections to a server.
-const RECONNECT_AFTER_MS = 1000;
-const SHOWN = 3, LINES_KEPT = 1000, CHIPS = 30;
-const streams = new Map();
-let filter = '';
+/**
+ * @typedef {{ id: string, state: string, host: string }} Task
+ * @typedef {import('../router.js').Context<{ tasks: Task[], failed?: string, defaultLog?: string }>} Context
+ * @typedef {{ at: string, text: string, element: HTMLElement }} Line
+ */
 
+const RECONNECT_AFTER_MS = 1000, DRAW_AFTER_MS = 100;
+const LINES_KEPT = 3000, TAIL_MIN = 50, CHIPS = 12;
+/** Of one stream. The master has the same limit. */
+const INSTANCES_MAX = 50;
+const ALL = 'all';
+/** "91c2d0ab | 2026-01-31T12:00:00.123Z text". The only instance has no prefix, and notes of the master have no time. */
+const LINE = /^(?:(\w{8}) \| )?(?:(\d{4}-\d\d-\d\dT[\d:.]+Z) )?(.*)$/s;
+
+/** @param {Task} task */
 const isRunning = (task) => task.state === 'TASK_RUNNING';
 
-const chosen = ({ route, data }) => {
-  const wanted = (route.query.get('tasks') ?? '').split(',').filter(Boolean).slice(-SHOWN);
-  if (wanted.length) return wanted;
-  // During a deployment, one instance of each version.
-  const running = data.tasks.filter(isRunning), first = running.at(-1);
-  const second = running.find((task) => task.version !== first?.version) ?? running.find((task) => task !== first);
-  const open = [first, second].filter(Boolean).map((task) => task.id);
-  return open.length ? open : [data.failed].filter(Boolean);
-};
-
-function lineElement(text) {
-  const line = document.createElement('div');
-  line.textContent = text;
-  line.className = /\b(WARN|WARNING|ERROR|FATAL|panic)/i.test(text) ? 'notable' : '';
-  line.hidden = !text.toLowerCase().includes(filter);
-  return line;
+/**
+ * A task's id, or ALL. The default stays while the page is open, although a crashing app starts and stops.
+ * @param {Context} context
+ */
+function chosen({ route, data }) {
+  data.defaultLog ??= (!data.tasks.some(isRunning) && data.failed) || ALL;
+  return route.query.get('tasks')?.split(',').at(-1) || data.defaultLog;
 }
 
-/** Adds lines and stays at the end, unless the reader scrolled up. */
-function append(pane, lines) {
-  const isAtEnd = pane.scrollHeight - pane.scrollTop - pane.clientHeight < 40;
-  pane.append(...lines.slice(-LINES_KEPT).map(lineElement));
-  while (pane.childElementCount > LINES_KEPT) pane.firstChild.remove();
-  if (isAtEnd) pane.scrollTop = pane.scrollHeight;
+/** @param {Context} context */
+const pathOf = (context) => `${chosen(context) === ALL ? `/v1/apps/${context.route.rest}` : `/v1/tasks/${encodeURIComponent(chosen(context))}`}/logs?timestamps=true`;
+
+/** @param {string} at */
+function formatMoment(at) {
+  const time = new Date(at), isToday = time.toDateString() === new Date().toDateString();
+  return `${isToday ? '' : `${time.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} `}${formatTime(time)}${at.slice(19, 23)}`;
 }
 
-function follow(pane) {
-  const stop = new AbortController(), mark = pane.parentElement.querySelector('.end'), path = `/v1/tasks/${pane.dataset.task}/logs?follow=true&tail=200`;
-  streams.set(pane, stop);
-  pane.replaceChildren();
-  readLines(path, (lines) => append(pane, lines), stop.signal).then(() => { mark.textContent = 'ended'; }, (error) => {
-    if (stop.signal.aborted) return;
-    mark.textContent = error.message;
-    // Without a status, the connection was lost.
-    if (!error.status) setTimeout(() => { if (!stop.signal.aborted) { mark.textContent = ''; follow(pane); } }, RECONNECT_AFTER_MS);
-  });
+/**
+ * @param {string} name
+ * @param {string} textContent
+ */
+const element = (name, textContent = '') => Object.assign(document.createElement(name), { textContent });
+
+/** Shows one stream in a pane, ordered by time. */
+class Follower {
+  /** @type {Line[]} */
+  lines = [];
+  /** @type {string[]} */
+  arrived = [];
+  search = '';
+  /** Why no more lines arrive. */
+  end = '';
+  stop = new AbortController();
+
+  /**
+   * @param {HTMLElement} pane
+   * @param {Context} context
+   */
+  constructor(pane, context) {
+    this.pane = pane;
+    this.context = context;
+    this.path = pathOf(context);
+    /** The instance of lines without a prefix. */
+    this.first = '';
+    this.connect();
+  }
+
+  connect() {
+    const task = chosen(this.context), running = task === ALL ? this.context.data.tasks.filter(isRunning).map((it) => it.id) : [task];
+    const tail = Math.max(TAIL_MIN, Math.floor(LINES_KEPT / Math.max(1, running.length))), { signal } = this.stop;
+    this.first = running.length === 1 ? shortId(running[0]) : '';
+    const onOpen = () => { Object.assign(this, { lines: [], arrived: [], end: '' }); this.pane.replaceChildren(); this.report(); };
+    readLines(`${this.path}&follow=true&tail=${tail}`, (/** @type {string[]} */ texts) => this.receive(texts), signal, { onOpen }).then(() => 'The task has ended.', (error) => {
+      // Without a status, the connection was lost.
+      if (!error.status) setTimeout(() => { if (!signal.aborted) this.connect(); }, RECONNECT_AFTER_MS);
+      return html`<span class="problem">${error.message}</span>`;
+    }).then((end) => { Object.assign(this, { end }); this.report(); });
+  }
+
+  /** @param {string[]} texts */
+  receive(texts) {
+    if (!this.arrived.length) setTimeout(() => this.draw(), DRAW_AFTER_MS);
+    this.arrived = this.arrived.concat(texts).slice(-2 * LINES_KEPT);
+  }
+
+  /** Stays at the end, unless the reader has scrolled up. */
+  draw() {
+    const { pane, lines } = this, isAtEnd = pane.scrollHeight - pane.scrollTop - pane.clientHeight < 40;
+    for (const text of this.arrived.splice(0)) {
+      const line = this.parse(text);
+      let at = lines.length;
+      while (at > 0 && lines[at - 1].at > line.at) at -= 1;
+      pane.insertBefore(line.element, lines[at]?.element ?? null);
+      lines.splice(at, 0, line);
+    }
+    for (const line of lines.splice(0, lines.length - LINES_KEPT)) line.element.remove();
+    if (isAtEnd) pane.scrollTop = pane.scrollHeight;
+    this.report();
+  }
+
+  /** @param {string} raw */
+  parse(raw) {
+    const [, instance = this.first, at, text] = LINE.exec(raw) ?? [], row = element('div');
+    row.className = /\b(ERROR|FATAL|panic)/i.test(text) ? 'error' : /\bWARN/i.test(text) ? 'notable' : '';
+    row.append(Object.assign(element('time', at ? formatMoment(at) : ''), { title: at ?? '' }), element('b', instance), element('span'));
+    const line = { at: at ?? this.lines.at(-1)?.at ?? '', text, element: row };
+    this.mark(line);
+    return line;
+  }
+
+  /** @param {Line} line */
+  mark({ text, element: row }) {
+    const at = text.toLowerCase().indexOf(this.search), end = at + this.search.length;
+    row.hidden = at < 0;
+    if (at >= 0) row.lastElementChild?.replaceChildren(...(this.search ? [text.slice(0, at), element('mark', text.slice(at, end)), text.slice(end)] : [text]));
+  }
+
+  /** @param {string} search In lower case. */
+  find(search) {
+    if (search === this.search) return;
+    this.search = search;
+    for (const line of this.lines) this.mark(line);
+    this.pane.scrollTop = this.pane.scrollHeight;
+    this.report();
+  }
+
+  report() { if (!this.stop.signal.aborted) this.context.refresh(); }
+
+  describe() {
+    const { lines, search } = this, all = `${lines.length < LINES_KEPT ? '' : 'the last '}${plural(lines.length, 'line')}`;
+    return html`${search ? `${formatNumber(lines.filter((line) => !line.element.hidden).length)} of ${all}` : `Shows ${all}`}. ${this.end}`;
+  }
 }
+
+/** @type {Follower | undefined} */
+let follower;
 
 export const logsTab = {
-  render(context, app) {
-    const { tasks, versions, failed } = context.data, open = chosen(context), ended = failed && !tasks.some((task) => task.id === failed) ? [{ id: failed }] : [];
-    if (!open.length) return html`<div class="empty"><h2>No instance is running</h2><p>${app.id} has printed nothing yet.</p></div>`;
+  /** @param {Context} context */
+  requests: (context) => (context.data.tasks ? [pathOf(context)] : []),
+
+  /** @param {Context} context */
+  render(context) {
+    const { data: { tasks, failed }, route } = context, open = chosen(context), count = tasks.filter(isRunning).length;
+    const ids = new Set([...tasks.slice(0, CHIPS).map((task) => task.id), failed ?? ALL, open]);
+    ids.delete(ALL);
+    const name = `${route.rest.replaceAll('/', '_')}${open === ALL ? '' : `-${shortId(open)}`}.log`;
     return html`
-      <div class="filters logs"><input type="search" data-logs placeholder="Show lines that contain…" aria-label="Filter lines">
-        <div class="chips" role="group" aria-label="Instances">${[...tasks.slice(0, CHIPS), ...ended].map((task) => html`<button class="mono" key="${task.id}" data-do="toggleLog" data-task="${task.id}" aria-pressed="${String(open.includes(task.id))}">${shortId(task.id)}${!task.state && ' (failed)'}</button>`)}</div></div>
-      <div class="panes">${open.map((id) => {
-        const task = tasks.find((it) => it.id === id);
-        return html`<section key="${id}"><header>${icon(task && isRunning(task) ? 'healthy' : 'stopped')}<b class="mono">${shortId(id)}</b> ${task && `on ${task.host}, ${versionLabel(versions.find((it) => it.version === task.version))}`} <span class="end soft" keep></span></header>
-          <div class="lines" keep tabindex="0" role="log" aria-label="Output of ${shortId(id)}" data-task="${id}"></div></section>`;
-      })}</div>`;
+      <div class="filters logs"><input type="search" data-query="q" value="${route.query.get('q')}" placeholder="Show lines that contain…" aria-label="Search the output">
+        <div class="chips" role="group" aria-label="Instances">${queryButton('tasks', ALL, 'All instances', open === ALL)}
+          ${[...ids].map((id) => queryButton('tasks', id, html`<code>${shortId(id)}</code>${id === failed && ' failed'}`, id === open))}</div>
+        <button data-do="download" data-path="${pathOf(context)}" data-name="${name}">Download</button></div>
+      <div class="lines" key="${open}" keep tabindex="0" role="log" aria-label="Output"></div>
+      <p class="soft end">${follower?.describe()}${open === ALL && count > INSTANCES_MAX && ` This is the output of the oldest ${INSTANCES_MAX} of ${count} instances.`}</p>`;
   },
 
-  update(root) {
-    const panes = new Set(root.querySelectorAll('.lines'));
-    for (const [pane, stop] of streams) if (!panes.has(pane)) { stop.abort(); streams.delete(pane); }
-    for (const pane of panes) if (!streams.has(pane)) follow(pane);
-  },
-
-  input(element) {
-    if (!('logs' in element.dataset)) return;
-    filter = element.value.toLowerCase();
-    for (const line of document.querySelectorAll('.lines > div')) line.hidden = !line.textContent.toLowerCase().includes(filter);
-  },
-
-  actions: {
-    toggleLog({ task }, _, context) {
-      const open = chosen(context), next = open.includes(task) ? open.filter((id) => id !== task) : [...open, task].slice(-SHOWN);
-      replaceQuery({ tasks: next.join(',') });
-    },
+  /**
+   * @param {HTMLElement} root
+   * @param {Context} context
+   */
+  update(root, context) {
+    const pane = root.querySelector('.lines');
+    if (pane !== follower?.pane) this.close();
+    if (pane instanceof HTMLElement) follower ??= new Follower(pane, context);
+    follower?.find((context.route.query.get('q') ?? '').toLowerCase());
   },
 
   close() {
-    for (const stop of streams.values()) stop.abort();
-    streams.clear();
-    filter = '';
+    follower?.stop.abort();
+    follower = undefined;
   },
 };
