@@ -76,6 +76,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "access" "docs/operations/access.md"
             "maintenance" "docs/operations/maintenance.md"
             "backup" "docs/operations/backup.md"
+            "monitoring" "docs/operations/monitoring.md"
             "troubleshooting" "docs/operations/troubleshooting.md"
             "sizing" "docs/operations/sizing.md"
         },

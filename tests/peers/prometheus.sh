@@ -5,17 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-if ! command -v prometheus promtool >/dev/null; then
-    if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-        apt-get install -y -q --no-install-recommends prometheus >/dev/null 2>&1 ||
-            { apt-get update -q >/dev/null && apt-get install -y -q --no-install-recommends prometheus >/dev/null; } || true
-    fi
-fi
-if ! command -v prometheus promtool >/dev/null; then
-    echo "prometheus and promtool are not installed (Debian: apt-get install prometheus)"
-    exit 77
-fi
-
+. tests/peers/prometheus.bash
 . tests/peers/common.bash
 platformd=$(binary_under_test)
 

@@ -1,0 +1,190 @@
+"""Each alert of examples/monitoring fires once for its real fault, and each query of its dashboards returns data.
+
+Arguments: the binary, a temporary directory, and 9 free ports. Only the address and the waits of the example are changed.
+"""
+
+import contextlib
+import json
+import math
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+import urllib.parse
+import urllib.request
+
+EXAMPLE = pathlib.Path("examples/monitoring")
+SAMPLE_APP = f"exec {sys.executable} -B {pathlib.Path(__file__).with_name('sample_app.py').resolve()}"
+SMALL = {"cpus": 0.1, "mem": 64}
+SECONDS_MAX = 120
+
+platformd, directory = sys.argv[1], pathlib.Path(sys.argv[2])
+prometheus_port, good_port, bad_port, *master_ports = map(int, sys.argv[3:])
+http_ports, cluster_ports = master_ports[:3], master_ports[3:]
+processes = {}
+fired = set()
+
+
+def start(name, *command):
+    with (directory / f"{name}.log").open("w") as log:
+        processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
+
+
+def send(port, method, path, body=None):
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, {"Content-Type": "application/json"}, method=method)
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return json.loads(response.read() or "null")
+
+
+def api(method, path, body=None):
+    return send(http_ports[0], method, path, body)
+
+
+def query(expression):
+    return send(prometheus_port, "GET", f"/api/v1/query?query={urllib.parse.quote(expression)}")["data"]["result"]
+
+
+def has_value(expression, value):
+    return [float(it["value"][1]) for it in query(expression)] == [value]
+
+
+def firing():
+    """The name of each alert, with the app, job or code that it is about."""
+    alerts = [it["labels"] for it in send(prometheus_port, "GET", "/api/v1/alerts")["data"]["alerts"] if it["state"] == "firing"]
+    return sorted((it["alertname"], it.get("app") or it.get("job_id") or it.get("code") or it.get("cluster", "")) for it in alerts)
+
+
+def until(what, condition):
+    deadline, error = time.monotonic() + SECONDS_MAX, None
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except OSError as caught:
+            error = caught
+        time.sleep(0.25)
+    raise SystemExit(f"error: timed out: {what}; last error: {error}; firing: {firing()}")
+
+
+def expect(*alerts):
+    for alert in alerts:
+        until(alert, lambda alert=alert: alert in firing())
+        now = firing()
+        assert len(set(now)) == len(now), f"an alert fires twice: {now}"
+        fired.add(alert[0])
+        print("fires once:", *alert)
+
+
+def start_prometheus():
+    config = (EXAMPLE / "prometheus.yml").read_text().replace("15s", "1s")
+    # As the example advises: one entry for each master.
+    entry = re.compile(r" +- url: .*\n.*refresh_interval.*\n")
+    config = entry.sub(lambda found: "".join(found[0].replace(":8080", f":{port}") for port in http_ports), config)
+    (directory / "prometheus.yml").write_text(config)
+    (directory / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text()))
+    start("prometheus", "prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data",
+          f"--web.listen-address=127.0.0.1:{prometheus_port}")
+
+
+def start_cluster():
+    masters = ",".join(f"127.0.0.1:{port}" for port in cluster_ports)
+    for n, (http, cluster) in enumerate(zip(http_ports, cluster_ports)):
+        start(f"master{n}", platformd, "master", "--data-dir", f"{directory}/master{n}", "--http", f"127.0.0.1:{http}",
+              "--cluster", f"127.0.0.1:{cluster}", "--masters", masters, "--dns", "off")
+        start(f"agent{n}", platformd, "agent", "--data-dir", f"{directory}/agent{n}", "--http", "127.0.0.1:0", "--masters", masters,
+              "--hostname", f"127.0.0.{n + 1}", "--runtime", "process", "--resources", "cpus:4;mem:4096", "--dns", "off",
+              "--proxy", "off" if n else "127.0.0.1")
+    until("three agents", lambda: api("GET", "/v1/status")["agents"].get("ready") == 3)
+
+
+def server(port, metrics, **others):
+    check = {"protocol": "HTTP", "path": "/health", "intervalSeconds": 2, "timeoutSeconds": 1, "maxConsecutiveFailures": 0}
+    ports = [{"port": port, "name": "metrics" if metrics else "http"}]
+    return {**SMALL, "cmd": SAMPLE_APP, "portDefinitions": ports, "healthChecks": [check], **others}
+
+
+def send_requests():
+    while True:
+        for port in [good_port, bad_port]:
+            with contextlib.suppress(OSError):
+                urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=5).close()
+        time.sleep(0.1)
+
+
+def run_job(name, command):
+    api("POST", "/v1/jobs", {"id": name, "run": {**SMALL, "cmd": command, "disk": 0}})
+    api("POST", f"/v1/jobs/{name}/runs", {})
+
+
+def start_good_apps():
+    api("PUT", "/v2/apps/web", server(good_port, True, upgradeStrategy={"minReadySeconds": 0}))
+    run_job("report", "true")
+    threading.Thread(target=send_requests, daemon=True).start()
+    until("all targets", lambda: has_value('sum(up{cluster="dc1"})', 7) and has_value("count(up)", 7))
+    until("the app's own metric", lambda: has_value('sample_answer{app="/web"}', 42))
+    until("the end of the deployment", lambda: not api("GET", "/v2/deployments"))
+    until("no alerts", lambda: not firing())
+    print("found 3 masters, 3 agents and an app; no alert fires")
+
+
+def break_apps():
+    api("PUT", "/v2/apps/web", {"cmd": "exit 1", "backoffSeconds": 0})
+    api("PUT", "/v2/apps/errors", server(bad_port, False, env={"FAIL": "1"}))
+    api("PUT", "/v2/apps/crash", {**SMALL, "cmd": "exit 1", "backoffSeconds": 2, "backoffFactor": 1})
+    api("PUT", "/v2/apps/big", {**SMALL, "cmd": "true", "cpus": 100})
+    # No agent serves host names.
+    api("PUT", "/v2/apps/named", {**SMALL, "cmd": "true", "instances": 0, "labels": {"PLATFORMD_0_HOST": "named.localhost"}})
+    run_job("backup", "exit 1")
+    expect(("PlatformdJobFailing", "backup"), ("PlatformdInstancesPending", "/big"), ("PlatformdAppDown", "/big"),
+           ("PlatformdNeedsAttention", "host_not_served"), ("PlatformdAppCrashing", "/crash"), ("PlatformdUpgradeFailed", "/web"),
+           ("PlatformdAppErrors", "/errors"))
+    innocent = {("PlatformdAppErrors", "/web"), ("PlatformdJobFailing", "report"), ("PlatformdAppDown", "/named")}
+    assert not innocent & set(firing()), firing()
+
+
+def query_dashboards():
+    for path in sorted(EXAMPLE.glob("dashboards/*.json")):
+        dashboard = json.loads(path.read_text())
+        queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+        queries += [it["expr"] for it in dashboard["annotations"]["list"]]
+        variables = [re.fullmatch(r"label_values\((.*), (\w+)\)", it["query"]) for it in dashboard["templating"]["list"][1:]]
+        queries += [f'count(count by ({label}) ({series}) and on ({label}) {{{label}!=""}})' for series, label in (it.groups() for it in variables)]
+        for text in queries:
+            expression = re.sub(r"\[(\$__rate_interval|1m)]", "[5m]", text).replace("$cluster", "dc1").replace("$app", "/web")
+            until(expression, lambda expression=expression: any(not math.isnan(float(it["value"][1])) for it in query(expression)))
+        print(f"all {len(queries)} queries of {path.name} return data")
+
+
+def break_machines():
+    for name in ["agent1", "agent2"]:
+        processes[name].send_signal(signal.SIGSTOP)
+    expect(("PlatformdAgentUnavailable", "dc1"), ("PlatformdBrakeOn", "dc1"))
+    assert not {"PlatformdMasterDown", "PlatformdNoLeader"} & {name for name, _ in firing()}, firing()
+    processes["master1"].kill()
+    expect(("PlatformdMasterDown", "dc1"))
+    processes["master2"].kill()
+    expect(("PlatformdNoLeader", "dc1"))
+
+
+def stop():
+    for process in processes.values():
+        process.kill()
+        process.wait()
+
+
+try:
+    start_prometheus()
+    expect(("PlatformdNotScraped", ""))
+    start_cluster()
+    start_good_apps()
+    break_apps()
+    query_dashboards()
+    break_machines()
+    untested = set(re.findall(r"alert: (\w+)", (EXAMPLE / "alerts.yml").read_text())) - fired
+    assert not untested, f"no fault for {untested}"
+finally:
+    stop()
