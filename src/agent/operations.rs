@@ -386,7 +386,8 @@ impl TimedCall {
     async fn run<T>(&self, call: impl Future<Output = Result<T, DriverError>>) -> Result<T, DriverError> {
         let started_at = Instant::now();
         let result = call.await;
-        self.metrics.called(self.driver_name, self.operation, result.is_err(), started_at.elapsed());
+        let has_failed = result.as_ref().is_err_and(DriverError::is_runtime_fault);
+        self.metrics.called(self.driver_name, self.operation, has_failed, started_at.elapsed());
         result
     }
 }

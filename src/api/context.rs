@@ -160,6 +160,16 @@ pub trait Members: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// The addresses of the APIs of members that have not answered this master's latest queries. Asks nobody.
+    fn unreachable(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// While the cluster forms: the cluster addresses in `--masters` that do not answer.
+    fn awaited(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The address of the API and the current time of each master whose clock is known.
     fn clocks(&self) -> Vec<(String, Timestamp)> {
         Vec::new()

@@ -59,6 +59,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "protocols" "docs/guides/protocols.md"
             "discovery" "docs/guides/discovery.md"
             "placement" "docs/guides/placement.md"
+            "quotas" "docs/guides/quotas.md"
             "pods-and-groups" "docs/guides/pods-and-groups.md"
             "jobs" "docs/guides/jobs.md"
             "kv" "docs/guides/kv.md"

@@ -184,7 +184,9 @@ pub fn router(state: ApiState) -> Router {
         };
         router = router.route(pattern, any(handler));
     }
-    router.fallback(unmatched).layer(compression()).with_state(Context::new(state))
+    let context = Context::new(state);
+    v1::status::export_problems(&context);
+    router.fallback(unmatched).layer(compression()).with_state(context)
 }
 
 /// Responds to a path that matches no pattern.

@@ -26,6 +26,8 @@ pub(super) mod logs;
 pub(super) mod member_changes;
 mod notices;
 mod progress;
+mod prometheus;
+mod quotas;
 pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod routes;
@@ -180,7 +182,9 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
         version: member.release.map(|(version, _)| version),
     });
     let level = context.store().snapshot().level();
-    let mut body = json!(MemberList { term: leadership.term, level, members: members.collect() });
+    let waiting_for = context.members.awaited();
+    let mut body =
+        json!(MemberList { term: leadership.term, level, members: members.collect(), waiting_for });
     deprecated::extend_members(&mut body);
     Ok(Json(body).into_response())
 }

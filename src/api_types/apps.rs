@@ -20,6 +20,11 @@ pub struct AppSummary {
     pub problem: Option<ProblemCode>,
     /// Tasks that run although a restored state does not know them.
     pub unknown_tasks: usize,
+    /// Instances without checks that have not opened their ports.
+    pub not_listening: usize,
+    /// Their tasks, if the request names the app.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_listening_tasks: Vec<String>,
 }
 
 /// The first variant that applies.

@@ -10,6 +10,9 @@ pub struct MemberList {
     pub term: u64,
     pub level: Level,
     pub members: Vec<Member>,
+    /// While the cluster forms: the cluster addresses in `--masters` that do not answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,6 +29,19 @@ pub struct Member {
     pub entries_behind: Option<u64>,
     pub version: Option<String>,
     pub level: Option<Level>,
+}
+
+impl MemberList {
+    /// Says what a cluster without members waits for. `None` once it has formed.
+    pub fn forming(&self) -> Option<String> {
+        let awaited = match self.waiting_for.as_slice() {
+            _ if self.members.iter().any(|member| member.is_voter) => return None,
+            [] => "all masters in --masters".to_owned(),
+            [address] => format!("the master at {address}"),
+            addresses => format!("the masters at {}", addresses.join(", ")),
+        };
+        Some(format!("the cluster has not formed yet, and waits for {awaited}"))
+    }
 }
 
 impl Member {

@@ -21,8 +21,15 @@ pub mod failure;
 pub mod images;
 pub mod members;
 pub mod progress;
+pub mod quotas;
 pub mod secrets;
 pub mod status;
 pub mod usage;
 pub mod volumes;
 pub mod what_if;
+
+/// `1 instance`, `2 instances`
+pub(crate) fn count_of(number: impl std::fmt::Display, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}

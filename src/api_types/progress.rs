@@ -93,6 +93,8 @@ pub struct ChangeProgress {
     /// Why it was rolled back.
     pub reason: Option<String>,
     pub instances: InstanceProgress,
+    /// Those of the ready instances that have no checks and have not opened their ports. The outcome does not depend on it.
+    pub not_listening: usize,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.
     pub failure: Option<FailedTask>,
     pub notes: Vec<Note>,

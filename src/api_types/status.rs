@@ -18,6 +18,8 @@ pub struct ClusterStatus {
     pub agent_versions: BTreeMap<String, usize>,
     pub apps: usize,
     pub apps_not_ready: usize,
+    /// Apps that are not among `apps_not_ready`, but have an instance that does not listen.
+    pub apps_not_listening: usize,
     pub instances: ReadyInstances,
     pub deployments: usize,
     pub brake: Option<BrakeStatus>,
@@ -33,6 +35,8 @@ pub struct ClusterStatus {
 pub struct ReadyInstances {
     pub desired: usize,
     pub ready: usize,
+    /// Those of `ready` that have no checks and have not opened their ports.
+    pub not_listening: usize,
 }
 
 /// Something that needs attention.
@@ -52,11 +56,19 @@ pub struct Problem {
     pub since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent_id: Option<String>,
+    /// See [`ProblemCode::is_transient`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_transient: bool,
 }
 
 impl Problem {
     pub fn new(code: ProblemCode, subject: Subject, message: String) -> Self {
-        Self { code, subject: Some(subject), message, ..Self::default() }
+        Self { code, subject: Some(subject), message, is_transient: code.is_transient(), ..Self::default() }
+    }
+
+    /// `address` is that of its API.
+    pub fn unreachable_master(address: String) -> Self {
+        Self::new(ProblemCode::MasterUnreachable, Subject::Master(address), "is unreachable".to_owned())
     }
 }
 
@@ -77,12 +89,14 @@ pub enum Subject {
     /// The address of its API.
     Master(String),
     Job(String),
+    /// A part of the whole cluster, such as `brake`.
+    Cluster(String),
 }
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::App(id) => f.write_str(id),
+            Self::App(name) | Self::Cluster(name) => f.write_str(name),
             Self::Datacenter(name) => write!(f, "datacenter {name}"),
             Self::Agent(name) => write!(f, "agent {name}"),
             Self::Master(address) => write!(f, "master {address}"),
@@ -91,46 +105,84 @@ impl fmt::Display for Subject {
     }
 }
 
-/// Those of apps come first, the most urgent at the top.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ProblemCode {
-    AppFailing,
+/// Defines [`ProblemCode`] with the name of each code, and the list of all.
+macro_rules! problem_codes {
+    ($($(#[$doc:meta])* $code:ident = $name:literal,)+) => {
+        /// Those of apps come first, the most urgent at the top.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum ProblemCode {
+            $($(#[$doc])* #[serde(rename = $name)] $code,)+
+            /// Sent by another release.
+            #[default]
+            #[serde(other, rename = "unknown")]
+            Unknown,
+        }
+
+        impl ProblemCode {
+            /// Without `Unknown`.
+            pub const ALL: &[Self] = &[$(Self::$code),+];
+
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$code => $name,)+
+                    Self::Unknown => "unknown",
+                }
+            }
+        }
+    };
+}
+
+problem_codes! {
+    AppFailing = "app_failing",
     /// An instance fails a health check.
-    AppUnhealthy,
+    AppUnhealthy = "app_unhealthy",
     /// An instance has waited for an agent for longer than a placement takes.
-    AppPending,
-    UpgradePaused,
+    AppPending = "app_pending",
+    UpgradePaused = "upgrade_paused",
     /// Instances are missing, and some are on unreachable agents.
-    AppUnreachable,
+    AppUnreachable = "app_unreachable",
     /// Instances are missing for another reason.
-    AppStarting,
+    AppStarting = "app_starting",
     /// A task has failed recently, and was replaced.
-    AppRecovering,
+    AppRecovering = "app_recovering",
     /// Many requests to the app fail.
-    AppErrors,
+    AppErrors = "app_errors",
     /// Clearly more requests fail than before the app's latest upgrade.
-    UpgradeErrors,
-    ServicePortClosed,
-    HostNotServed,
+    UpgradeErrors = "upgrade_errors",
+    UpgradeRolledBack = "upgrade_rolled_back",
+    /// All instances share one host, although one fits on another.
+    AppOnOneHost = "app_on_one_host",
+    /// The release of the brake starts or stops tasks of the app.
+    AppDiffers = "app_differs",
+    ServicePortClosed = "service_port_closed",
+    HostNotServed = "host_not_served",
     /// The certificate of a host name expires soon, or has expired.
-    CertificateExpiring,
+    CertificateExpiring = "certificate_expiring",
     /// The first order by ACME for a host name has failed.
-    CertificateOrderFailed,
-    AgentUnavailable,
+    CertificateOrderFailed = "certificate_order_failed",
+    AgentUnavailable = "agent_unavailable",
     /// An available agent has a condition, or volumes that nobody uses.
-    AgentCondition,
+    AgentCondition = "agent_condition",
+    /// Different apps fail to start on the agent, and run on others.
+    AgentFailingStarts = "agent_failing_starts",
     /// An agent has joined, but never registered.
-    AgentUnregistered,
+    AgentUnregistered = "agent_unregistered",
     /// The link to another datacenter is down, or was disconnected.
-    DatacenterUnreachable,
-    ClockSkew,
+    DatacenterUnreachable = "datacenter_unreachable",
+    MasterUnreachable = "master_unreachable",
+    ClockSkew = "clock_skew",
+    /// The latest run of a job has failed.
+    JobFailing = "job_failing",
     /// A run of a job is on an unreachable agent.
-    RunUnreachable,
-    BackupFailing,
-    SecretsUnreadable,
-    /// Sent by another release.
-    #[default]
-    #[serde(other)]
-    Unknown,
+    RunUnreachable = "run_unreachable",
+    BrakeOn = "brake_on",
+    BackupFailing = "backup_failing",
+    SecretsUnreadable = "secrets_unreadable",
+}
+
+impl ProblemCode {
+    /// Whether it passes by itself, or follows from the problem of an agent. Nobody needs to be alerted.
+    pub fn is_transient(self) -> bool {
+        matches!(self, Self::AppUnreachable | Self::AppStarting | Self::AppRecovering)
+    }
 }

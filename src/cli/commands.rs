@@ -28,6 +28,7 @@ pub mod login;
 pub(super) mod logs;
 pub mod members;
 pub(super) mod ps;
+pub mod quotas;
 pub(super) mod run;
 pub mod secrets;
 pub(super) mod status;

@@ -282,6 +282,7 @@ impl Followed {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }
         let others = further_counts(&[
+            (self.progress.not_listening, "running but not listening"),
             (it.starting, "starting"),
             (it.unhealthy, "not healthy yet"),
             (it.pending, "pending"),
@@ -289,7 +290,8 @@ impl Followed {
             (it.outdated, "old"),
             (it.stopping, "stopping"),
         ]);
-        let mut line = format!("{id}: {} of {} instances ready{others}", it.ready, it.desired);
+        let ready = it.ready.saturating_sub(self.progress.not_listening);
+        let mut line = format!("{id}: {ready} of {} instances ready{others}", it.desired);
         line.extend(describe_pull(&self.progress.pulls, is_live).map(|pull| format!("; {pull}")));
         line.extend(self.progress.upgrade.as_ref().and_then(|upgrade| describe_upgrade(upgrade, is_live)));
         line

@@ -63,6 +63,7 @@ pub enum Command {
         force: bool,
     },
     Members(commands::members::MembersCommand),
+    Quota(commands::quotas::QuotaCommand),
     Cert(commands::certificates::CertCommand),
     Token(commands::tokens::TokenCommand),
     Datacenters(commands::datacenters::DatacentersCommand),
@@ -154,6 +155,9 @@ enum CliCommand {
     /// Release the brake, which is on after a restore or after many agents were lost
     #[command(subcommand)]
     Brake(commands::brake::BrakeCommand),
+    /// Manage the quotas and weights of roles
+    #[command(subcommand)]
+    Quota(commands::quotas::QuotaCommand),
     /// Manage the certificates of host names
     #[command(subcommand)]
     Cert(commands::certificates::CertCommand),
@@ -365,6 +369,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         }
         CliCommand::Agents(Agents::List { master, output }) => Command::AgentsList { master, output },
         CliCommand::Login(command) => Command::Login(command),
+        CliCommand::Quota(command) => Command::Quota(command),
         CliCommand::Cert(command) => Command::Cert(command),
         CliCommand::Token(command) => Command::Token(command),
         CliCommand::Datacenters(command) => Command::Datacenters(command),

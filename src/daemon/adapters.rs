@@ -92,6 +92,19 @@ impl api::Members for Members {
         Some(reason.to_owned())
     }
 
+    fn unreachable(&self) -> Vec<String> {
+        self.0
+            .members()
+            .into_iter()
+            .filter(|member| !member.is_reachable)
+            .map(|member| member.at.http)
+            .collect()
+    }
+
+    fn awaited(&self) -> Vec<String> {
+        self.0.awaited_masters()
+    }
+
     fn clocks(&self) -> Vec<(String, crate::domain::Timestamp)> {
         self.0.clocks()
     }

@@ -1,19 +1,26 @@
-//! Metrics by app: instances by state, failures by cause, and results of deployments.
+//! Metrics by app: instances by state, restarts, failures by cause, and results of deployments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-use crate::domain::{AppId, TaskState};
+use crate::domain::{AppId, TaskState, Timestamp};
 use crate::state::event::{DeploymentChange, InstanceChange};
-use crate::state::{ClusterState, Event, EventId};
+use crate::state::{ClusterState, Event, EventId, InstanceState};
 use crate::telemetry::Samples;
 use crate::telemetry::metrics::{self, Metric};
 
-/// Maximum number of apps with their own time series. The others are added up, since each app adds ten series.
+/// Maximum number of apps with their own time series. The others are added up, since each app adds many series.
 pub(super) const APPS_MAX: usize = 200;
 
 /// Value of the label `app` for apps beyond [`APPS_MAX`].
 pub(super) const OTHER: &str = "other";
+
+/// Each counter with the values of its second label. Without such a label, the value is empty.
+const COUNTERS: [(&Metric, &[&str]); 3] = [
+    (&metrics::APP_RESTARTS, &[""]),
+    (&metrics::APP_FAILURES, &["exit", "out_of_memory", "health", "start", "lost"]),
+    (&metrics::APP_DEPLOYMENTS, &["finished", "failed", "cancelled"]),
+];
 
 /// Counts events since the first scrape of this master. Each scrape adds the events since the previous one.
 #[derive(Default)]
@@ -30,30 +37,54 @@ struct Counters {
 }
 
 impl AppMetrics {
-    pub fn sample(&self, view: &ClusterState, samples: &mut Samples) {
+    pub fn sample(&self, view: &ClusterState, now: Timestamp, samples: &mut Samples) {
         let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        counters.select_apps(view);
+        let added = counters.select_apps(view);
         counters.count_events(view);
-        for metric in [&metrics::APP_FAILURES, &metrics::APP_DEPLOYMENTS] {
-            for ((_, app, value), count) in
-                counters.counts.iter().filter(|((name, ..), _)| *name == metric.name)
-            {
-                samples.set_count(metric, &[app, value], *count);
+        for app in counters.apps.iter().map(AppId::as_str).chain([OTHER]) {
+            // Prometheus' `increase` misses what a series has counted before its first sample.
+            let is_new = added.contains(app);
+            for (metric, values) in COUNTERS {
+                for &value in values {
+                    let count =
+                        counters.counts.get(&(metric.name, app.to_owned(), value)).filter(|_| !is_new);
+                    let labels: &[&str] = if value.is_empty() { &[app] } else { &[app, value] };
+                    samples.set_count(metric, labels, count.copied().unwrap_or(0));
+                }
             }
         }
-        let mut instances: BTreeMap<(&str, &'static str), u64> = BTreeMap::new();
-        for row in view.instances.values() {
-            let Some(state) = view.instance_state(row) else { continue };
-            *instances.entry((counters.label(&row.app), state.as_str())).or_default() += 1;
+        let mut by_app: BTreeMap<&str, Instances> = BTreeMap::new();
+        for (app, _) in view.apps.iter() {
+            let desired = view.target_count(app).unwrap_or(0);
+            by_app.entry(counters.label(app)).or_default().desired += u64::from(desired);
         }
-        for ((app, state), count) in instances {
-            samples.set_count(&metrics::APP_INSTANCES, &[app, state], count);
+        for row in view.instances.values().filter(|row| row.owner().is_visible_in_v2()) {
+            let Some(state) = view.instance_state(row) else { continue };
+            let instances = by_app.entry(counters.label(&row.app)).or_default();
+            instances.by_state.get_mut(state as usize).into_iter().for_each(|count| *count += 1);
+            instances.not_listening += u64::from(view.is_not_listening(row, now));
+        }
+        for (app, instances) in by_app {
+            for (state, count) in InstanceState::ALL.into_iter().zip(instances.by_state) {
+                samples.set_count(&metrics::APP_INSTANCES, &[app, state.as_str()], count);
+            }
+            samples.set_count(&metrics::APP_DESIRED, &[app], instances.desired);
+            samples.set_count(&metrics::APP_NOT_LISTENING, &[app], instances.not_listening);
         }
     }
 }
 
+#[derive(Default)]
+struct Instances {
+    by_state: [u64; InstanceState::ALL.len()],
+    desired: u64,
+    not_listening: u64,
+}
+
 impl Counters {
-    fn select_apps(&mut self, view: &ClusterState) {
+    /// Returns the apps that have got their own series.
+    fn select_apps(&mut self, view: &ClusterState) -> BTreeSet<AppId> {
+        let mut added = BTreeSet::new();
         let removed: Vec<AppId> = self.apps.iter().filter(|app| !view.apps.contains(*app)).cloned().collect();
         for app in &removed {
             self.apps.remove(app);
@@ -62,8 +93,10 @@ impl Counters {
         if self.apps.len() < APPS_MAX && self.apps.len() < view.apps.len() {
             let mut others: Vec<_> = view.apps.values().filter(|row| !self.apps.contains(&row.id)).collect();
             others.sort_by_key(|row| row.created);
-            self.apps.extend(others.iter().take(APPS_MAX - self.apps.len()).map(|row| row.id.clone()));
+            added.extend(others.iter().take(APPS_MAX - self.apps.len()).map(|row| row.id.clone()));
+            self.apps.extend(added.iter().cloned());
         }
+        added
     }
 
     fn label<'a>(&self, app: &'a AppId) -> &'a str {
@@ -73,9 +106,13 @@ impl Counters {
     fn count_events(&mut self, view: &ClusterState) {
         let latest = EventId::end_of(view.history.latest_index());
         let cursor = self.cursor.replace(latest).unwrap_or(latest);
-        for past in view.history.notable_after(cursor) {
+        for past in view.history.after(cursor) {
             match past.event {
-                Event::Instance(event) => {
+                Event::Instance(event) if event.app.owner().is_visible_in_v2() => {
+                    let launched = event.task.as_ref().filter(|_| event.change == InstanceChange::Launched);
+                    if launched.and_then(|task| task.id.parts()).is_some_and(|(_, attempt)| attempt > 1) {
+                        self.count(&metrics::APP_RESTARTS, &event.app, "");
+                    }
                     if let Some(cause) = cause(&event.change) {
                         self.count(&metrics::APP_FAILURES, &event.app, cause);
                     }
@@ -123,29 +160,47 @@ mod tests {
     use crate::telemetry::Registry;
     use crate::testkit::{TestCluster, an_app};
 
+    /// The series that are not 0.
     fn lines(app_metrics: &std::sync::Arc<AppMetrics>, state: &ClusterState) -> Vec<String> {
+        let mut lines = all_lines(app_metrics, state);
+        lines.retain(|line| !line.ends_with(" 0.0") && !line.contains("_desired"));
+        lines
+    }
+
+    fn all_lines(app_metrics: &std::sync::Arc<AppMetrics>, state: &ClusterState) -> Vec<String> {
         let (registry, app_metrics, state) = (Registry::master(), app_metrics.clone(), state.clone());
-        registry.add_source(Box::new(move |samples| app_metrics.sample(&state, samples)));
+        registry.add_source(Box::new(move |samples| app_metrics.sample(&state, state.now, samples)));
         let text = registry.render(None).body;
         text.lines().filter(|line| line.starts_with("platformd_app_")).map(str::to_owned).collect()
     }
 
     #[test]
-    fn counts_failures_and_deployments_since_first_scrape() {
+    fn counts_from_zero_since_first_scrape() {
         let mut test_cluster = TestCluster::with_agents(1);
         let app_metrics = std::sync::Arc::default();
-        test_cluster.put(&an_app("/web"));
-        assert_eq!(lines(&app_metrics, &test_cluster.state), Vec::<String>::new());
+        test_cluster.put(&an_app("/web").backoff(std::time::Duration::ZERO));
+        let first = all_lines(&app_metrics, &test_cluster.state);
+        assert_eq!(
+            first
+                .iter()
+                .filter(|line| line.contains("_total{app=\"/web\"") && line.ends_with(" 0.0"))
+                .count(),
+            9
+        );
+        assert!(first.contains(&"platformd_app_instances_desired{app=\"/web\"} 1.0".to_owned()), "{first:?}");
         let id = test_cluster.run_one("/web");
         test_cluster.report_state(&id, TaskState::Failed);
+        test_cluster.place();
         test_cluster.put(&an_app("/web").cmd("new"));
         test_cluster.put(&an_app("/missing-image"));
-        let id = test_cluster.create("/missing-image", 1).remove(0);
-        test_cluster.place();
+        let id = test_cluster.stage_one("/missing-image");
         test_cluster.report_state(&id, TaskState::Failed);
+        let of_new_app = "platformd_app_task_failures_total{app=\"/missing-image\",cause=\"start\"} 0.0";
+        assert!(all_lines(&app_metrics, &test_cluster.state).contains(&of_new_app.to_owned()));
         let expected = [
             "platformd_app_instances{app=\"/missing-image\",state=\"pending\"} 1.0",
-            "platformd_app_instances{app=\"/web\",state=\"pending\"} 1.0",
+            "platformd_app_instances{app=\"/web\",state=\"starting\"} 1.0",
+            "platformd_app_restarts_total{app=\"/web\"} 1.0",
             "platformd_app_task_failures_total{app=\"/missing-image\",cause=\"start\"} 1.0",
             "platformd_app_task_failures_total{app=\"/web\",cause=\"exit\"} 1.0",
             "platformd_app_deployments_total{app=\"/missing-image\",result=\"cancelled\"} 1.0",
@@ -155,7 +210,7 @@ mod tests {
             assert_eq!(lines(&app_metrics, &test_cluster.state), expected);
         }
         test_cluster.remove(&an_app("/web"));
-        assert!(lines(&app_metrics, &test_cluster.state).iter().all(|line| !line.contains("\"/web\"")));
+        assert!(all_lines(&app_metrics, &test_cluster.state).iter().all(|line| !line.contains("\"/web\"")));
     }
 
     #[test]

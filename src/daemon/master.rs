@@ -18,7 +18,7 @@ use super::{adapters, sources};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
 use crate::dispatcher::Dispatcher;
-use crate::domain::{DatacenterName, Strategy};
+use crate::domain::{DatacenterName, Strategy, Timestamp};
 use crate::endpoints::{AppHosts, SharedCatalog};
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
@@ -113,7 +113,7 @@ pub async fn start_for_hosts(
     let service = Arc::new(service.with_service_ports(config.service_ports).with_keyring(keyring.clone()));
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
-    add_state_metrics(&registry, &store, &eligibility, &raft);
+    add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
     registry.add_source(super::resilience_metrics::source(Arc::clone(&service), eligibility.clone()));
     registry.add_source(super::certificate_metrics::source(Arc::clone(&store), Arc::clone(&clock)));
     registry.add_source(super::usage_metrics::source(Arc::clone(&store), dispatcher.measurements()));
@@ -230,12 +230,13 @@ fn add_state_metrics(
     store: &Arc<dyn StateStore>,
     eligibility: &AgentEligibility,
     raft: &RaftHandle,
+    clock: Arc<dyn Clock>,
 ) {
     let (store, eligibility, raft) = (Arc::clone(store), eligibility.clone(), raft.clone());
     let app_metrics = AppMetrics::default();
     registry.add_source(Box::new(move |samples| {
         sources::state_metrics(&store, samples);
-        app_metrics.sample(&store.snapshot(), samples);
+        app_metrics.sample(&store.snapshot(), Timestamp::from_millis(clock.now_millis()), samples);
         sources::agent_metrics(&store, &eligibility, samples);
         sources::log_metrics(&raft.stats(), samples);
     }));

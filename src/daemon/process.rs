@@ -68,6 +68,9 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::Login(command) => {
             main_runtime()?.block_on(cli::commands::login::run(command, master_client))
         }
+        Command::Quota(command) => {
+            main_runtime()?.block_on(cli::commands::quotas::run(command, master_client))
+        }
         Command::Cert(command) => {
             main_runtime()?.block_on(cli::commands::certificates::run(command, master_client))
         }

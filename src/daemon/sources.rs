@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::controllers::{AgentEligibility, LeaderStats};
-use crate::domain::{Goal, Resources, TaskState};
+use crate::domain::{Goal, ResourceKind, Resources, TaskState, Timestamp};
 use crate::raft::{FSYNC_BUCKETS_US, RaftStats};
 use crate::scheduler::{agent_status, count_pending, drain_status};
 use crate::state::{AgentAvailability, ClusterState};
@@ -28,6 +28,42 @@ pub fn state_metrics(store: &Arc<dyn StateStore>, samples: &mut Samples) {
     samples.set_count(&metrics::BRAKE, &["lost_agents"], (view.brake().is_some() && !is_restored).into());
     task_metrics(&view, samples);
     resource_metrics(&view, samples);
+    quota_metrics(&view, samples);
+    job_metrics(&view, samples);
+}
+
+fn quota_metrics(view: &ClusterState, samples: &mut Samples) {
+    for (role, quota) in view.quotas.iter() {
+        let used = view.role_usage(role);
+        for kind in ResourceKind::ALL {
+            let labels = [role.as_str(), kind.as_str()];
+            samples.set(&metrics::QUOTA_USED, &labels, used.amount(kind).to_f64());
+            if let Some(limit) = quota.limit(kind) {
+                samples.set(&metrics::QUOTA_LIMIT, &labels, limit.to_f64());
+            }
+        }
+    }
+}
+
+/// Maximum number of jobs with metrics.
+const JOBS_MAX: usize = 200;
+
+fn job_metrics(view: &ClusterState, samples: &mut Samples) {
+    for job in view.jobs.values().take(JOBS_MAX) {
+        let (id, summary) = (job.id.as_str(), &job.summary);
+        samples.set_count(&metrics::JOB_RUNS, &[id, "succeeded"], summary.succeeded);
+        samples.set_count(&metrics::JOB_RUNS, &[id, "failed"], summary.failed);
+        samples.set_count(&metrics::JOB_ACTIVE, &[id], summary.active.into());
+        samples.set_count(&metrics::JOB_FAILING, &[id], view.latest_failed_runs(job).next().is_some().into());
+        let last_success = summary.last_success_at.unwrap_or_default().since(Timestamp::default());
+        samples.set(&metrics::JOB_LAST_SUCCESS, &[id], last_success.as_secs_f64());
+        let history = view.job_histories.get(&job.id);
+        let latest =
+            history.into_iter().flat_map(|it| it.succeeded.back().into_iter().chain(it.failed.back()));
+        if let Some(run) = latest.max_by_key(|run| run.ended_at) {
+            samples.set(&metrics::JOB_DURATION, &[id], run.ended_at.since(run.created_at).as_secs_f64());
+        }
+    }
 }
 
 fn task_metrics(view: &ClusterState, samples: &mut Samples) {

@@ -211,6 +211,16 @@ pub enum ResourceKind {
 impl ResourceKind {
     pub const ALL: [Self; 4] = [Self::Cpus, Self::Mem, Self::Disk, Self::Gpus];
 
+    /// Follows an amount.
+    pub fn unit(self) -> &'static str {
+        match self {
+            Self::Cpus => "CPUs",
+            Self::Mem => "MiB of memory",
+            Self::Disk => "MiB of disk space",
+            Self::Gpus => "GPUs",
+        }
+    }
+
     /// The name in app definitions.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -229,6 +239,17 @@ impl Resources {
             ResourceKind::Mem => self.mem,
             ResourceKind::Disk => self.disk,
             ResourceKind::Gpus => self.gpus,
+        }
+    }
+
+    #[must_use]
+    pub fn without_ports(&self) -> Self {
+        Self {
+            cpus: self.cpus,
+            mem: self.mem,
+            disk: self.disk,
+            gpus: self.gpus,
+            ports: PortRanges::default(),
         }
     }
 

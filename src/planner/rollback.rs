@@ -12,7 +12,9 @@ use crate::domain::{
     AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Rollout, RolloutPhase, SpecVersion, TaskState,
     Timestamp, VersionErrorRates,
 };
-use crate::state::{ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment};
+use crate::state::{
+    AppRow, ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment,
+};
 
 /// Grace period for a restarting instance to become ready during the canary and bake phases.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -94,7 +96,7 @@ pub fn rollout_failure(
     let Some((row, current)) = state.apps.get(app).zip(state.current(app)) else { return Ok(None) };
     let Some(rollout) = &row.rollout else { return Ok(None) };
     let target = current.spec.instances;
-    if rollout.failures >= target.max(FAILURES_MIN) {
+    if failures_of_version(state, row, rollout, target, now) >= target.max(FAILURES_MIN) {
         let last = row.last_failure.as_ref().filter(|failure| failure.version >= current.last_config_change);
         let last = last.map(|failure| format!("; the last one on {}: {}", failure.hostname, failure.message));
         return Err(format!("new instances failed {} times{}", rollout.failures, last.unwrap_or_default()));
@@ -123,10 +125,32 @@ pub fn rollout_failure(
     }
     let (ready, seconds) = (counts.new_ready, deadline.as_secs());
     let why = unready_reason(state, app, now).or_else(|| slow_start(state, app));
+    let why = why.or_else(|| failed_start(state, row));
     let why = why.map(|why| format!(": {why}")).unwrap_or_default();
     Err(format!(
         "{ready} of {target} new instances are ready, and no other one became ready for {seconds} s{why}"
     ))
+}
+
+/// The failures of an upgrade, without the failed starts on one agent if that agent may be their cause: the version runs
+/// elsewhere, or no instance has had the chance to try another agent.
+fn failures_of_version(
+    state: &ClusterState,
+    row: &AppRow,
+    rollout: &Rollout,
+    target: u32,
+    now: Timestamp,
+) -> u32 {
+    let Some(worst) = row.failed_starts.iter().max_by_key(|it| it.count) else { return rollout.failures };
+    let is_first_try = row.failed_starts.len() == 1 && worst.count <= target && state.agents.len() > 1;
+    let is_excused = is_first_try || state.runs_elsewhere(&row.id, &worst.agent, now);
+    rollout.failures.saturating_sub(if is_excused { worst.count } else { 0 })
+}
+
+fn failed_start(state: &ClusterState, row: &AppRow) -> Option<String> {
+    let failed = row.failed_starts.iter().rfind(|it| !it.has_recovered)?;
+    let hostname = &state.agents.get(&failed.agent)?.info.hostname;
+    Some(format!("the last start on {hostname} failed: {}", failed.message))
 }
 
 /// Names a new instance whose agent is still preparing it.

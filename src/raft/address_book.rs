@@ -31,6 +31,8 @@ pub(crate) struct AddressBook {
     peers: Mutex<BTreeMap<u64, KnownPeer>>,
     /// Number of queries in a row that each member has not answered.
     unanswered: Mutex<BTreeMap<u64, u32>>,
+    /// While the cluster forms: the addresses in `--masters` that have not answered the latest round of queries.
+    awaited: Mutex<Vec<String>>,
     notify: Notify,
 }
 
@@ -68,6 +70,10 @@ impl AddressBook {
 
     fn unanswered(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
         self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn awaited(&self) -> MutexGuard<'_, Vec<String>> {
+        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the members that have not answered the latest round of queries.

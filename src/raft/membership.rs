@@ -139,6 +139,11 @@ impl Membership {
         config.nodes().map(|(node, at)| member(*node, at.clone(), voters.contains(node))).collect()
     }
 
+    /// While the cluster forms: the addresses in `--masters` that do not answer.
+    pub fn awaited_masters(&self) -> Vec<String> {
+        self.address_book.awaited().clone()
+    }
+
     /// Running masters that are not members.
     pub fn non_members(&self) -> Vec<(u64, MasterNode)> {
         let members: BTreeSet<u64> = self.members().iter().map(|member| member.node).collect();

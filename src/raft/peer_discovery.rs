@@ -76,6 +76,9 @@ impl PeerDiscovery {
                 return self.stop_for_good(address).await;
             }
             self.update_peer_reports(&own, &peers);
+            let is_forming = peers.values().all(|peer| peer.members.is_empty());
+            *self.address_book.awaited() =
+                self.masters.iter().filter(|it| is_forming && !peers.contains_key(*it)).cloned().collect();
             if own.empty && !own.is_joining {
                 self.initialize_if_complete(&peers).await;
             }

@@ -137,7 +137,8 @@ pub fn explain(
             .min_by_key(|agent| agent.distance())
             .cloned(),
         suggestions: if is_stuck {
-            let another_agent_helps = returning.is_none() && !requirements.one_per_agent;
+            let another_agent_helps =
+                returning.is_none() && !requirements.one_per_agent && check.quota.is_none();
             let mut candidates = ineligible.clone();
             // Suggest changes only for agents on which the app has to run.
             if requirements.one_per_agent {
@@ -155,11 +156,11 @@ pub fn explain(
         } else {
             Vec::new()
         },
-        notes: instances::notes(state, app, &live),
+        notes: instances::notes(state, app, &live, now),
         brake: brake_note(state, app),
         placed_left_out: (instances.running + instances.starting).saturating_sub(placed.len()),
         placed,
-        next_agent: placement::next_agent(state, app_version, &eligible, strategy),
+        next_agent: placement::next_agent(state, app_version, &eligible, strategy, now),
         ineligible,
     })
 }

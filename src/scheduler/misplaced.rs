@@ -1,10 +1,13 @@
-//! The load of agents, and running instances that violate constraints.
+//! The load of agents, and running instances that violate constraints or share one host.
 
 use std::cmp::Reverse;
 
 use super::constraints::{ConstraintSet, counted_task_for};
-use super::rank;
-use crate::domain::{AppId, Goal, InstanceId, Resources};
+use super::free_capacity::AgentCapacity;
+use super::rank::{self, AvoidedAgents};
+use super::requirements::Requirements;
+use super::{IneligibleAgents, feasibility};
+use crate::domain::{AppId, Goal, InstanceId, Resources, Strategy, Timestamp};
 use crate::state::{AgentRow, ClusterState, InstanceRow};
 
 /// How full an agent is, in millionths: the used share of cpus or of memory, whichever is larger. Above a
@@ -44,6 +47,45 @@ pub fn misplaced(state: &ClusterState, app: &AppId) -> Vec<(InstanceId, String)>
         }
     }
     found
+}
+
+/// The host of all instances of an app, if there are several, and the app should be spread and is at rest. Reads no agent.
+pub fn only_host<'a>(state: &'a ClusterState, app: &'a AppId, strategy: Strategy) -> Option<&'a str> {
+    let spec = &state.current(app)?.spec;
+    let is_directed =
+        spec.placement.as_ref().is_some_and(|it| !it.preferences.is_empty() || !it.affinity.is_empty());
+    let is_pinned = spec.is_resident() || spec.is_on_every_agent();
+    if spec.instances < 2 || spec.strategy(strategy) != Strategy::Spread || is_directed || is_pinned {
+        return None;
+    }
+    let mut hosts = state.app_instances(app).filter(|row| row.is_counted()).map(|row| {
+        let task = row.task.as_ref().filter(|_| row.is_serving(0) && !row.is_relocating());
+        task.map(|task| task.hostname.as_str())
+    });
+    let host = hosts.next()??;
+    let is_shared = hosts.next()? == Some(host) && hosts.all(|other| other == Some(host));
+    (is_shared && state.app_deployments(app).next().is_none()).then_some(host)
+}
+
+/// Whether an instance of an app fits on another host, on which it has not failed to start. May read all agents.
+pub fn fits_on_other_host(
+    state: &ClusterState,
+    app: &AppId,
+    host: &str,
+    ineligible_agents: &IneligibleAgents,
+    now: Timestamp,
+) -> bool {
+    let Some(app_version) = state.current(app) else { return false };
+    let (requirements, avoided) =
+        (Requirements::of(state, app_version), AvoidedAgents::of(state, app_version, now));
+    let others = state
+        .agents
+        .values()
+        .filter(|agent| agent.info.hostname != host && avoided.penalty(&agent.info.id, 0) == 0);
+    let mut capacities = others.filter_map(|agent| {
+        AgentCapacity::of(agent, ineligible_agents.contains_key(&agent.info.id), AgentRow::available)
+    });
+    capacities.any(|capacity| feasibility::check(&requirements, &capacity).is_ok())
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub use explain::{
 };
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};
-pub use misplaced::{load, misplaced, share};
+pub use misplaced::{fits_on_other_host, load, misplaced, only_host, share};
 pub use offer_funnel::{Funnel, ReasonCount, UnusedOffer, funnel};
 pub use offers::{Offers, WithheldOffer, make_offers};
 pub use rank::tie_breaker;

@@ -1,6 +1,46 @@
-//! Ranks eligible agents: fewest instances of the app first, then the highest score, then the smallest id.
+//! Ranks eligible agents: those without failed starts of the app first, then the fewest instances of the app, then the
+//! highest score, then the smallest id.
 
-use crate::domain::{AgentId, Scalar, fingerprint};
+use std::collections::BTreeMap;
+
+use crate::domain::{AgentId, AppVersion, Scalar, Timestamp, fingerprint};
+use crate::state::{ClusterState, FailedStarts, InstanceRow};
+
+/// The agents on which a version has failed to start recently, with the number of failures.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct AvoidedAgents(BTreeMap<AgentId, u32>);
+
+impl AvoidedAgents {
+    pub(super) fn new(failed: &[FailedStarts], now: Timestamp) -> Self {
+        Self(failed.iter().filter(|it| it.is_avoided(now)).map(|it| (it.agent.clone(), it.count)).collect())
+    }
+
+    /// Only the current configuration avoids agents.
+    pub(super) fn of(state: &ClusterState, app_version: &AppVersion, now: Timestamp) -> Self {
+        if is_current(state, app_version) {
+            Self::new(&state.failed_starts(&app_version.app), now)
+        } else {
+            Self::default()
+        }
+    }
+
+    /// Lower is better, and takes precedence over any score. Among agents that have all failed, this evens out the
+    /// attempts, so that an app that failed everywhere is spread again when it recovers.
+    pub(super) fn penalty(&self, agent: &AgentId, instances_on_agent: u32) -> u32 {
+        self.0.get(agent).map_or(0, |failures| failures.saturating_add(instances_on_agent))
+    }
+}
+
+fn is_current(state: &ClusterState, app_version: &AppVersion) -> bool {
+    let current = state.current(&app_version.app);
+    current.is_none_or(|current| current.last_config_change <= app_version.last_config_change)
+}
+
+/// Whether an instance of the same app counts when agents are ranked for `app_version`. Those that it replaces do not, or
+/// an upgrade would only move a skewed placement to other agents.
+pub(super) fn is_ranked(state: &ClusterState, app_version: &AppVersion, row: &InstanceRow) -> bool {
+    row.version >= app_version.last_config_change || !is_current(state, app_version)
+}
 
 /// Orders equally good agents. Derived from the id, so that it is the same on every master and in every
 /// explanation.

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use self::affinity::AffinityScorer;
 use self::spread::SpreadScorer;
 use super::constraints::Predicate;
+use super::rank::is_ranked;
 use crate::domain::{AgentInfo, AppId, AppVersion, AttributePreference, RunSpec, Strategy, attribute_value};
 use crate::state::{ClusterState, InstanceRow, Placement};
 
@@ -91,13 +92,16 @@ impl Scorer {
         apps.insert(app_version.app.clone());
         let placed = placements.iter().filter_map(|placement| {
             let row = state.instances.get(&placement.instance)?;
-            apps.contains(&row.app).then_some((&row.app, state.agents.get(&placement.agent)?))
+            let is_counted =
+                apps.contains(&row.app) && (row.app != app_version.app || is_ranked(state, app_version, row));
+            is_counted.then_some((&row.app, state.agents.get(&placement.agent)?))
         });
         let placed: Vec<_> = placed.collect();
         for app in &apps {
             let rows = state
                 .app_instances(app)
-                .filter(|row| ignored_instance.is_none_or(|ignored| ignored.id != row.id));
+                .filter(|row| ignored_instance.is_none_or(|ignored| ignored.id != row.id))
+                .filter(|row| *app != app_version.app || is_ranked(state, app_version, row));
             let live = rows.filter_map(|row| row.task.as_ref()).filter(|task| task.is_live());
             let recorded = live.filter_map(|task| state.agents.get(&task.agent));
             let new = placed.iter().filter(|(of, _)| *of == app).map(|(_, agent)| *agent);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::api_types::apps::AppStatus;
 use crate::api_types::status::ProblemCode;
-use crate::domain::{AppId, AppVersion, TaskState, Timestamp};
+use crate::domain::{AppId, AppVersion, TaskId, TaskState, Timestamp};
 use crate::state::{AppRow, ClusterState, InstanceRow, InstanceState, TaskFailure};
 
 /// How long after the end of its backoff a failure counts as recent.
@@ -25,6 +25,8 @@ pub struct AppHealth<'a> {
     pub desired: usize,
     /// At most `desired`, although more may be ready during an upgrade.
     pub ready: usize,
+    /// Tasks that count as `ready`, but have no checks and have not opened their ports.
+    pub not_listening: Vec<TaskId>,
     /// Tasks that run although a restored state does not know them.
     pub unknown_tasks: usize,
     /// The latest failure of the current definition, until the app has recovered.
@@ -107,5 +109,7 @@ fn health<'a>(
         _ if is_short => (Some(ProblemCode::AppStarting), None),
         _ => (failure.map(|_| ProblemCode::AppRecovering), None),
     };
-    AppHealth { app: &row.id, status, problem, since, desired, ready, unknown_tasks, failure }
+    let not_listening = instances.iter().filter(|it| state.is_not_listening(it, now));
+    let not_listening = not_listening.filter_map(|it| Some(it.task.as_ref()?.id.clone())).collect();
+    AppHealth { app: &row.id, status, problem, since, desired, ready, not_listening, unknown_tasks, failure }
 }

@@ -202,7 +202,7 @@ impl ClusterService {
     /// [`JobError::UnknownRun`] if it has ended, and any error from proposing the command.
     pub async fn stop_run(&self, caller: &Caller, job: &JobId, run: &RunId) -> Result<(), JobError> {
         authorization::run(&caller.access, &self.store.snapshot(), job, &AppId::of_run(job, run))?;
-        let reason = "stopped by request".to_owned();
+        let reason = crate::state::jobs::STOPPED_BY_REQUEST.to_owned();
         let command = Command::StopRun { run: AppId::of_run(job, run), reason, unless_started: false };
         let applied = self.propose(caller, vec![command]).await?;
         match applied.refusal() {

@@ -24,6 +24,7 @@ mod key_status;
 mod kv;
 mod level;
 pub mod progress;
+mod quotas;
 mod rebalance;
 mod rollouts;
 mod secrets;

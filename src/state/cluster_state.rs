@@ -19,6 +19,7 @@ use super::index::{Index, ServicePorts};
 use super::jobs::{JobHistory, JobRow, RunRow};
 use super::joins::Joins;
 use super::kv::KvStore;
+use super::quotas::RoleUsage;
 use super::requests::RequestRow;
 use super::rows::{
     AgentAvailability, AgentRow, AppRow, DeploymentRow, DrainRow, EndedDeployment, InstanceRow, TaskRow,
@@ -30,8 +31,8 @@ use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
     Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
-    Level, PinnedImages, PortRanges, RolloutPhase, RoutedPort, RunSpec, SpecVersion, Step, TaskId, TaskState,
-    Timestamp, TrafficMode,
+    Level, PinnedImages, PortRanges, Quota, RolloutPhase, RoutedPort, RunSpec, SpecVersion, Step, TaskId,
+    TaskState, Timestamp, TrafficMode,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -90,6 +91,12 @@ pub struct ClusterState {
     /// The persistent volumes that agents have reported.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volumes: Table<(AgentId, InstanceId), VolumeRow>,
+    /// By role (`SetQuota`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub quotas: Table<String, Quota>,
+    /// `None` while nothing needs to know what roles use.
+    #[serde(skip)]
+    pub(super) roles: Option<RoleUsage>,
     /// Running deployments.
     pub deployments: Table<DeploymentId, DeploymentRow>,
     /// The latest deployments that have ended, by the log index of their end.
@@ -190,6 +197,7 @@ impl ClusterState {
         self.by_agent = Index::of(live);
         self.service_ports = ServicePorts::of(self.all_service_ports());
         self.hosts = HostIndex::of(&self);
+        self.roles = self.count_role_usage();
         self.agents_changed_at = DerivedIndex(self.index);
         self.history.mark_restored_at(self.index);
         self.proxies = self.agents.values().filter(|row| row.has_reachable_proxy()).count();

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, AutoscalePolicy, ClusterId, DeploymentId,
     Evidence, Fallback, Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level,
-    PinnedImages, Plan, PortRanges, Reserved, Resources, RolloutPhase, RunCause, RunId, ScaleCause, Schedule,
-    SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
+    PinnedImages, Plan, PortRanges, Quota, Reserved, Resources, RolloutPhase, RunCause, RunId, ScaleCause,
+    Schedule, SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{
     AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow,
@@ -250,6 +250,8 @@ pub enum Command {
     RevokeToken { digest: String },
     /// Ignores an unknown token.
     RecordTokenUse { digest: String, at: Timestamp },
+    /// Sets or deletes the quota of a role. Stops no task. Proposed by `service`, from [`Level::FRAMEWORKS`] on.
+    SetQuota { role: String, quota: Option<Box<Quota>> },
     /// Sets, deletes or encrypts a secret. Proposed by `service` and `controllers::data_key`, from [`Level::ACCESS`] on.
     ChangeSecret { name: String, change: SecretChange },
     /// Names this datacenter, or changes the link to another. Proposed by `service`, `controllers::manager` and
@@ -485,6 +487,7 @@ impl Command {
             Self::CreateToken { .. } => "create_token",
             Self::RevokeToken { .. } => "revoke_token",
             Self::RecordTokenUse { .. } => "record_token_use",
+            Self::SetQuota { .. } => "set_quota",
             Self::ChangeSecret { .. } => "change_secret",
             Self::ChangeDatacenter { .. } => "change_datacenter",
             Self::PutJob(_) => "put_job",

@@ -1,7 +1,12 @@
 //! The state of an instance, as the API, the metrics and the web UI show it.
 
+use std::time::Duration;
+
 use super::{ClusterState, InstanceRow};
-use crate::domain::{Goal, TaskState};
+use crate::domain::{Goal, TaskState, Timestamp};
+
+/// Time for the agent to report the first check of a task's ports, which follows `minReadySeconds`.
+const PORT_CHECK_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InstanceState {
@@ -52,6 +57,22 @@ impl ClusterState {
         } else {
             InstanceState::Starting
         })
+    }
+
+    /// For a [healthy](InstanceState::Healthy) instance without checks that has not opened its ports: when it should have.
+    pub fn listening_due_at(&self, instance: &InstanceRow) -> Option<Timestamp> {
+        let task = instance.task.as_ref().filter(|task| !task.status.ready && !task.ports.is_empty())?;
+        let spec = &self.app_version_of(instance)?.spec;
+        let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
+        let serves = instance.is_counted() && instance.is_serving(0) && instance.owner().has_endpoints();
+        let started_at = task.started_at.filter(|_| serves && !has_checks)?;
+        Some(started_at.plus(spec.upgrade.options.min_ready()).plus(PORT_CHECK_TIME))
+    }
+
+    /// Whether the ports of such an instance are overdue. It is not shown as ready, but nothing waits for it: workers get
+    /// a default port that they never open.
+    pub fn is_not_listening(&self, instance: &InstanceRow, now: Timestamp) -> bool {
+        self.listening_due_at(instance).is_some_and(|at| at <= now)
     }
 }
 

@@ -60,6 +60,9 @@ fn check_indexes(state: &ClusterState, broken: &mut Vec<String>) {
     if state.service_ports != ServicePorts::of(state.all_service_ports()) {
         broken.push(format!("index of service ports differs from the apps: {:?}", state.service_ports));
     }
+    if state.roles != state.count_role_usage() {
+        broken.push(format!("usage of roles differs from the instances: {:?}", state.roles));
+    }
     if state.hosts != super::hosts::HostIndex::of(state) {
         broken.push(format!("index of host names differs from the apps: {:?}", state.hosts));
     }

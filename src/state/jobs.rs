@@ -22,6 +22,9 @@ pub const ACTIVE_RUNS_MAX: u32 = 10_000;
 /// usually worse if a job runs twice than if it is late.
 pub const RUN_LOST_AFTER: Duration = Duration::from_secs(5 * 60);
 
+/// The [failure](EndedRun::failure) of a run that a user has stopped. It is stored, so it must not change.
+pub const STOPPED_BY_REQUEST: &str = "stopped by request";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRow {
     pub id: JobId,
@@ -182,6 +185,20 @@ impl ClusterState {
         let active = self.runs.get(&owner).map(|run| &run.tasks);
         let tasks = active.or_else(|| Some(&self.job_histories.get(&job)?.get(&run)?.tasks))?;
         tasks.iter().find(|task| task.id == *id)
+    }
+
+    /// The failed runs since the job's latest success, the latest first, without those that a user has stopped. If the job
+    /// runs on every agent, a success does not hide the failures on other agents.
+    pub fn latest_failed_runs<'a>(&'a self, job: &JobRow) -> impl Iterator<Item = &'a EndedRun> + use<'a> {
+        let JobSummary { last_success_at, last_started_at, .. } = job.summary;
+        let since = match job.definition.spec.is_on_every_agent() {
+            true => last_success_at.min(last_started_at),
+            false => last_success_at,
+        };
+        let failed =
+            self.job_histories.get(&job.id).into_iter().flat_map(|history| history.failed.iter().rev());
+        let failed = failed.map(|run| &**run).take_while(move |run| Some(run.ended_at) > since);
+        failed.filter(|run| run.failure.as_deref() != Some(STOPPED_BY_REQUEST))
     }
 
     /// Whether a job is due to start because its dependencies have succeeded.

@@ -13,6 +13,7 @@ pub mod command;
 mod datacenters;
 pub mod digest;
 pub mod event;
+mod failed_starts;
 mod failures;
 mod groups;
 pub mod history;
@@ -26,6 +27,7 @@ pub mod joins;
 pub mod kv;
 mod owner;
 pub mod packed;
+mod quotas;
 pub mod refusal;
 mod requests;
 pub mod rows;
@@ -47,6 +49,7 @@ pub use command::{
 };
 pub use datacenters::{DatacenterChange, Datacenters, LinkRow};
 pub use event::{Event, Origin};
+pub use failed_starts::FailedStarts;
 pub use failures::{DeploymentFailures, FailedTask};
 pub use groups::{EarlierGroups, GroupChangeRecord, GroupVersionRow};
 pub use history::{EventId, History, PastEvent};
@@ -58,6 +61,7 @@ pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, Schedu
 pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
+pub use quotas::{QuotaExceeded, RoleLimit};
 pub use refusal::Refusal;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{

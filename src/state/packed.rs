@@ -386,6 +386,7 @@ impl Unpacker {
         state.by_agent = Index::from_sorted(by_agent.filter(|(_, ids)| !ids.is_empty()));
         other_live.into_iter().for_each(|(agent, id)| state.by_agent.insert(&agent, id));
         first_release::complete_deployments(&mut state);
+        state.roles = state.count_role_usage();
         state
     }
 }

@@ -61,6 +61,8 @@ pub enum Refusal {
     /// The agent has too few free resources, is unreachable or draining. The next scheduling cycle tries again.
     #[error("agent {agent} can no longer take instance {instance}")]
     OfferStale { agent: AgentId, instance: InstanceId },
+    #[error("{0}")]
+    QuotaExceeded(Box<super::QuotaExceeded>),
     /// Without the instance, fewer instances would serve than the command allows.
     #[error("instance {0} must keep serving")]
     TooFewServing(InstanceId),

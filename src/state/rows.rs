@@ -155,6 +155,10 @@ pub struct AppRow {
     /// From `RecordStatuses`.
     #[serde(default)]
     pub last_failure: Option<TaskFailure>,
+    /// Of the current configuration, from [`Level::MEASUREMENTS`](crate::domain::Level::MEASUREMENTS) on
+    /// (`RecordStatuses`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_starts: Vec<super::FailedStarts>,
     /// The current upgrade (`StartDeployment`, `FinishStep`, `AdvanceRollout`). It outlives its deployment if a replacing
     /// deployment upgrades the app in a later step.
     #[serde(default, skip_serializing_if = "Option::is_none")]

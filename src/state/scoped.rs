@@ -44,13 +44,14 @@ impl ScopedState {
     }
 }
 
-/// Agents belong to no scope. Keys are there for the apps that use them; they are not read from this copy.
+/// Agents and quotas belong to no scope. Keys are there for the apps that use them; they are not read from this copy.
 fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
     (view.index, view.now, view.epoch, view.level) = (new.index, new.now, new.epoch, new.level);
     (view.cluster, view.brake) = (new.cluster.clone(), new.brake.clone());
     (view.agents, view.drains, view.proxies) = (new.agents.clone(), new.drains.clone(), new.proxies);
     (view.by_agent, view.agents_changed_at) = (new.by_agent.clone(), new.agents_changed_at);
     view.datacenters = new.datacenters.clone();
+    (view.quotas, view.roles) = (new.quotas.clone(), new.roles.clone());
     view.kv = new.kv.clone();
 }
 

@@ -90,13 +90,30 @@ pub struct RuntimeMetrics {
     pub(super) durations: Family<Labels, Histogram>,
 }
 
+/// Their counters exist at 0, so that Prometheus' `increase` sees the first error.
+const RUNTIME_CALLS: [(&str, &str); 7] = [
+    ("docker", "ping"),
+    ("docker", "start"),
+    ("docker", "stop"),
+    ("docker", "remove"),
+    ("process", "start"),
+    ("process", "stop"),
+    ("process", "remove"),
+];
+
 impl RuntimeMetrics {
     pub(super) fn new() -> Self {
-        Self {
+        let metrics = Self {
             operations: Family::default(),
             errors: Family::default(),
             durations: Family::new_with_constructor(duration_histogram),
+        };
+        for (driver, operation) in RUNTIME_CALLS {
+            let labels = vec![("driver", driver.to_owned()), ("operation", operation.to_owned())];
+            metrics.operations.get_or_create(&labels).inc_by(0);
+            metrics.errors.get_or_create(&labels).inc_by(0);
         }
+        metrics
     }
 
     /// Counts a finished `operation` (start, stop, ...) of `driver` (docker, process).

@@ -1,6 +1,7 @@
 //! Table of all metrics. `docs/metrics.md` contains the same table; a test compares them.
 //!
-//! Labels must have few values, and none that clients can choose. The exception is `app`, whose values are limited.
+//! Labels must have few values, and none that clients can choose. The exceptions are `app`, `job_id` and `role`, whose
+//! values are limited.
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Metric {
@@ -134,6 +135,8 @@ metrics! {
     STALLS = "platformd_leader_stalls_total" Counter Count Master []
         "Number of times that the leader process was paused; agents then get extra time to report";
     AGENTS_LOST = "platformd_agents_lost_total" Counter Count Master [] "Agents that this master marked unreachable";
+    PROBLEMS = "platformd_problems" Gauge Count Master ["code"]
+        "What needs attention, by the codes of `GET /v1/status`; only on the leader";
     BRAKE = "platformd_brake" Gauge Count Master ["cause"] "1 while the brake is on, because of `lost_agents` or `restored`";
 
     API_REQUESTS = "platformd_api_requests_total" Counter Count Master ["method", "route", "code"]
@@ -148,6 +151,10 @@ metrics! {
         "Resources of all available agents: cpus, mem and disk in MiB, gpus, ports";
     USED = "platformd_resource_used" Gauge Count Master ["resource"]
         "Resources allocated to tasks: cpus, mem and disk in MiB, gpus, ports";
+    QUOTA_LIMIT = "platformd_quota_limit" Gauge Count Master ["role", "resource"]
+        "Limit of a role: cpus, mem and disk in MiB, gpus";
+    QUOTA_USED = "platformd_quota_used" Gauge Count Master ["role", "resource"]
+        "Resources allocated to a role that has a quota";
     APPS = "platformd_apps" Gauge Count Master [] "Apps";
     GROUPS = "platformd_groups" Gauge Count Master [] "Groups, without the root group";
     DEPLOYMENTS = "platformd_deployments" Gauge Count Master [] "Running deployments";
@@ -160,6 +167,12 @@ metrics! {
     QUEUE_APPS = "platformd_queue_apps" Gauge Count Master [] "Apps with pending instances or replacements";
     APP_INSTANCES = "platformd_app_instances" Gauge Count Master ["app", "state"]
         "Instances by state: healthy, starting, unhealthy, unreachable, pending, stopping; apps beyond 200 as `other`";
+    APP_DESIRED = "platformd_app_instances_desired" Gauge Count Master ["app"]
+        "Desired instances";
+    APP_NOT_LISTENING = "platformd_app_instances_not_listening" Gauge Count Master ["app"]
+        "Those of the healthy instances that have no checks and have not opened their ports";
+    APP_RESTARTS = "platformd_app_restarts_total" Counter Count Master ["app"]
+        "Tasks that were launched after an earlier task of the same instance";
     APP_FAILURES = "platformd_app_task_failures_total" Counter Count Master ["app", "cause"]
         "Failed tasks by cause: exit, out_of_memory, health, start, lost";
     APP_DEPLOYMENTS = "platformd_app_deployments_total" Counter Count Master ["app", "result"]
@@ -173,6 +186,16 @@ metrics! {
         "HTTP requests and gRPC calls through all proxies, by result: a status class such as 2xx, or failed (no instance responded)";
     APP_DURATION = "platformd_app_response_duration_seconds" Histogram Seconds Master ["app"]
         "Time until an instance responded to a proxy";
+    JOB_RUNS = "platformd_job_runs_total" Counter Count Master ["job_id", "result"]
+        "Ended runs by result: succeeded, failed; only the first 200 jobs by id have metrics";
+    JOB_ACTIVE = "platformd_job_runs_active" Gauge Count Master ["job_id"]
+        "Runs that have not ended";
+    JOB_FAILING = "platformd_job_failing" Gauge Count Master ["job_id"]
+        "1 if a run has failed since the last success, and no user has stopped it, else 0";
+    JOB_LAST_SUCCESS = "platformd_job_last_success_timestamp_seconds" Gauge Seconds Master ["job_id"]
+        "End of the last successful run, in seconds since the Unix epoch; 0 if there is none";
+    JOB_DURATION = "platformd_job_last_duration_seconds" Gauge Seconds Master ["job_id"]
+        "Time from the creation to the end of the run that ended last";
     CYCLES = "platformd_scheduling_cycles_total" Counter Count Master [] "Completed scheduling cycles";
     PLACEMENTS = "platformd_placements_total" Counter Count Master [] "Instances placed";
     CYCLE_DURATION = "platformd_scheduling_cycle_duration_seconds" Histogram Seconds Master []
@@ -203,7 +226,7 @@ metrics! {
     RUNTIME_OPERATIONS = "platformd_runtime_operations_total" Counter Count Agent ["driver", "operation"]
         "Task driver operations";
     RUNTIME_ERRORS = "platformd_runtime_errors_total" Counter Count Agent ["driver", "operation"]
-        "Failed task driver operations";
+        "Failed task driver operations, without refused definitions such as a misspelt image";
     RUNTIME_DURATION = "platformd_runtime_operation_duration_seconds" Histogram Seconds Agent ["driver", "operation"]
         "Duration of task driver operations";
 

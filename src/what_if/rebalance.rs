@@ -10,11 +10,11 @@ use super::outcome::{count_by_agent, eligible_agents};
 use super::{AgentName, Simulation};
 use crate::domain::{AgentId, AppId, Goal, InstanceId, Resources, Strategy};
 use crate::planner::starts_replacement_first;
-use crate::scheduler::{load, misplaced, share};
+use crate::scheduler::{fits_on_other_host, load, misplaced, only_host, share};
 use crate::state::{AgentRow, ClusterState, Command, InstanceRow};
 
 /// Minimum difference in load, in millionths, that justifies a move: the old agent's load before the move, minus the
-/// new agent's load after it. Does not apply to moves that fix a constraint violation.
+/// new agent's load after it. Does not apply to moves that fix a constraint violation, or leave an app's only host.
 pub const LOAD_GAP: u64 = 200_000;
 
 /// Failed attempts to move instances of an app, each from a different agent, before a plan skips the app.
@@ -36,7 +36,7 @@ pub struct RebalancePlan {
     pub moves: Vec<Relocation>,
     /// Instances that are already moving.
     pub ongoing: Vec<Relocation>,
-    /// Instances that violate a constraint and cannot move, at most one per app.
+    /// Instances that violate a constraint or share their app's only host, and cannot move. At most one per app.
     pub blocked: Vec<Relocation>,
 }
 
@@ -71,6 +71,9 @@ pub fn rebalance(
     // The cluster after the moves of the plan.
     let mut current = simulation.clone();
     let mut score = ImbalanceScore::of(&current);
+    let only_hosts =
+        state.apps.iter().filter_map(|(app, _)| Some((app, only_host(&state, app, current.strategy())?)));
+    let only_hosts: Vec<(&AppId, &str)> = only_hosts.collect();
     let mut failures: BTreeMap<AppId, BTreeSet<AgentId>> = BTreeMap::new();
     while plan.is_complete && plan.moves.len() + plan.ongoing.len() < limits.total {
         let may_try = |row: &InstanceRow, agent: &AgentId| {
@@ -82,7 +85,13 @@ pub fn rebalance(
         };
         let violation = constraint_violation(current.state(), &may_try);
         let violates = violation.is_some();
-        let Some(mut candidate) = violation.or_else(|| move_for_load(&current, &may_try)) else { break };
+        let candidate = violation.or_else(|| move_for_load(&current, &may_try));
+        let candidate = candidate.or_else(|| move_off_only_host(&current, &only_hosts, &may_try));
+        let Some(mut candidate) = candidate else { break };
+        let is_needed = violates
+            || only_hosts
+                .iter()
+                .any(|(app, host)| **app == candidate.app && is_skewed(current.state(), app, host));
         candidate.blocked_by = obstacle(&state, &candidate).map(str::to_owned);
         if candidate.blocked_by.is_none() {
             let mut next = simulation.clone();
@@ -98,7 +107,15 @@ pub fn rebalance(
                 let from = current.state().agents.get(&candidate.from.id).map_or(0, |from| load(from));
                 load(to) + LOAD_GAP <= from
             };
-            let to = to.filter(|to| violates || reduces_load(to)).map(|to| (to, ImbalanceScore::of(&next)));
+            let failed_starts = state.failed_starts(&candidate.app);
+            let helps = |to: &&AgentRow| {
+                let has_failed =
+                    failed_starts.iter().any(|it| it.agent == to.info.id && it.is_avoided(next.now()));
+                let is_better =
+                    reduces_load(to) || (is_needed && to.info.hostname != candidate.from.hostname);
+                violates || (is_better && !has_failed)
+            };
+            let to = to.filter(helps).map(|to| (to, ImbalanceScore::of(&next)));
             if let Some((to, next_score)) = to.filter(|(_, next_score)| *next_score < score) {
                 candidate.to = Some(AgentName::of(&state, &to.info.id));
                 plan.moves.push(candidate);
@@ -109,7 +126,7 @@ pub fn rebalance(
             candidate.blocked_by = reason.or_else(|| Some("a move would not improve the balance".to_owned()));
         }
         failures.entry(candidate.app.clone()).or_default().insert(candidate.from.id.clone());
-        if violates && plan.blocked.iter().all(|it| it.app != candidate.app) {
+        if is_needed && plan.blocked.iter().all(|it| it.app != candidate.app) {
             plan.blocked.push(candidate);
         }
     }
@@ -155,6 +172,30 @@ fn constraint_violation(state: &ClusterState, may_try: &Filter<'_>) -> Option<Re
     violations.find_map(|(id, reason)| {
         let row = state.instances.get(&id)?;
         Relocation::of(state, row, reason).filter(|it| may_try(row, &it.from.id))
+    })
+}
+
+/// Whether `host` has at least two more instances of an app than all other hosts together.
+fn is_skewed(state: &ClusterState, app: &AppId, host: &str) -> bool {
+    let tasks = state.app_instances(app).filter_map(|row| row.task.as_ref()).filter(|task| task.is_live());
+    tasks.map(|task| if task.hostname == host { 1 } else { -1 }).sum::<i64>() >= 2
+}
+
+/// An instance of an app in `only_hosts` that is still [skewed](is_skewed).
+fn move_off_only_host(
+    simulation: &Simulation,
+    only_hosts: &[(&AppId, &str)],
+    may_try: &Filter<'_>,
+) -> Option<Relocation> {
+    let state = simulation.state();
+    only_hosts.iter().filter(|(app, host)| is_skewed(state, app, host)).find_map(|(app, host)| {
+        let row = state.app_instances(app).find(|row| {
+            row.task
+                .as_ref()
+                .is_some_and(|it| it.is_live() && it.hostname == *host && may_try(row, &it.agent))
+        })?;
+        let fits = fits_on_other_host(state, app, host, simulation.ineligible_agents(), simulation.now());
+        Relocation::of(state, row, "all instances of its app are on one host".to_owned()).filter(|_| fits)
     })
 }
 

@@ -46,6 +46,8 @@ mod log_end;
 mod measurements;
 mod open_files;
 #[cfg(not(feature = "sim"))]
+mod placement;
+#[cfg(not(feature = "sim"))]
 mod proxy;
 #[cfg(not(feature = "sim"))]
 mod quorum;

@@ -72,7 +72,7 @@ impl Fetcher {
             }
             fetched.map_err(|error| {
                 let task = &launch.task;
-                DriverError::Failed(format!("Failed to fetch all URIs for container '{task}': {error}"))
+                DriverError::Refused(format!("Failed to fetch all URIs for container '{task}': {error}"))
             })
         };
         env::blocking(work).await

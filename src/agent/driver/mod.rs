@@ -328,3 +328,13 @@ pub enum DriverError {
     #[error("{0}")]
     Failed(String),
 }
+
+impl DriverError {
+    /// Whether the runtime is at fault, rather than the definition of the task.
+    pub fn is_runtime_fault(&self) -> bool {
+        match self {
+            Self::Refused(_) | Self::Missing => false,
+            Self::Unavailable { .. } | Self::Interrupted(_) | Self::Failed(_) => true,
+        }
+    }
+}

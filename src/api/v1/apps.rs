@@ -23,6 +23,13 @@ pub(super) async fn list(
             status: health.status,
             problem: health.problem,
             unknown_tasks: health.unknown_tasks,
+            not_listening: health.not_listening.len(),
+            not_listening_tasks: health
+                .not_listening
+                .iter()
+                .filter(|_| app.is_some())
+                .map(ToString::to_string)
+                .collect(),
         });
         AppSummaries { index: view.index, apps: apps.collect() }
     };

@@ -4,6 +4,7 @@
 //! 200 kB.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
@@ -14,17 +15,21 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::server::etag::ETag;
 use crate::api::server::extract::{JSON, Query};
+use crate::domain::Timestamp;
 use crate::env::blocking;
 use crate::state::{ClusterState, InstanceState};
+
+/// Follows the names of [`InstanceState::ALL`].
+const NOT_LISTENING: &str = "not_listening";
 
 #[derive(Serialize)]
 struct Instances<'a> {
     index: u64,
     apps: Vec<&'a str>,
     agents: Vec<&'a str>,
-    states: [&'static str; 6],
+    states: Vec<&'static str>,
     /// For each instance, its indexes into `apps`, `agents` (null if pending) and `states`.
-    instances: Vec<(usize, Option<usize>, u8)>,
+    instances: Vec<(usize, Option<usize>, usize)>,
 }
 
 pub(in crate::api) async fn list(
@@ -35,16 +40,20 @@ pub(in crate::api) async fn list(
     let view = context.read(query.is_stale()).await?;
     // The log index alone is not unique: a new or restored cluster reuses indexes.
     let scope = context.access.scope();
-    let tag = ETag::of(format!("{:?} {} {} {scope:?}", view.cluster, view.epoch, view.index).as_bytes());
+    // Ports become overdue without a change of the state. Time advances in doubling steps, so that the tag rarely changes.
+    let quiet = context.now().since(view.now).as_secs().checked_ilog2().map_or(0, |log| 1_u64 << log);
+    let now = view.now.plus(Duration::from_secs(quiet));
+    let tag =
+        ETag::of(format!("{:?} {} {} {quiet} {scope:?}", view.cluster, view.epoch, view.index).as_bytes());
     if tag.is_known(&headers) {
         return Ok(tag.respond(&headers, || ().into_response()));
     }
-    let body = blocking(move || serde_json::to_vec(&Instances::of(&view)).unwrap_or_default()).await;
+    let body = blocking(move || serde_json::to_vec(&Instances::of(&view, now)).unwrap_or_default()).await;
     Ok(tag.respond(&headers, || ([(header::CONTENT_TYPE, JSON)], body).into_response()))
 }
 
 impl<'a> Instances<'a> {
-    fn of(state: &'a ClusterState) -> Self {
+    fn of(state: &'a ClusterState, now: Timestamp) -> Self {
         let agents: Vec<&str> = state.agents.values().map(|row| row.info.id.as_str()).collect();
         let agent_positions: BTreeMap<&str, usize> =
             agents.iter().enumerate().map(|(position, id)| (*id, position)).collect();
@@ -58,9 +67,15 @@ impl<'a> Instances<'a> {
             });
             let task = row.task.as_ref().filter(|task| task.is_live());
             let agent = task.and_then(|task| agent_positions.get(task.agent.as_str()).copied());
-            instances.push((app, agent, instance_state as u8));
+            let is_not_listening = state.is_not_listening(row, now);
+            instances.push((
+                app,
+                agent,
+                if is_not_listening { InstanceState::ALL.len() } else { instance_state as usize },
+            ));
         }
-        let states = InstanceState::ALL.map(InstanceState::as_str);
+        let states =
+            InstanceState::ALL.map(InstanceState::as_str).into_iter().chain([NOT_LISTENING]).collect();
         Self { index: state.index, apps, agents, states, instances }
     }
 }

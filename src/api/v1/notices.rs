@@ -1,13 +1,25 @@
-//! What needs attention in `GET /v1/status` besides agents and apps: clocks of masters, runs on unreachable agents, and
-//! keys that no agent uses.
+//! What needs attention in `GET /v1/status` besides missing agents and instances.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::api::wire::job::waiting_for_agent;
 use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::{CLOCK_TOLERANCE, Timestamp};
-use crate::state::ClusterState;
+use crate::domain::{AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp};
+use crate::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
+use crate::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts};
 
 /// Maximum number of notices of one kind.
 const NOTICES_MAX: usize = 20;
+
+/// How long a failure is listed that nothing will repeat: that of an upgrade, or of a job without a schedule.
+const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// Maximum number of agents that are checked, for all apps on one host together.
+const AGENT_CHECKS_MAX: usize = 100_000;
+
+/// Maximum number of apps that the notice about an agent names.
+const NAMED_APPS_MAX: usize = 3;
 
 /// The masters whose clocks differ from the median. Of two masters, either may be wrong, so the message names both.
 pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Problem> {
@@ -41,4 +53,84 @@ pub(super) fn unused_keys(state: &ClusterState) -> Vec<Problem> {
         Problem::new(ProblemCode::AgentUnregistered, Subject::Agent(hostname.to_owned()), message)
     };
     crate::service::unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
+}
+
+pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let notices = state.jobs.values().filter_map(|job| {
+        let mut runs = state.latest_failed_runs(job);
+        let latest = runs.next()?;
+        let repeats = job.schedules.iter().any(|row| row.schedule.enabled);
+        if !repeats && now.since(latest.ended_at) > FAILURE_SHOWN_FOR {
+            return None;
+        }
+        let (count, first) = runs.fold((1, latest), |(count, _), run| (count + 1, run));
+        let runs = if count == 1 { "its last run".to_owned() } else { format!("its last {count} runs") };
+        let (id, cause) = (&job.id, latest.failure.as_deref()?);
+        let message = format!("{runs} failed: {cause}; 'platformd job logs {id}' shows its output");
+        let problem = Problem::new(ProblemCode::JobFailing, Subject::Job(id.to_string()), message);
+        Some(Problem { since: Some(first.ended_at.to_string()), ..problem })
+    });
+    notices.take(NOTICES_MAX).collect()
+}
+
+/// Apps that still have the configuration to which an automatic rollback has returned them, the latest first.
+pub(super) fn rolled_back_upgrades(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let notice = |ended: &EndedDeployment| {
+        let DeploymentOutcome::Failed { reason } = &ended.outcome else { return None };
+        let (app, id) = (&ended.deployment.changes.first()?.app, ended.replaced_by.as_ref()?);
+        let has_ended = || state.ended_deployments.values().map(|it| &it.deployment).find(|it| it.id == *id);
+        let rollback = state.deployments.get(id).map(|row| &**row).or_else(has_ended)?;
+        if state.current(app)?.last_config_change > rollback.version
+            || now.since(ended.at) > FAILURE_SHOWN_FOR
+        {
+            return None;
+        }
+        let message = format!("its upgrade was rolled back, because {reason}");
+        let problem = Problem::new(ProblemCode::UpgradeRolledBack, Subject::App(app.to_string()), message);
+        Some(Problem { cause: Some(reason.clone()), since: Some(ended.at.to_string()), ..problem })
+    };
+    let notices: Vec<Problem> = state.ended_deployments.values().filter_map(|ended| notice(ended)).collect();
+    notices.into_iter().rev().take(NOTICES_MAX).collect()
+}
+
+pub(super) fn apps_on_one_host(
+    state: &ClusterState,
+    ineligible_agents: &IneligibleAgents,
+    strategy: Strategy,
+    now: Timestamp,
+) -> Vec<Problem> {
+    let apps = state.apps.iter().filter_map(|(app, _)| Some((app, only_host(state, app, strategy)?)));
+    let checked = apps.take((AGENT_CHECKS_MAX / state.agents.len().max(1)).max(NOTICES_MAX));
+    let movable = checked.filter(|(app, host)| fits_on_other_host(state, app, host, ineligible_agents, now));
+    let notices = movable.map(|(app, host)| {
+        let message = format!("all its instances are on {host}; 'platformd rebalance --apply' spreads them");
+        Problem::new(ProblemCode::AppOnOneHost, Subject::App(app.to_string()), message)
+    });
+    notices.take(NOTICES_MAX).collect()
+}
+
+/// Agents on which at least two apps fail to start that run on others.
+pub(super) fn agents_failing_starts(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let mut by_agent: BTreeMap<&AgentId, Vec<(&AppId, &FailedStarts)>> = BTreeMap::new();
+    for row in state.apps.values() {
+        let failed = row.failed_starts.iter().filter(|it| it.is_avoided(now));
+        for failed in failed.filter(|it| state.runs_elsewhere(&row.id, &it.agent, now)) {
+            by_agent.entry(&failed.agent).or_default().push((&row.id, failed));
+        }
+    }
+    let notices = by_agent.into_iter().filter(|(_, apps)| apps.len() >= 2).filter_map(|(agent, apps)| {
+        let row = state.agents.get(agent).filter(|_| !state.drains.contains(agent))?;
+        let (app, latest) = apps.iter().max_by_key(|(_, failed)| failed.at)?;
+        let names: Vec<&str> = apps.iter().take(NAMED_APPS_MAX).map(|(app, _)| app.as_str()).collect();
+        let (names, host) = (names.join(", "), &row.info.hostname);
+        let message = format!(
+            "{} apps fail to start here and run elsewhere, such as {names}; last failure of {app}: {}; repair it, or run \
+             'platformd agents drain {host}'",
+            apps.len(),
+            latest.message
+        );
+        let problem = Problem::new(ProblemCode::AgentFailingStarts, Subject::Agent(host.clone()), message);
+        Some(Problem { agent_id: Some(agent.to_string()), since: Some(latest.at.to_string()), ..problem })
+    });
+    notices.take(NOTICES_MAX).collect()
 }

@@ -97,7 +97,11 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
             progress::follow_running(&mut change, &row.version.to_string(), running);
         }
         let (facts, is_deletion) = (facts(state, &change, now), change.kind == ChangeKind::Deletion);
+        let is_counted = |row: &&InstanceRow| change.kind == ChangeKind::Scale || !state.is_outdated(row);
+        let rows = state.app_instances(app).filter(|row| state.is_not_listening(row, now));
+        let not_listening = rows.filter(is_counted).count();
         let mut progress = progress::progress(change, facts, now);
+        progress.not_listening = not_listening.min(progress.instances.ready);
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);

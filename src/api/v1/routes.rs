@@ -9,7 +9,7 @@ use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::{apps, authority, certificates, join, progress, secrets, volumes};
+use crate::api::v1::{apps, authority, certificates, join, progress, prometheus, quotas, secrets, volumes};
 use crate::api_types::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
@@ -189,6 +189,19 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .body("ProgressRequest")
             .ok("Progress")
             .read_only(),
+        route("GET /v1/prometheus/targets", View, prometheus::targets, "List what Prometheus can scrape")
+            .scoped(Filtered)
+            .parameter("kind", STRING, "Only targets of this kind: master, agent or app")
+            .query("stale")
+            .ok("PrometheusTargets"),
+        route("GET /v1/quotas", View, quotas::list, "List quotas with what their roles use")
+            .scoped(Filtered)
+            .query("stale")
+            .ok("QuotaList"),
+        route("PUT /v1/quotas/{role}", Admin, quotas::put, "Create or replace the quota of a role")
+            .body("QuotaRequest")
+            .ok("Quota"),
+        route("DELETE /v1/quotas/{role}", Admin, quotas::delete, "Delete the quota of a role").ok("Quota"),
         route("GET /v1/rebalance", View, rebalance::plan, "Plan moves")
             .query("maxMoves maxMovesPerApp stale")
             .ok("MovePlan"),

@@ -2,6 +2,9 @@
 //!
 //! A new kind of problem needs a [`ProblemCode`] and a line in [`other_problems`]. Clients show codes that they do not know.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 
@@ -18,6 +21,7 @@ use crate::env::blocking;
 use crate::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
 use crate::service::{AppHealth, app_health};
 use crate::state::ClusterState;
+use crate::telemetry::metrics;
 
 /// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
 const EXPLAINED_APPS_MAX: usize = 20;
@@ -31,10 +35,32 @@ pub(in crate::api) async fn show(
     query: Query,
 ) -> Result<Json<ClusterStatus>, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    Ok(Json(blocking(move || status(&context, &view)).await))
+    Ok(Json(blocking(move || status(&context, &view, EXPLAINED_APPS_MAX).0).await))
 }
 
-fn status(context: &Context, state: &ClusterState) -> ClusterStatus {
+/// Lets the leader's metrics count the problems by code.
+pub(in crate::api) fn export_problems(context: &Context) {
+    // The context owns the registry.
+    let weak = Arc::downgrade(context);
+    context.metrics.add_source(Box::new(move |samples| {
+        let Some(context) = weak.upgrade().filter(|context| context.leadership().is_leader) else { return };
+        let (status, left_out) = status(&context, &context.store().snapshot(), 0);
+        let mut counts: BTreeMap<ProblemCode, u64> = ProblemCode::ALL.iter().map(|code| (*code, 0)).collect();
+        for code in status.problems.iter().map(|problem| problem.code).chain(left_out) {
+            *counts.entry(code).or_default() += 1;
+        }
+        for (code, count) in counts {
+            samples.set_count(&metrics::PROBLEMS, &[code.as_str()], count);
+        }
+    }));
+}
+
+/// Also returns the codes of the agents and apps that are not listed.
+fn status(
+    context: &Context,
+    state: &ClusterState,
+    explained_max: usize,
+) -> (ClusterStatus, Vec<ProblemCode>) {
     let (ineligible_agents, now) = (context.ineligible_agents(state), context.now().max(state.now));
     let mut status = ClusterStatus {
         index: state.index,
@@ -43,25 +69,43 @@ fn status(context: &Context, state: &ClusterState) -> ClusterStatus {
         brake: BrakeStatus::of(state),
         ..ClusterStatus::default()
     };
-    add_agents(&mut status, state, &ineligible_agents);
+    status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
+    status.problems.extend(context.members.unreachable().into_iter().map(Problem::unreachable_master));
+    let mut left_out = add_agents(&mut status, state, &ineligible_agents);
     let mut apps = app_health(state, None, now);
     for app in &apps {
         status.instances.desired += app.desired;
         status.instances.ready += app.ready;
         status.apps_not_ready += usize::from(app.ready < app.desired);
+        let not_listening = app.not_listening.len().min(app.ready);
+        status.instances.not_listening += not_listening;
+        status.apps_not_listening += usize::from(app.ready == app.desired && not_listening > 0);
     }
     apps.retain(|app| app.problem.is_some());
     apps.sort_by_key(|app| app.problem);
-    let left_out = apps.iter().skip(EXPLAINED_APPS_MAX);
-    status.problems_left_out += left_out.filter(|app| app.problem <= Some(ProblemCode::AppPending)).count();
-    status.problems.extend(apps.iter().take(EXPLAINED_APPS_MAX).filter_map(|app| {
+    status.problems_left_out = left_out.len();
+    for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
+        status.problems_left_out += usize::from(code <= ProblemCode::AppPending);
+        left_out.push(code);
+    }
+    status.problems.extend(apps.iter().take(explained_max).filter_map(|app| {
         app_problem(state, app, &explain(state, app.app, &ineligible_agents, now, context.strategy)?, now)
     }));
+    status.problems.extend(notices::rolled_back_upgrades(state, now));
+    status.problems.extend(notices::failing_jobs(state, now));
+    status.problems.extend(notices::agents_failing_starts(state, now));
     status.problems.extend(other_problems(context, state));
-    status
+    status.problems.extend(notices::apps_on_one_host(state, &ineligible_agents, context.strategy, now));
+    (status, left_out)
 }
 
-fn add_agents(status: &mut ClusterStatus, state: &ClusterState, ineligible_agents: &IneligibleAgents) {
+/// Returns the codes of the agents that are not listed.
+fn add_agents(
+    status: &mut ClusterStatus,
+    state: &ClusterState,
+    ineligible_agents: &IneligibleAgents,
+) -> Vec<ProblemCode> {
+    let (mut left_out, listed_max) = (Vec::new(), status.problems.len() + AGENT_PROBLEMS_MAX);
     let (mut totals, mut used) = ([Scalar::default(); 2], [Scalar::default(); 2]);
     for row in state.agents.values() {
         let (connection, drain) = (agent_status(row, ineligible_agents), drain_status(state, &row.info.id));
@@ -82,11 +126,11 @@ fn add_agents(status: &mut ClusterStatus, state: &ClusterState, ineligible_agent
         if messages.is_empty() {
             continue;
         }
-        if status.problems.len() >= AGENT_PROBLEMS_MAX {
-            status.problems_left_out += 1;
+        let code = if is_missing { ProblemCode::AgentUnavailable } else { ProblemCode::AgentCondition };
+        if status.problems.len() >= listed_max {
+            left_out.push(code);
             continue;
         }
-        let code = if is_missing { ProblemCode::AgentUnavailable } else { ProblemCode::AgentCondition };
         status.problems.push(Problem {
             since: unreachable_since(row).filter(|_| is_missing),
             agent_id: Some(row.info.id.to_string()),
@@ -95,6 +139,7 @@ fn add_agents(status: &mut ClusterStatus, state: &ClusterState, ineligible_agent
     }
     [status.totals, status.used] =
         [totals, used].map(|[cpus, mem]| CpusAndMemory { cpus: cpus.to_f64(), mem: mem.to_f64() });
+    left_out
 }
 
 /// Describes an app's problem in one line: missing instances, failing tasks or a paused upgrade.

@@ -72,13 +72,14 @@ pub async fn run(
 /// If the request fails. [`exit_code::FAILED`] if the masters have no majority or no leader.
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
     let response: Json = get(master, "/v1/members").await?;
-    let MemberList { members, .. } = response.decode(master)?;
+    let list: MemberList = response.decode(master)?;
     if format == OutputFormat::Json {
         response.print()?;
     } else {
-        print(&format_members(&members, format, &Screen::stdout()))?;
+        print(&format_members(&list.members, format, &Screen::stdout()))?;
     }
-    quorum_problem(&members).map_or(Ok(()), |problem| Err(ExitError::new(exit_code::FAILED, problem)))
+    let problem = list.forming().or_else(|| quorum_problem(&list.members));
+    problem.map_or(Ok(()), |problem| Err(ExitError::new(exit_code::FAILED, problem)))
 }
 
 /// Names of masters that are voters already are accepted, so that the command can be repeated.

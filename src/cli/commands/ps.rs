@@ -24,7 +24,11 @@ const APP_COLUMNS: &[Column<AppWithSummary>] = &[
     }),
     column("HEALTHY", Width::Full, |AppWithSummary { app, summary }, _| {
         let is_known = !app.health_checks.is_empty() && summary.unknown_tasks == 0;
-        if is_known { format!("{}/{}", app.tasks_healthy, app.instances) } else { String::new() }
+        match summary.not_listening {
+            0 if is_known => format!("{}/{}", app.tasks_healthy, app.instances),
+            0 => String::new(),
+            count => format!("{count} not listening"),
+        }
     }),
     column("STATUS", Width::Status, |it, _| it.summary.status.as_str().to_owned()),
     column("UPDATED", Width::Full, |it, now| age(&it.app.version, now)),
@@ -118,6 +122,12 @@ pub(crate) fn format_instances(
         output = format_table(&app.tasks, TASK_COLUMNS, now, format, screen);
     } else if app.instances == 0 {
         output.push_str(&format!("{id} is stopped; 'platformd start {id}' starts it\n"));
+    }
+    if !summary.not_listening_tasks.is_empty() {
+        let ids = join(summary.not_listening_tasks.iter().map(|task| short_id(task)), ", ");
+        output.push_str(&format!(
+            "Not listening: {ids}; an instance gets requests once all of its ports are open\n"
+        ));
     }
     if unknown > 0 {
         let tasks = count_of(unknown, "task");

@@ -14,7 +14,7 @@ use crate::api_types::definitions::DefinitionList;
 use crate::api_types::deployments::{AppDeployment, Deployment, Upgrade};
 use crate::api_types::explain::Explanation;
 use crate::api_types::members::{Member, MemberList};
-use crate::api_types::status::ClusterStatus;
+use crate::api_types::status::{ClusterStatus, Problem};
 use crate::cli::apps::{self, AppWithSummary, api_path, parse_name};
 use crate::cli::client::http::{MasterClient, encode_segment, get, get_optional};
 use crate::cli::client::json::Json;
@@ -119,7 +119,14 @@ fn is_named(agent: &Agent, name: &str) -> bool {
 
 async fn cluster(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
     let masters: Json = get(master, "/v1/members").await?;
-    let MemberList { members, .. } = masters.decode(master)?;
+    let list: MemberList = masters.decode(master)?;
+    if let Some(forming) = list.forming() {
+        if format == OutputFormat::Json {
+            Json::of(&RawCluster { masters: &masters, cluster: None }).print()?;
+        }
+        return Err(ExitError::new(exit_code::FAILED, forming));
+    }
+    let members = list.members;
     let response = get::<Json>(master, "/v1/status").await;
     let cluster = response.as_ref().ok();
     if format == OutputFormat::Json {
@@ -139,8 +146,8 @@ async fn cluster(master: &MasterClient, format: OutputFormat) -> Result<(), Exit
 /// `status` is `None` if there is no leader.
 fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String {
     let unreachable = members.iter().filter(|member| !member.is_reachable);
-    let mut problems: Vec<String> =
-        unreachable.map(|it| format!("master {}: is unreachable", it.http)).collect();
+    let mut problems: Vec<Problem> =
+        unreachable.map(|it| Problem::unreachable_master(it.http.clone())).collect();
     let leader = members.iter().find(|member| member.is_leader).map_or("none", |member| &member.http);
     let mut lines = vec![format!(
         "Masters:      {} of {} reachable, leader {leader}",
@@ -153,9 +160,12 @@ fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String 
     lines.extend(versions::summary(members, &status.agent_versions).map(|it| format!("Versions:     {it}")));
     if let Some(brake) = &status.brake {
         lines.push(format!("Brake:        {}", brake::summary(brake)));
-        problems.extend(brake::problems(brake).into_iter().map(|(what, why)| format!("{what}: {why}")));
+        problems.extend(brake.problems());
     }
-    problems.extend(status.problems.iter().map(ToString::to_string));
+    // The leader lists these, too, unless there is none or it is of an earlier release.
+    problems.retain(|problem| !status.problems.contains(problem));
+    let mut problems: Vec<String> =
+        problems.iter().chain(&status.problems).map(ToString::to_string).collect();
     problems.extend((status.problems_left_out > 0).then(|| format!("and {} more", status.problems_left_out)));
     lines.extend((!problems.is_empty()).then(|| "\nNeeds attention:".to_owned()));
     lines.extend(problems.into_iter().map(|problem| format!("  {problem}")));
@@ -167,15 +177,23 @@ fn describe_numbers(status: &ClusterStatus) -> [String; 5] {
     let agents = join(status.agents.iter().map(|(status, count)| format!("{count} {status}")), ", ");
     let deployments =
         (*deployments > 0).then(|| format!(", {} running", count_of(deployments, "deployment")));
+    let not_listening =
+        |count: usize| if count > 0 { format!(", {count} running but not listening") } else { String::new() };
     let gib = |mem: f64| (mem / 102.4).round() / 10.0;
     [
         format!("Agents:       {}", if agents.is_empty() { "none" } else { &agents }),
         format!(
-            "Apps:         {} of {apps} ready{}",
-            apps.saturating_sub(status.apps_not_ready),
+            "Apps:         {} of {apps} ready{}{}",
+            apps.saturating_sub(status.apps_not_ready + status.apps_not_listening),
+            not_listening(status.apps_not_listening),
             deployments.unwrap_or_default()
         ),
-        format!("Instances:    {} of {} ready", instances.ready, instances.desired),
+        format!(
+            "Instances:    {} of {} ready{}",
+            instances.ready.saturating_sub(instances.not_listening),
+            instances.desired,
+            not_listening(instances.not_listening)
+        ),
         format!("CPUs:         {} of {} in use", used.cpus, totals.cpus),
         format!("Memory:       {} of {} GiB in use", gib(used.mem), gib(totals.mem)),
     ]

@@ -100,7 +100,7 @@ pub(crate) fn mebibytes_of(used: f64, total: f64) -> String {
 }
 
 /// `512Mi` or `15.6Gi`, as kubectl writes memory.
-fn mebibytes(amount: f64) -> String {
+pub(crate) fn mebibytes(amount: f64) -> String {
     const MIB_PER_GIB: f64 = 1024.0;
     if amount == 0.0 {
         "0".to_owned()

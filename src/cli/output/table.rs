@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::screen::{Screen, truncate};
 use super::terminal::escape_line;
+pub(crate) use crate::api_types::count_of;
 use crate::cli::OutputFormat;
 use crate::domain::Timestamp;
 
@@ -117,12 +118,6 @@ pub(crate) fn rounded_to_nearest(duration: Duration) -> String {
 fn unit_of(duration: Duration) -> (u64, char) {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
     units.into_iter().find(|(length, _)| duration.as_secs() >= 2 * length).unwrap_or((1, 's'))
-}
-
-/// `1 instance`, `2 instances`
-pub(crate) fn count_of(number: impl Display, noun: &str) -> String {
-    let number = number.to_string();
-    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
 }
 
 #[cfg(test)]

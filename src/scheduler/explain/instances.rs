@@ -1,7 +1,7 @@
 //! Counts an app's instances by state, and reports why they are delayed or do not serve.
 
 use super::{PLACED_MAX, pluralize};
-use crate::domain::{AppId, Goal, Step, TaskState, Timestamp, UnreachableStrategy};
+use crate::domain::{AppId, Goal, Step, TaskState, Timestamp, UnreachableStrategy, group_role};
 use crate::scheduler::launch_queue::count_pending;
 use crate::state::{BrakeCause, ClusterState, InstanceRow, TaskRow};
 
@@ -86,7 +86,8 @@ fn is_below_min_ready(state: &ClusterState, row: &InstanceRow, now: Timestamp) -
     let has_checks = !spec.health_checks.is_empty() || !spec.readiness_checks.is_empty();
     let min_ready = spec.upgrade.options.min_ready();
     let is_young = !task.status.ready && task.started_at.is_some_and(|at| now.since(at) < min_ready);
-    is_young && !has_checks && state.serves(row) && !state.is_outdated(row)
+    let awaits_port_check = state.listening_due_at(row).is_some_and(|at| now < at);
+    (is_young || awaits_port_check) && !has_checks && state.serves(row) && !state.is_outdated(row)
 }
 
 pub(super) fn is_reachable(row: &InstanceRow) -> bool {
@@ -108,7 +109,7 @@ fn unhealthy<'a>(state: &ClusterState, live: &[&'a InstanceRow]) -> impl Iterato
     })
 }
 
-pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) -> Vec<String> {
+pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow], now: Timestamp) -> Vec<String> {
     let notes = [
         brake_note(state, app),
         not_in_restored_state(state, app),
@@ -122,8 +123,35 @@ pub(super) fn notes(state: &ClusterState, app: &AppId, live: &[&InstanceRow]) ->
         not_routed_yet(state, live),
         on_unreachable_agents(state, app, live),
         awaiting_volumes(state, app),
+        avoided_agents(state, app, now),
+        share_of_role(state, app),
     ];
     notes.into_iter().flatten().chain(blocked_tasks(state, live)).collect()
+}
+
+fn avoided_agents(state: &ClusterState, app: &AppId, now: Timestamp) -> Option<String> {
+    let failed = state.failed_starts(app);
+    let agents = failed.iter().filter(|it| it.is_avoided(now)).filter_map(|it| state.agents.get(&it.agent));
+    let hosts: Vec<&str> = agents.map(|agent| agent.info.hostname.as_str()).collect();
+    (!hosts.is_empty() && hosts.len() < state.agents.len())
+        .then(|| format!("Other agents are preferred, because starts have failed on {}.", hosts.join(", ")))
+}
+
+/// Where pending instances stand in the order of roles.
+fn share_of_role(state: &ClusterState, app: &AppId) -> Option<String> {
+    if state.quotas.is_empty() || !state.app_instances(app).any(InstanceRow::is_pending) {
+        return None;
+    }
+    let role = group_role(app.owner()).split('/').next()?;
+    let (share, weight) = (state.role_share(role), state.role_weight(role));
+    let others = state.roles_in_use().filter(|(other, _)| !other.contains('/'));
+    let ahead =
+        pluralize(others.filter(|(other, _)| state.role_share(other) < share).count(), "role", "roles");
+    Some(format!(
+        "Role {role} has a share of {} % with the weight {weight}. Free resources go to the smallest share first; the share \
+         of {ahead} with tasks is smaller.",
+        share / 10_000
+    ))
 }
 
 /// Says that the app waits for the brake, if it does.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::PLACED_MAX;
 use super::instances::is_reachable;
-use crate::domain::{AgentId, AgentInfo, AppId, AppVersion, Strategy, TaskId};
+use crate::domain::{AgentId, AgentInfo, AppId, AppVersion, Strategy, TaskId, Timestamp};
 use crate::scheduler::scorer::{ScoreComponent, Scorer};
 use crate::scheduler::{load, rank, share};
 use crate::state::{AgentRow, ClusterState, InstanceRow};
@@ -16,7 +16,7 @@ use crate::state::{AgentRow, ClusterState, InstanceRow};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentScore {
     pub agent: Arc<AgentInfo>,
-    /// Other instances of the app on the agent.
+    /// Other instances of the app on the agent, without those that it replaces.
     pub instances_on_agent: u32,
     /// The larger share of CPUs or memory that is in use without the instance, in millionths.
     pub load: u64,
@@ -49,12 +49,13 @@ pub(super) fn placed_tasks(
     live: &[&InstanceRow],
     strategy: Strategy,
 ) -> Vec<PlacedTask> {
-    let on_agent = instances_by_agent(state, app);
+    let (all, current) = (instances_by_agent(state, app, true), instances_by_agent(state, app, false));
     let reachable = live.iter().filter(|row| is_reachable(row)).take(PLACED_MAX);
     let placed = reachable.filter_map(|row| {
         let (task, app_version) = (row.task.as_ref()?, state.app_version_of(row)?);
         let agent = state.agents.get(&task.agent)?;
         let mut scorer = Scorer::in_state(state, app_version, strategy, &[], Some(row));
+        let on_agent = if state.is_outdated(row) { &all } else { &current };
         let others = on_agent.get(&task.agent).copied().unwrap_or(0).saturating_sub(1);
         let load = share(&agent.info.totals, &agent.used.minus(&task.resources));
         Some(PlacedTask {
@@ -71,28 +72,40 @@ pub(super) fn next_agent(
     app_version: &AppVersion,
     eligible: &[&AgentRow],
     strategy: Strategy,
+    now: Timestamp,
 ) -> Option<AgentScore> {
-    let on_agent = instances_by_agent(state, &app_version.app);
+    let app = &app_version.app;
+    let (all, on_agent) = (instances_by_agent(state, app, true), instances_by_agent(state, app, false));
+    let avoided = rank::AvoidedAgents::of(state, app_version, now);
     let mut scorer = Scorer::in_state(state, app_version, strategy, &[], None);
     let instances_on = |agent: &AgentRow| on_agent.get(&agent.info.id).copied().unwrap_or(0);
     let best = eligible.iter().min_by_key(|agent| {
         let (instances, load) = (instances_on(agent), load(agent));
         let tie_breaker = rank::tie_breaker(&agent.info.id);
+        let penalty = avoided.penalty(&agent.info.id, instances);
         match &mut scorer {
             Some(scorer) => {
                 let key = scorer.score_key_of(&agent.info);
                 let points = scorer.agent_points(&key, load, instances) + scorer.spread_points(&key);
-                (Reverse(points), 0, Reverse(tie_breaker.into()))
+                ([penalty, 0, 0], Reverse(points), Reverse(tie_breaker.into()))
             }
-            None => (Reverse(0), instances, Reverse(rank::spread_score(load, tie_breaker))),
+            None => {
+                let counts = [penalty, instances, all.get(&agent.info.id).copied().unwrap_or(0)];
+                (counts, Reverse(0), Reverse(rank::spread_score(load, tie_breaker)))
+            }
         }
     })?;
     Some(AgentScore::of(best, instances_on(best), load(best), scorer.as_mut()))
 }
 
-fn instances_by_agent<'a>(state: &'a ClusterState, app: &'a AppId) -> BTreeMap<&'a AgentId, u32> {
+fn instances_by_agent<'a>(
+    state: &'a ClusterState,
+    app: &'a AppId,
+    with_outdated: bool,
+) -> BTreeMap<&'a AgentId, u32> {
     let mut counts = BTreeMap::new();
-    for task in state.app_instances(app).filter_map(|row| row.task.as_ref()).filter(|task| task.is_live()) {
+    let rows = state.app_instances(app).filter(|row| with_outdated || !state.is_outdated(row));
+    for task in rows.filter_map(|row| row.task.as_ref()).filter(|task| task.is_live()) {
         *counts.entry(&task.agent).or_default() += 1;
     }
     counts

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::unmet_requirement::{UnmetRequirement, list};
 use super::{AgentGroup, InfeasibleAgent, group_by_reason, pluralize};
-use crate::domain::{AgentId, AppVersion, Millionths, ResourceKind, RunSpec, Scalar};
+use crate::domain::{ANY_ROLE, AgentId, AppVersion, Millionths, ResourceKind, RunSpec, Scalar};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{IneligibleReason, ports};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
@@ -116,6 +116,13 @@ impl App<'_> {
         let agents = group.len();
         let would_fit = format!("{} would fit", pluralize(agents, "agent", "agents"));
         let text = match first {
+            UnmetRequirement::Quota(exceeded) => {
+                let pending = self.state.app_instances(&self.app_version.app).filter(|row| row.is_pending());
+                let limit = pending.fold(exceeded.used, |sum, _| sum.plus(exceeded.requested));
+                let (role, name) = (&exceeded.role, exceeded.kind.as_str());
+                let role = if role == ANY_ROLE { "\"*\"" } else { role.as_str() };
+                format!("Raise the quota with 'platformd quota set {role} --{name} {limit}': {would_fit}.")
+            }
             UnmetRequirement::CannotStartProcesses => {
                 format!("Give the app an image, or start an agent with --runtime auto: {would_fit}.")
             }
@@ -172,12 +179,7 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
     let mut needs: Vec<String> = amounts
         .into_iter()
         .filter(|(_, amount)| *amount > Scalar::ZERO)
-        .map(|(kind, amount)| match kind {
-            ResourceKind::Cpus => format!("{amount} CPUs"),
-            ResourceKind::Mem => format!("{amount} MiB of memory"),
-            ResourceKind::Disk => format!("{amount} MiB of disk space"),
-            ResourceKind::Gpus => format!("{amount} GPUs"),
-        })
+        .map(|(kind, amount)| format!("{amount} {}", kind.unit()))
         .collect();
     let fixed: Vec<u16> = ports::fixed(&requirements.ports).into_iter().collect();
     let noun = if fixed.len() == 1 { "host port" } else { "host ports" };

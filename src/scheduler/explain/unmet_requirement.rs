@@ -1,17 +1,22 @@
 //! Requirements of one more instance of an app that an agent does not meet.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use crate::domain::{AgentId, AppVersion, Operator, ResourceKind, Resources, Scalar, Timestamp, is_hostname};
+use crate::domain::{
+    AgentId, AppVersion, Operator, ResourceKind, Resources, Scalar, Timestamp, group_role, is_hostname,
+};
 use crate::scheduler::constraints::ConstraintSet;
 use crate::scheduler::free_capacity::AgentCapacity;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::view::drain_reason;
 use crate::scheduler::{IneligibleAgents, IneligibleReason, feasibility, ports};
-use crate::state::{AgentAvailability, AgentRow, ClusterState, TaskRow};
+use crate::state::{AgentAvailability, AgentRow, ClusterState, QuotaExceeded, TaskRow};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnmetRequirement {
+    /// Applies to all agents alike.
+    Quota(Arc<QuotaExceeded>),
     Unreachable {
         since: Timestamp,
     },
@@ -70,6 +75,7 @@ pub(super) struct AgentCheck<'a> {
     ineligible_agents: &'a IneligibleAgents,
     /// The latest task of the pending instance, if it must restart on the agent that has its volumes.
     returning: Option<&'a TaskRow>,
+    pub(super) quota: Option<Arc<QuotaExceeded>>,
 }
 
 impl<'a> AgentCheck<'a> {
@@ -87,7 +93,10 @@ impl<'a> AgentCheck<'a> {
             app_version.spec.constraints = vec![constraint.clone()];
             ConstraintSet::of(state, &app_version)
         });
+        let kept = returning.map(|task| task.resources.clone()).unwrap_or_default();
+        let growth = requirements.resources(&[]).minus(&kept);
         Self {
+            quota: state.check_quota(group_role(app_version.app.owner()), &growth).err().map(Arc::new),
             state,
             app_version,
             requirements,
@@ -104,7 +113,7 @@ impl<'a> AgentCheck<'a> {
         if let Some(task) = self.returning.filter(|task| task.agent != info.id) {
             return vec![UnmetRequirement::VolumesElsewhere { hostname: task.hostname.clone() }];
         }
-        let mut unmet = Vec::new();
+        let mut unmet: Vec<_> = self.quota.iter().cloned().map(UnmetRequirement::Quota).collect();
         if let AgentAvailability::Unreachable { since } = agent.availability {
             unmet.push(UnmetRequirement::Unreachable { since });
         } else if let Some(reason) = self.ineligible_agents.get(&info.id) {
@@ -185,6 +194,7 @@ impl UnmetRequirement {
     /// The name in the API.
     pub fn name(&self) -> &'static str {
         match self {
+            Self::Quota(_) => "quota",
             Self::Unreachable { .. } => "unreachable",
             Self::Ineligible(IneligibleReason::Silent { .. }) => "silent",
             Self::Ineligible(IneligibleReason::Draining) => "draining",
@@ -224,6 +234,7 @@ impl UnmetRequirement {
         let (is, has) = if agents == 1 { ("is", "has") } else { ("are", "have") };
         let shortage = match self {
             Self::Unreachable { .. } | Self::Ineligible(_) => return format!("{is} {}", self.name()),
+            Self::Quota(exceeded) => return format!("cannot be used, because {exceeded}"),
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
             Self::TooOld { .. } => return format!("{is} too old for this definition"),
@@ -265,6 +276,7 @@ impl UnmetRequirement {
                 "not reconnected to the new leader yet".to_owned()
             }
             Self::Ineligible(_)
+            | Self::Quota(_)
             | Self::Relocating
             | Self::HasInstance
             | Self::VolumesElsewhere { .. }
@@ -293,6 +305,7 @@ impl UnmetRequirement {
     /// Whether the agent meets the requirement after a task with these resources has ended.
     pub(super) fn is_met_after_freeing(&self, freed: &Resources) -> bool {
         match self {
+            Self::Quota(it) => it.used.plus(it.requested) <= it.limit.plus(freed.amount(it.kind)),
             Self::Resource { kind, requested, free } => *requested <= free.plus(freed.amount(*kind)),
             Self::Ports { requested, free } => {
                 *requested <= free + usize::try_from(freed.ports.count()).unwrap_or(usize::MAX)

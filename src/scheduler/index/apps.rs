@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use super::search::{InstancesByAgent, Order, Search};
 use crate::domain::{AppId, AppVersion, InstanceId, SpecVersion, Strategy, Timestamp};
 use crate::scheduler::constraints::ConstraintSet;
+use crate::scheduler::rank::AvoidedAgents;
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::scorer::Scorer;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, FailedStarts};
 
 /// Sort key of a pending instance: time since which it is pending, and its id.
 pub(super) type QueueKey = (Timestamp, InstanceId);
@@ -17,7 +18,8 @@ pub(super) struct App {
     /// `None` if the app does not exist.
     pub(super) version: Option<SpecVersion>,
     /// The first version with the current configuration.
-    config: SpecVersion,
+    pub(super) config: SpecVersion,
+    failed_starts: Vec<FailedStarts>,
     /// When the backoff after failures ends: first for earlier configurations, then for the current configuration.
     backoffs_until: [Option<Timestamp>; 2],
     /// Instances of all versions.
@@ -30,7 +32,12 @@ pub(super) struct App {
 impl App {
     pub(super) fn record(&mut self, state: &ClusterState, id: &AppId) {
         self.version = state.version_to_launch(id);
-        self.config = state.current(id).map(|current| current.last_config_change).unwrap_or_default();
+        let config = state.current(id).map(|current| current.last_config_change).unwrap_or_default();
+        if std::mem::replace(&mut self.config, config) != config {
+            // All indexed instances were created before this configuration.
+            self.instances.values_mut().for_each(|instances| instances.current = 0);
+        }
+        self.failed_starts = state.failed_starts(id);
         let versions = [SpecVersion::default(), self.version.unwrap_or_default()];
         self.backoffs_until = versions.map(|version| Some(state.launch_delay(id, version)?.until()));
     }
@@ -38,6 +45,15 @@ impl App {
     pub(super) fn backoff_until(&self, version: SpecVersion) -> Option<Timestamp> {
         let [old, current] = self.backoffs_until;
         if version < self.config { old } else { current }
+    }
+
+    /// Updates what the ranking of agents for `demand` takes from the app. If that has changed, its search starts again.
+    pub(super) fn update_ranking(&self, demand: &mut Demand, now: Timestamp) {
+        let is_current = demand.counts_from >= self.config;
+        let avoided = AvoidedAgents::new(if is_current { self.failed_starts.as_slice() } else { &[] }, now);
+        if demand.is_current != is_current || demand.avoided != avoided {
+            (demand.is_current, demand.avoided, demand.search) = (is_current, avoided, None);
+        }
     }
 
     /// Drops each [`Demand`] whose constraints count instances, so that the instances are counted again. Returns
@@ -72,6 +88,9 @@ pub(super) struct Demand {
     pub(super) order: Order,
     /// The oldest version whose instances the constraints count.
     pub(super) counts_from: SpecVersion,
+    /// Whether it is for the current configuration. Set by [`App::update_ranking`], as is `avoided`.
+    pub(super) is_current: bool,
+    pub(super) avoided: AvoidedAgents,
     /// The search of the last cycle, as long as it can continue.
     pub(super) search: Option<Search>,
 }
@@ -87,6 +106,8 @@ impl Demand {
                 Some(scorer) => Order::Scored(scorer),
             },
             counts_from: app_version.last_config_change,
+            is_current: true,
+            avoided: AvoidedAgents::default(),
             search: None,
         }
     }

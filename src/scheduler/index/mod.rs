@@ -5,6 +5,7 @@
 //!   ([`tree`]) over each class.
 //! * [`apps`]: pending instances, and the agents of the other instances.
 //! * [`search`]: finds the best agent for an instance.
+//! * [`roles`]: what quotas allow, and which role comes next.
 //! * [`update`]: applies changes of the state.
 //!
 //! Placements of a cycle stay in the index as assumptions until the next update, which confirms or reverts
@@ -22,14 +23,16 @@ mod agents;
 mod apps;
 #[cfg(test)]
 mod naive;
+mod roles;
 mod search;
 mod tree;
 mod update;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::agents::{Agents, Returning};
 use self::apps::{App, Demand};
+use self::roles::Roles;
 use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
@@ -42,13 +45,15 @@ use crate::state::{AgentRow, AppRow, ClusterState, InstanceRow, Placement, RunRo
 /// Maximum number of entries (about 10 MiB) that searches keep for the next cycle. Above it, all searches are dropped.
 const SEARCH_ENTRIES_MAX: usize = 1 << 18;
 
+type Queue = BTreeSet<(Timestamp, InstanceId, AppId, SpecVersion)>;
+
 /// The scheduler's data between cycles. A new index makes the same decisions, but reads the whole state first.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementIndex {
     agents: Agents,
     apps: FixedHashMap<AppId, App>,
     /// App versions with pending instances, the longest pending first.
-    queue: BTreeSet<(Timestamp, InstanceId, AppId, SpecVersion)>,
+    queue: Queue,
     /// Number of pending instances in `queue`.
     pending: usize,
     /// Pending instances that must restart on the agents that have their volumes.
@@ -62,6 +67,26 @@ pub struct PlacementIndex {
     search_entries: usize,
     /// Strategy of apps that do not set one.
     strategy: Strategy,
+}
+
+/// A cycle in progress.
+struct Cycle<'a> {
+    now: Timestamp,
+    /// Maximum number of placements.
+    max: usize,
+    report: CycleReport,
+    roles: Roles<'a>,
+}
+
+impl Cycle<'_> {
+    /// Returns whether the cycle has reached its maximum, and then asks for the next one.
+    fn ends(&mut self) -> bool {
+        let is_full = self.report.placements.len() >= self.max;
+        if is_full {
+            self.report.check_at(self.now);
+        }
+        is_full
+    }
 }
 
 /// An instance that was placed in the last cycle.
@@ -104,8 +129,8 @@ impl PlacementIndex {
         Self { strategy, ..Self::default() }
     }
 
-    /// Places pending instances on agents that are not in `excluded`, the longest pending first. An app that
-    /// fits nowhere does not delay others. The report does not depend on earlier states of the index.
+    /// Places pending instances on agents that are not in `excluded`, the longest pending first. If there
+    /// are quotas, the role with the smallest share comes first. An app that fits nowhere does not delay others. The report does not depend on earlier states of the index.
     ///
     /// Does not count why agents are rejected, because that requires a check of every agent. Use
     /// [`run_cycle`](super::run_cycle) or [`funnel`](super::funnel) for that.
@@ -128,17 +153,21 @@ impl PlacementIndex {
     ) -> CycleReport {
         self.update(state);
         self.agents.exclude(excluded);
-        let mut report = CycleReport::default();
-        self.place_returning(state, now, max, &mut report);
+        let mut cycle = Cycle { now, max, report: CycleReport::default(), roles: Roles::new(state) };
+        self.place_returning(state, &mut cycle);
         let queue = std::mem::take(&mut self.queue);
-        for (.., app, version) in &queue {
-            if report.placements.len() >= max {
-                report.check_at(now);
-                break;
+        if cycle.roles.has_quotas() {
+            self.place_by_share(&queue, &mut cycle);
+        } else {
+            for (.., app, version) in &queue {
+                if cycle.ends() {
+                    break;
+                }
+                self.place_group(app, *version, &mut cycle);
             }
-            self.place_group(app, *version, now, max, &mut report);
         }
         self.queue = queue;
+        let mut report = cycle.report;
         if self.search_entries > SEARCH_ENTRIES_MAX {
             let groups = self.apps.values_mut().flat_map(|app| app.groups.values_mut());
             groups.filter_map(|group| group.demand.as_mut()).for_each(|demand| demand.search = None);
@@ -160,13 +189,8 @@ impl PlacementIndex {
 
     /// Places instances on the agents that have their volumes, before others can take their ports. Constraints were checked
     /// when the volumes were created.
-    fn place_returning(
-        &mut self,
-        state: &ClusterState,
-        now: Timestamp,
-        max: usize,
-        report: &mut CycleReport,
-    ) {
+    fn place_returning(&mut self, state: &ClusterState, cycle: &mut Cycle<'_>) {
+        let (now, max, report, roles) = (cycle.now, cycle.max, &mut cycle.report, &mut cycle.roles);
         for id in &self.returning {
             let Some(row) = state.instances.get(id) else { continue };
             let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
@@ -179,13 +203,19 @@ impl PlacementIndex {
                 continue;
             }
             let requirements = Requirements::of_spec(&app_version.spec);
-            let placement = if report.placements.len() < max {
+            let growth = requirements.resources(&[]).minus(&task.resources);
+            let placement = if roles.allowed(&row.app, &growth) == 0 {
+                Returning::Blocked
+            } else if report.placements.len() < max {
                 self.agents.place_returning(&requirements, id, task)
             } else {
                 Returning::Later
             };
             match placement {
-                Returning::Placed(placement) => report.placements.push(*placement),
+                Returning::Placed(placement) => {
+                    roles.record(&row.app, &growth, 1);
+                    report.placements.push(*placement);
+                }
                 Returning::Later => report.check_at(now),
                 Returning::Blocked => {
                     report.add_pending(&row.app, 1);
@@ -195,15 +225,32 @@ impl PlacementIndex {
         }
     }
 
-    /// Places as many instances of one version as fit, until the report has `max` placements.
-    fn place_group(
-        &mut self,
-        id: &AppId,
-        version: SpecVersion,
-        now: Timestamp,
-        max: usize,
-        report: &mut CycleReport,
-    ) {
+    /// Lets the roles take turns, always the one with the smallest share. Within a role, the order is that of `queue`.
+    fn place_by_share(&mut self, queue: &Queue, cycle: &mut Cycle<'_>) {
+        let mut by_role: BTreeMap<&str, VecDeque<(usize, &AppId, SpecVersion)>> = BTreeMap::new();
+        for (position, (.., app, version)) in queue.iter().enumerate() {
+            by_role.entry(Roles::top_level(app)).or_default().push_back((position, app, *version));
+        }
+        let first_turns =
+            by_role.iter().filter_map(|(role, groups)| Some((cycle.roles.share(role), *groups.front()?)));
+        let mut turns: BTreeSet<_> = first_turns.collect();
+        while let Some((_, (_, app, version))) = turns.pop_first() {
+            if cycle.ends() {
+                break;
+            }
+            let role = Roles::top_level(app);
+            let groups = by_role.entry(role).or_default();
+            if !self.place_group(app, version, cycle) {
+                groups.pop_front();
+            }
+            turns.extend(groups.front().map(|next| (cycle.roles.share(role), *next)));
+        }
+    }
+
+    /// Places as many instances of one version as fit, until the cycle is full or the turn of its role ends. Returns
+    /// whether the group needs another turn.
+    fn place_group(&mut self, id: &AppId, version: SpecVersion, cycle: &mut Cycle<'_>) -> bool {
+        let (now, report, roles) = (cycle.now, &mut cycle.report, &mut cycle.roles);
         let Some(app) = self.apps.get_mut(id) else { unreachable!("{id} is queued but not indexed") };
         let backoff_until = app.backoff_until(version);
         let Some(group) = app.groups.get_mut(&version) else { unreachable!("{id} {version:?} is queued") };
@@ -211,11 +258,17 @@ impl PlacementIndex {
         if let Some(until) = backoff_until.filter(|until| *until > now) {
             report.check_at(until);
             report.add_pending(id, pending).backing_off_until = Some(until);
-            return;
+            return false;
         }
         let Some(mut demand) = group.demand.take() else { unreachable!("{id} {version:?} has no demand") };
-        let count = pending.min(max - report.placements.len());
-        let mut placements = self.place(id, version, &mut demand, count);
+        app.update_ranking(&mut demand, now);
+        let size = demand.requirements.resources(&[]);
+        let possible = pending.min(cycle.max - report.placements.len());
+        let count = possible.min(roles.turn(&size));
+        let mut placements = match count.min(roles.allowed(id, &size)) {
+            0 => Vec::new(),
+            allowed => self.place(id, version, &mut demand, allowed),
+        };
         if demand.has_interchangeable_instances() {
             group_by_agent(&mut placements);
         }
@@ -223,15 +276,21 @@ impl PlacementIndex {
         if let Some(group) = self.apps.get_mut(id).and_then(|app| app.groups.get_mut(&version)) {
             group.demand = Some(demand);
         }
-        if placements.len() < pending {
-            report.add_pending(id, pending - placements.len());
+        let placed = placements.len();
+        roles.record(id, &size, placed);
+        report.placements.append(&mut placements);
+        if placed == count && count < possible {
+            return true;
         }
-        if placements.len() < count {
+        if placed < pending {
+            report.add_pending(id, pending - placed);
+        }
+        if placed < count {
             report.blocked.push((id.clone(), version));
         } else if count < pending {
             report.check_at(now);
         }
-        report.placements.append(&mut placements);
+        false
     }
 
     /// Places up to `count` instances, the longest pending first, each on the best agent.
@@ -252,7 +311,9 @@ impl PlacementIndex {
             let Some(number) = search.next(Context::new(&self.agents, demand, instances)) else { break };
             let Some(((_, instance), attempt)) = group.pending.pop_first() else { break };
             placements.push(self.agents.place(number, &demand.requirements, instance, attempt));
-            instances.entry(number).or_default().live += 1;
+            let on_agent = instances.entry(number).or_default();
+            on_agent.live += 1;
+            on_agent.current += u32::from(demand.is_current);
             if let Some(info) = self.agents.get(number).info() {
                 demand.requirements.constraints.add_instance(info);
             }
@@ -297,17 +358,19 @@ impl PlacementIndex {
             }
         }
         let order = match &demand.order {
-            Order::Scored(scorer) => Order::Scored(self.count_instances(app, scorer.clone())),
+            Order::Scored(scorer) => {
+                Order::Scored(self.count_instances(app, scorer.clone(), demand.is_current))
+            }
             order => order.clone(),
         };
         Search::new(Context::new(&self.agents, demand, &app.instances), order)
     }
 
     /// Adds to `scorer` the instances of the app and of the apps that its affinities name.
-    fn count_instances(&self, app: &App, mut scorer: Scorer) -> Scorer {
+    fn count_instances(&self, app: &App, mut scorer: Scorer, is_current: bool) -> Scorer {
         for (agent, instances) in &app.instances {
             if let Some(info) = self.agents.get(*agent).info() {
-                scorer.record_own_instances(info, instances.live);
+                scorer.record_own_instances(info, instances.ranked(is_current));
             }
         }
         let others: BTreeSet<AppId> = scorer.affinity_apps().cloned().collect();

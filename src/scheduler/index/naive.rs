@@ -30,7 +30,7 @@ pub(super) fn naive_cycle(view: &SchedulingView<'_>, now: Timestamp) -> CycleRep
                 break;
             }
             let Some(placement) =
-                place_one(view, &free_capacity, queued.app_version, instance, &report.placements)
+                place_one(view, &free_capacity, queued.app_version, instance, &report.placements, now)
             else {
                 report.blocked.push((queued.app.clone(), queued.version));
                 break;
@@ -58,18 +58,22 @@ fn place_one(
     app_version: &AppVersion,
     instance: &InstanceRow,
     placements: &[Placement],
+    now: Timestamp,
 ) -> Option<Placement> {
     let state = view.state;
     let mut requirements = Requirements::of(state, app_version);
     requirements.add_placements(state, app_version, placements);
-    let instances_on = |agent: &AgentId| {
-        let rows = state.app_instances(&app_version.app).filter_map(|row| row.task.as_ref());
-        let recorded = rows.filter(|task| task.is_live() && task.agent == *agent).count();
+    let instances_on = |agent: &AgentId, is_counted: &dyn Fn(&InstanceRow) -> bool| {
+        let rows = state.app_instances(&app_version.app).filter(|row| is_counted(row));
+        let tasks = rows.filter_map(|row| row.task.as_ref());
+        let recorded = tasks.filter(|task| task.is_live() && task.agent == *agent).count();
         let is_own = |placed: &&Placement| {
-            placed.agent == *agent && state.instances.get(&placed.instance).unwrap().app == app_version.app
+            let row = state.instances.get(&placed.instance).unwrap();
+            placed.agent == *agent && row.app == app_version.app && is_counted(row)
         };
         u32::try_from(recorded + placements.iter().filter(is_own).count()).unwrap()
     };
+    let avoided = rank::AvoidedAgents::of(state, app_version, now);
     let eligible =
         free_capacity.agents.iter().filter(|capacity| feasibility::check(&requirements, capacity).is_ok());
     let mut scorer = Scorer::in_state(state, app_version, view.strategy, placements, None);
@@ -80,13 +84,15 @@ fn place_one(
             (info.totals.cpus, info.totals.mem),
             (capacity.available.cpus, capacity.available.mem),
         );
-        let instances = instances_on(&info.id);
+        let instances = instances_on(&info.id, &|row| rank::is_ranked(state, app_version, row));
+        let penalty = avoided.penalty(&info.id, instances);
         if let Some(scorer) = &mut scorer {
             let score_key = scorer.score_key_of(info);
             let points = scorer.agent_points(&score_key, load, instances) + scorer.spread_points(&score_key);
-            return (0, Reverse(points), Reverse(u32::from(tie_breaker)), &info.id);
+            return ([penalty, 0, 0], Reverse(points), Reverse(u32::from(tie_breaker)), &info.id);
         }
-        (instances, Reverse(0), Reverse(rank::spread_score(load, tie_breaker)), &info.id)
+        let counts = [penalty, instances, instances_on(&info.id, &|_| true)];
+        (counts, Reverse(0), Reverse(rank::spread_score(load, tie_breaker)), &info.id)
     })?;
     let attempt = instance.task.as_ref().map_or(0, |task| task.attempt) + 1;
     let seed = ports::seed_of(&TaskId::of(&instance.id, attempt));

@@ -18,7 +18,7 @@ use super::apps::Demand;
 use super::tree::{Node, ROOT};
 use crate::domain::AgentId;
 use crate::scheduler::hash_map::FixedHashMap;
-use crate::scheduler::rank;
+use crate::scheduler::rank::{self, AvoidedAgents};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::scorer::{ScoreKey, Scorer};
 
@@ -27,8 +27,17 @@ use crate::scheduler::scorer::{ScoreKey, Scorer};
 pub(super) struct InstancesOnAgent {
     /// Includes relocating instances.
     pub(super) live: u32,
+    /// Those of `live` that have the current configuration.
+    pub(super) current: u32,
     /// Instances that are being relocated. Until they end, the agent gets no new instance of the app.
     pub(super) relocating: u32,
+}
+
+impl InstancesOnAgent {
+    /// The number that [counts](rank::is_ranked) for a demand.
+    pub(super) fn ranked(self, is_current: bool) -> u32 {
+        if is_current { self.current } else { self.live }
+    }
 }
 
 pub(super) type InstancesByAgent = FixedHashMap<u32, InstancesOnAgent>;
@@ -40,19 +49,23 @@ pub(super) struct Context<'a> {
     requirements: &'a Requirements,
     /// Instances of all versions of the app.
     instances: &'a InstancesByAgent,
+    is_current: bool,
+    avoided: &'a AvoidedAgents,
 }
 
 impl<'a> Context<'a> {
     pub(super) fn new(agents: &'a Agents, demand: &'a Demand, instances: &'a InstancesByAgent) -> Self {
-        Self { agents, requirements: &demand.requirements, instances }
+        let Demand { requirements, is_current, avoided, .. } = demand;
+        Self { agents, requirements, instances, is_current: *is_current, avoided }
     }
 }
 
 /// An agent or a subtree. The greatest candidate is tried first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    /// Instances of the app on the agent. Only for agents in `Order::Spread`; otherwise 0.
-    instances: Reverse<u32>,
+    /// The penalty for failed starts, then in `Order::Spread` the instances of the app that count, and all of them. Zeros
+    /// for a subtree.
+    counts: Reverse<[u32; 3]>,
     /// For a subtree, the highest score in it.
     score: i64,
     target: Target,
@@ -248,7 +261,7 @@ impl Search {
             None => {
                 let score = found.score(matches!(self.order, Order::Packed));
                 let target = Target::Subtree { class, node };
-                self.buckets[bucket].heap.push(Candidate { instances: Reverse(0), score, target });
+                self.buckets[bucket].heap.push(Candidate { counts: Reverse([0; 3]), score, target });
             }
         }
     }
@@ -279,12 +292,16 @@ impl Search {
             return None;
         }
         let target = Target::Agent { id: Reverse(agent.id.clone()), number };
-        let (bucket, instances, score) = match &mut self.order {
-            Order::Spread => (bucket, on_agent.live, i64::from(agent.score)),
-            Order::Packed => (bucket, 0, i64::from(rank::binpack_score(agent.load(), agent.tie_breaker))),
+        let ranked = on_agent.ranked(context.is_current);
+        let penalty = context.avoided.penalty(&agent.id, ranked);
+        let (bucket, counts, score) = match &mut self.order {
+            Order::Spread => (bucket, [penalty, ranked, on_agent.live], i64::from(agent.score)),
+            Order::Packed => {
+                (bucket, [penalty, 0, 0], i64::from(rank::binpack_score(agent.load(), agent.tie_breaker)))
+            }
             Order::Scored(scorer) => {
                 let key = scorer.score_key_of(agent.info()?);
-                let points = scorer.agent_points(&key, agent.load(), on_agent.live);
+                let points = scorer.agent_points(&key, agent.load(), ranked);
                 let values: Box<[u32]> = scorer.spread_values(&key).into();
                 let buckets = &mut self.buckets;
                 let bucket = *self.bucket_of_values.entry((bucket, values)).or_insert_with(|| {
@@ -292,18 +309,18 @@ impl Search {
                     buckets.push(Bucket { values, score_key: Some(key), ..Bucket::default() });
                     buckets.len() - 1
                 });
-                (bucket, 0, score_of(points, agent.tie_breaker))
+                (bucket, [penalty, 0, 0], score_of(points, agent.tie_breaker))
             }
         };
-        Some((bucket, Candidate { instances: Reverse(instances), score, target }))
+        Some((bucket, Candidate { counts: Reverse(counts), score, target }))
     }
 }
 
 impl Bucket {
     /// Sort key of the first candidate.
-    fn first(&self) -> Option<(Reverse<u32>, i64, &Target)> {
+    fn first(&self) -> Option<(Reverse<[u32; 3]>, i64, &Target)> {
         let first = self.heap.peek()?;
-        Some((first.instances, first.score + self.shared_score, &first.target))
+        Some((first.counts, first.score + self.shared_score, &first.target))
     }
 }
 

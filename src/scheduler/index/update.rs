@@ -172,13 +172,17 @@ impl PlacementIndex {
         }
         let Some(agent) = indexed.agent else { return };
         let number = self.agents.number(agent);
+        let current = u32::from(indexed.version >= app.config);
         let on_agent = app.instances.entry(number).or_default();
         if is_added {
             on_agent.live += 1;
+            on_agent.current += current;
             on_agent.relocating += u32::from(indexed.is_relocating);
         } else {
             assert!(on_agent.live > 0, "{instance} is on {agent}, which has no instance of {id}");
             on_agent.live -= 1;
+            // The instances of a removed app were not counted.
+            on_agent.current = on_agent.current.saturating_sub(current);
             on_agent.relocating -= u32::from(indexed.is_relocating);
             if on_agent.live == 0 {
                 app.instances.remove(&number);

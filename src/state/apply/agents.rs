@@ -17,7 +17,7 @@ fn can_take_over(known: &Incarnation, new: &Incarnation) -> bool {
     known.may_run_concurrently_with(new) || !new.is_superseded_by(known)
 }
 
-/// Applies a change of one agent and updates the number of proxies.
+/// Applies a change of one agent and updates the number of proxies and the capacity that roles share.
 pub(super) fn update_agent_and_proxy_count(
     state: &mut ClusterState,
     agent: &AgentId,
@@ -26,8 +26,9 @@ pub(super) fn update_agent_and_proxy_count(
     let count = |state: &ClusterState| {
         usize::from(state.agents.get(agent).is_some_and(|row| row.has_reachable_proxy()))
     };
-    let before = count(state);
+    let (before, capacity) = (count(state), state.capacity_of(agent));
     change(state);
+    state.update_shared_capacity(agent, &capacity);
     state.proxies = state.proxies + count(state) - before;
 }
 
@@ -85,6 +86,7 @@ pub(super) fn register(
         if task.unreachable_since.take().is_some() {
             record.instance_event(row, InstanceChange::Reachable);
         }
+        state.update_role_usage(&id);
     }
 }
 
@@ -152,6 +154,7 @@ pub(super) fn mark_unreachable(
             task.unreachable_since = Some(since);
             record.instance_event(row, InstanceChange::Unreachable);
         }
+        state.update_role_usage(&id);
     }
 }
 

@@ -83,6 +83,9 @@ fn correct_apps(state: &mut ClusterState, correction: Correction) {
         for delay in row.delay.iter_mut().chain(&mut row.old_delay) {
             correction.move_start(&mut delay.reference);
         }
+        for failed in &mut row.failed_starts {
+            correction.move_start(&mut failed.at);
+        }
         if let Some(rollout) = &mut row.rollout {
             correction.move_start(&mut rollout.phase_since);
             correction.move_start(&mut rollout.progress_at);

@@ -193,6 +193,7 @@ fn record_change(
             delay: None,
             old_delay: None,
             last_failure: None,
+            failed_starts: Vec::new(),
             rollout: None,
             last_good: None,
             unsuccessful: Vec::new(),
@@ -202,6 +203,7 @@ fn record_change(
         row.deployment = Some(start.id.clone());
         if config_changed {
             row.old_delay = row.delay.take(); // Backoff belongs to the configuration.
+            row.failed_starts.clear();
         }
         state.apps.insert(app.clone(), row);
         version

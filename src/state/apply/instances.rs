@@ -91,6 +91,7 @@ pub(super) fn set_goal(
         // Hides the instance at once. The agent stops the task when it is reachable again.
         row.expunged |= task.unreachable_since.is_some();
         record.instance_event(row, change);
+        state.update_role_usage(id);
     }
 }
 
@@ -105,6 +106,7 @@ pub(super) fn remove(state: &mut ClusterState, id: &InstanceId, record: &mut Rec
         if let Some(task) = &row.task {
             state.by_agent.remove(&task.agent, id);
         }
+        state.update_role_usage(id);
         record.instance_event(&row, InstanceChange::Removed);
         owner::record_removal(state, &row, record);
     }
@@ -124,6 +126,7 @@ fn detach(state: &mut ClusterState, id: &InstanceId, record: &mut Recorder) {
         agent.occupy(task);
     }
     record.instance_event(row, InstanceChange::Removed);
+    state.update_role_usage(id);
 }
 
 /// Releases the persistent volumes of instances, and removes the instances that were kept only for their volumes.
@@ -149,6 +152,7 @@ fn forget_volumes(state: &mut ClusterState, id: &InstanceId) {
     {
         agent.release(task);
     }
+    state.update_role_usage(id);
 }
 
 /// Removes the instances of a removed app that were kept only for their volumes.
@@ -184,6 +188,7 @@ pub(super) fn mark_inactive(state: &mut ClusterState, ids: &[InstanceId], record
         let Some(task) = row.task.as_mut().filter(can_deactivate) else { continue };
         task.inactive = true;
         record.instance_event(row, InstanceChange::Inactive);
+        state.update_role_usage(id);
     }
 }
 
@@ -212,6 +217,7 @@ pub(super) fn expunge(state: &mut ClusterState, ids: &[InstanceId], record: &mut
         task.inactive = true;
         row.expunged = true;
         record.instance_event(row, InstanceChange::Inactive);
+        state.update_role_usage(id);
     }
 }
 

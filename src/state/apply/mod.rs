@@ -109,6 +109,7 @@ pub fn apply(state: &mut ClusterState, index: u64, entry: &LogEntry) -> Applied 
     for (at, command) in entry.commands.iter().enumerate() {
         record.command = at;
         apply_one(state, command, &mut record);
+        state.update_role_tracking();
     }
     state.history.add(index, state.now, &record.applied.events);
     record.applied
@@ -224,6 +225,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::ChangeCertificates { changes } => {
             state.change_certificates(changes).unwrap_or_else(|refusal| record.refuse(refusal));
         }
+        Command::SetQuota { role, quota } => state.set_quota(role, quota.as_deref()),
         Command::ChangeSecret { name, change } => secrets::change(state, name, change, record),
         Command::SetDataKey { expected, data_key } => {
             secrets::set_data_key(state, expected.as_ref(), data_key, record);

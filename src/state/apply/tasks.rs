@@ -42,6 +42,11 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
     if returning.as_ref().is_some_and(|task| task.agent != placement.agent) {
         return Err(stale());
     }
+    if !state.quotas.is_empty() {
+        let kept = returning.as_ref().map(|task| task.resources.clone()).unwrap_or_default();
+        let checked = state.check_quota(state.role_of(instance), &placement.resources.minus(&kept));
+        checked.map_err(|exceeded| Refusal::QuotaExceeded(Box::new(exceeded)))?;
+    }
     let agent = state.agents.get_mut(&placement.agent).ok_or_else(stale)?;
     if let Some(task) = &returning {
         agent.release(task);
@@ -82,6 +87,7 @@ fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Reco
         record.instance_event(row, InstanceChange::Launched);
         restart_delay(state, &app, version);
     }
+    state.update_role_usage(&id);
     Ok(())
 }
 
@@ -171,6 +177,7 @@ fn record_status(
     let (app, version) = (row.app.clone(), row.version);
     if is_first_ready {
         record_progress(state, &app);
+        state.record_ready_start(&app, version, agent);
     }
     if to == TaskState::Running && from != to {
         record_volumes(state, &instance);
@@ -237,6 +244,7 @@ fn record_end(state: &mut ClusterState, id: &InstanceId, now: Timestamp, record:
             }
         }
     }
+    state.update_role_usage(id);
     if !owner::record_task_end(state, &row, task, record) {
         return remove(state, id, record);
     }
@@ -256,10 +264,12 @@ pub(super) fn record_end_in_app(state: &mut ClusterState, row: &InstanceRow, tas
     failures::record_failure(state, row, task);
     let app_version = state.app_version_of(row).cloned();
     let is_agent_healthy = state.agents.get(&task.agent).is_some_and(|agent| agent.conditions.is_empty());
-    let has_failed = !state.is_outdated(row)
-        && app_version
-            .as_ref()
-            .is_some_and(|app_version| is_agent_healthy && is_caused_by_app(row, task, app_version, now));
+    let has_failed = is_agent_healthy
+        && !state.is_outdated(row)
+        && app_version.as_ref().is_some_and(|app_version| is_caused_by_app(row, task, app_version, now));
+    if has_failed {
+        state.record_failed_start(row, task);
+    }
     if let Some(app) = state.apps.get_mut(&row.app) {
         record_failure(app, row, task);
         if let Some(rollout) = app.rollout.as_mut().filter(|_| has_failed) {

@@ -117,6 +117,7 @@ pub(super) fn attach(
         agent.occupy(task);
     }
     state.instances.insert(id.clone(), row);
+    state.update_role_usage(id);
     let Some(replaced) = replace.and_then(|replaced| state.instances.get(replaced)).cloned() else { return };
     retire(state, &replaced.id, "replaced by an instance with a restored volume", record);
     if replaced.is_counted() {

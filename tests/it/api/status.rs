@@ -65,5 +65,5 @@ async fn counts_at_most_the_desired_instances_as_ready() {
     api.run("/web", "a1");
     api.patch("/v2/apps/web", json!({"instances": 2})).await.expect_status(200);
     let status = api.get("/v1/status").await.json();
-    assert_eq!(status["instances"], json!({"desired": 2, "ready": 2}));
+    assert_eq!(status["instances"], json!({"desired": 2, "ready": 2, "notListening": 0}));
 }

@@ -1,6 +1,7 @@
 //! Tests of whole clusters, with each master and agent as a separate process.
 
 mod agents;
+mod attention;
 mod brake;
 mod check_targets;
 mod cli;

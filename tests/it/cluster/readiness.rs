@@ -36,7 +36,20 @@ fn instances_without_checks_are_ready_after_min_ready_seconds() {
             assert!(printed.contains("/crash does not start") && !printed.contains("1 of 1"), "{printed}");
         });
         let started = Instant::now();
-        assert!(run(api, "start quick", 0).contains("/quick: 1 of 1 instances ready"));
+        let printed = run(api, "start quick", 0);
+        assert!(
+            printed.contains("/quick: 0 of 1 instances ready, 1 running but not listening\nDone"),
+            "{printed}"
+        );
+        assert!(
+            run(api, "ps quick", 0).contains("Not listening: ")
+                && run(api, "ps", 0).contains("1 not listening")
+        );
+        let printed = run(api, "status", 0);
+        assert!(
+            printed.contains(" ready, 1 running but not listening\nCPUs") && !printed.contains("/quick"),
+            "{printed}"
+        );
         assert!(started.elapsed() >= Duration::from_secs(1));
         run(api, "start slow --detach", 0);
         cluster.running("/slow", 1);

@@ -250,7 +250,7 @@ async fn shows_and_follows_apps_with_old_and_new_masters() {
         master.traffic.lock().unwrap().is_old = is_old;
         let apps: Vec<Value> = (0..30).map(|number| app(&format!("/app-{number}"))).collect();
         master.run("deploy -", &json!(apps).to_string()).await.expect(0, &["30 apps: done"]);
-        let web = "id: /web\ncmd: x\nupgradeStrategy: {minReadySeconds: 0}";
+        let web = "id: /web\ncmd: x\nportDefinitions: []\nupgradeStrategy: {minReadySeconds: 0}";
         master
             .run("deploy --timeout 0s -", web)
             .await

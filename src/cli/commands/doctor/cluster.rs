@@ -7,7 +7,7 @@ use hyper::{Method, StatusCode};
 
 use super::{Check, Finding, Setup};
 use crate::api_types::members::{Member, MemberList};
-use crate::api_types::status::ClusterStatus;
+use crate::api_types::status::{ClusterStatus, Problem, ProblemCode};
 use crate::cli::ExitError;
 use crate::cli::client::http::{MasterClient, get, send};
 use crate::cli::commands::brake;
@@ -31,8 +31,11 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
             return findings;
         }
     };
-    match get(&master, "/v1/members").await {
-        Ok(MemberList { members, .. }) => findings.extend([quorum(&members), encryption(&members)]),
+    match get::<MemberList>(&master, "/v1/members").await {
+        Ok(list) => {
+            let forming = list.forming().map(|text| Check("masters").problem(text, "start them"));
+            findings.extend([forming.unwrap_or_else(|| quorum(&list.members)), encryption(&list.members)]);
+        }
         Err(error) => {
             findings.push(unreachable("masters", &error));
             return findings;
@@ -48,7 +51,9 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
                 let message = format!("the brake is {}", brake::summary(&brake));
                 check.warning(message, "see 'platformd status', then run 'platformd brake release'")
             }));
-            findings.extend(problems.into_iter().map(|problem| {
+            let is_new =
+                |it: &Problem| ![ProblemCode::BrakeOn, ProblemCode::MasterUnreachable].contains(&it.code);
+            findings.extend(problems.into_iter().filter(is_new).map(|problem| {
                 check.warning(
                     problem.to_string(),
                     "see 'platformd status', and 'platformd status NAME' for an app or agent",

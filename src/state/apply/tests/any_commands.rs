@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::{ConcurrencyPolicy, JobDefinition, JobId, RestartPolicy, RunCause, RunId, Schedule};
+use crate::domain::{
+    ConcurrencyPolicy, JobDefinition, JobId, Level, Quota, RestartPolicy, RunCause, RunId, Schedule,
+};
 use crate::scheduler::{SchedulingView, run_cycle};
 use crate::state::codec::{decode, encode};
 use crate::state::digest::digest;
@@ -64,7 +66,7 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
     let tasks: Vec<TaskId> = rows.iter().filter_map(|row| Some(row.task.as_ref()?.id.clone())).collect();
     let deployments: Vec<DeploymentId> = state.deployments.iter().map(|(id, _)| id.clone()).collect();
     let id = deployment(&format!("d{}", state.index));
-    Some(match kind % 34 {
+    Some(match kind % 36 {
         0 => {
             let agent = an_agent(pick(&AGENTS, a)?).cpus(1.0).ports(31_000, 31_010).run(u64::from(b % 4));
             let agent = match c % 3 {
@@ -192,6 +194,14 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
             let replacement = InstanceId::new_id(&row.app, uuid::Uuid::from_u128(u128::from(c)));
             Command::ReplaceLost { instances: vec![(row.id.clone(), replacement)] }
         }
+        34 => {
+            let quota = Quota { cpus: Some(Scalar::from_thousandths(u64::from(b) * 4)), ..Quota::default() };
+            Command::SetQuota {
+                role: pick(&["*", "team", "web"], a)?.into(),
+                quota: (c % 4 != 0).then(|| Box::new(quota)),
+            }
+        }
+        35 => Command::RaiseLevel { level: Level::LATEST },
         17 => Command::MarkInactive { instances: picked_ids },
         18 => Command::Expunge { instances: picked_ids },
         _ if c % 2 == 0 => Command::RestoreInstances { instances: picked_ids },
@@ -215,7 +225,14 @@ proptest! {
             // The clock of a new leader may be behind.
             let clock = i64::try_from(at).unwrap() * step - i64::from(bytes.3) * 10;
             let entry = LogEntry { at: Timestamp::from_millis(clock), commands: vec![command] };
+            let before = state.clone();
             let applied = apply(&mut state, index, &entry);
+            if matches!(entry.commands[0], Command::LaunchTasks { .. }) {
+                for limit in state.quotas.iter().flat_map(|(role, _)| state.role_limits(role)) {
+                    let earlier = before.role_usage(limit.role).amount(limit.kind);
+                    prop_assert!(limit.used <= limit.limit.max(earlier), "{:?}", limit);
+                }
+            }
             prop_assert_eq!(broken_invariants(&state), Vec::<String>::new(), "after {:?}", entry);
             for agent in state.agents.values() {
                 prop_assert!(agent.info.totals.contains(&agent.used), "{:?}", agent);

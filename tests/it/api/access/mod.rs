@@ -4,6 +4,7 @@ mod audit;
 mod datacenters;
 mod definitions;
 mod hosts;
+mod quotas;
 mod route_table;
 mod scopes;
 mod tokens;
