@@ -200,6 +200,7 @@ fn describe(effect: &Effect) -> String {
             format!("conditions {:?}", conditions.messages().collect::<Vec<_>>())
         }
         Effect::Send(FromAgent::Heartbeat { .. }) => "heartbeat".to_owned(),
+        Effect::Send(FromAgent::Measured(report)) => format!("{report:?}"),
         Effect::Send(FromAgent::OrphanedTasks { tasks }) => {
             let one = |orphan: &OrphanedTask| format!("{} of {}", orphan.task, orphan.agent);
             format!("orphans {}", tasks.iter().map(one).collect::<Vec<_>>().join(", "))
