@@ -152,7 +152,7 @@ def create_job(pages):
     pages.fill("Command", "echo no space left; exit 3")
     pages.fill("Schedule", "at night")
     pages.press("Create job", within="//dialog")
-    pages.wait("//dialog//*[@role='alert'][starts-with(., 'Schedule')]")
+    pages.wait("//dialog//*[label='Schedule']/*[@role='alert'][contains(., 'at night')]")
     pages.look("new-job")
     pages.fill("Schedule", "30 2 * * *")
     pages.fill("Time zone", "Europe/Vienna")

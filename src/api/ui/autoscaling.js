@@ -1,7 +1,7 @@
 // The autoscaling policy of an app: what it aims for, what it does now, and its form.
 
 import { confirmAction } from './dialog.js';
-import { formatDuration, formatNumber } from './format.js';
+import { capitalize, formatDuration, formatNumber } from './format.js';
 import { html } from './html.js';
 import { may } from './session.js';
 import { icon } from './status.js';
@@ -29,7 +29,7 @@ const describeTarget = (target, measured, unit) => target && `${formatNumber(tar
 export function autoscalingPanel({ app, policy, cpuPercent, requestsPerSecond, state, message }) {
   const targets = [describeTarget(policy.cpuPercent, cpuPercent, '% of its CPU'), describeTarget(policy.requestsPerSecond, requestsPerSecond, ' requests per second')];
   return html`<section class="panel" key="autoscaling"><header><div><h2>${icon(SHAPES[state] ?? 'stopped')} Autoscaling from ${policy.min} to ${policy.max} instances</h2>
-    <p>${message[0].toUpperCase()}${message.slice(1)}. Each instance should have ${targets.filter(Boolean).join(' and ')}. It scales down after ${formatDuration(policy.cooldownSeconds)}.</p></div>
+    <p>${capitalize(message)}. Each instance should have ${targets.filter(Boolean).join(' and ')}. It scales down after ${formatDuration(policy.cooldownSeconds)}.</p></div>
     ${may('deployer') && html`<div class="buttons"><button data-do="stopAutoscaling" data-app="${app}">Turn off</button></div>`}</header></section>`;
 }
 

@@ -1,7 +1,7 @@
 // A deployment, drawn live: the old and the new instances and how requests divide between them.
 
 import { html } from './html.js';
-import { formatAgo, formatDuration, formatNumber, formatPercent, plural, versionLabel } from './format.js';
+import { capitalize, formatAgo, formatDuration, formatNumber, formatPercent, plural, versionLabel } from './format.js';
 import { linkToApp } from './router.js';
 import { may } from './session.js';
 import { icon } from './status.js';
@@ -71,7 +71,7 @@ export function deploymentPanel({ id, deployment, upgradeStrategy }) {
         ${ribbon('new', fresh.share, start, HEIGHT / 4)}${ribbon('old', old.share, start + fresh.share * THICK, HEIGHT * 3 / 4)}</svg>
       <div class="sets">${setOf('new', 'New version', fresh)}${setOf('old', 'Old version', old)}</div>
     </div>
-    ${(problem || rollsBackTo) && html`<footer>${problem && html`<span class="problem">${problem[0].toUpperCase()}${problem.slice(1)}.</span> `}
+    ${(problem || rollsBackTo) && html`<footer>${problem && html`<span class="problem">${capitalize(problem)}.</span> `}
       ${maxErrorPercent !== undefined && `The new version fails if its share of failed requests is over ${maxErrorPercent} points above that of the old one. `}${rollsBackTo && 'If the new version fails, the previous one is restored.'}</footer>`}
   </section>`;
 }

@@ -4,6 +4,9 @@ const UNITS = [['d', 86400], ['h', 3600], ['min', 60], ['s', 1]];
 
 export const plural = (count, noun, many = `${noun}s`) => `${formatNumber(count)} ${count === 1 ? noun : many}`;
 
+/** For messages of the server. A name at the start, such as shop.example.com, stays as it is. */
+export const capitalize = (text) => text.replace(/^[a-z](?=[a-z]*[ ,;:])/, (letter) => letter.toUpperCase());
+
 export const formatNumber = (value, digits = 1) =>
   Number(value).toLocaleString('en', { maximumFractionDigits: digits });
 

@@ -1,6 +1,6 @@
 // What needs attention. The list is that of /v1/status; this only words and orders it.
 
-import { formatAgo } from './format.js';
+import { capitalize, formatAgo } from './format.js';
 import { html } from './html.js';
 import { linkTo } from './router.js';
 import { icon } from './status.js';
@@ -35,7 +35,7 @@ const rankOf = ({ code }) => (code in LOOKS ? ORDER.indexOf(code) : ORDER.length
 /** @param {Problem} problem */
 function textOf({ cause, message }) {
   const text = cause ?? message;
-  return /^(is|has) /.test(text) ? `It ${text}` : text.charAt(0).toUpperCase() + text.slice(1);
+  return /^(is|has) /.test(text) ? `It ${text}` : capitalize(text);
 }
 
 /** @param {Problem} problem */

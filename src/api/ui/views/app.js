@@ -4,7 +4,7 @@ import { get, getOptional, readLines } from '../api.js';
 import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autoscaling.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
-import { contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
+import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
 import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
 import { problemNote } from '../problems.js';
@@ -50,7 +50,7 @@ function crashPanel(app, versions, output) {
 function failedPanel(app, versions, output) {
   const { to, reason, endedAt } = app.failed, version = versions.find((it) => it.version === to), failure = app.lastTaskFailure;
   return html`<section class="panel failure" key="failed">
-    <header><div><h2>The upgrade ${version && `to ${versionLabel(version)} `}failed ${formatAgo(endedAt)}</h2><p>${reason[0].toUpperCase()}${reason.slice(1)}. The version before it serves all requests.</p></div>
+    <header><div><h2>The upgrade ${version && `to ${versionLabel(version)} `}failed ${formatAgo(endedAt)}</h2><p>${capitalize(reason)}. The version before it serves all requests.</p></div>
       <div class="buttons">${useVersionButton(app, version, 'Try again')}${may('deployer') && html`<a class="button" href="${linkToApp(app.id, { tab: 'edit' })}">Edit</a>`}</div></header>
     ${failure?.version === to && evidence(failure, output, versions[0], version)}</section>`;
 }
@@ -128,7 +128,7 @@ const instancesTab = {
       ${app.failed && failedPanel(app, versions, output)}
       ${app.state === 'pending' && explanation?.pending > 0 && pendingPanel(app, explanation)}
       ${data.autoscaling && autoscalingPanel(data.autoscaling)}
-      ${!app.deployment && explanation?.notes.map((note) => html`<p class="note" key="${note}">${icon('warning')}${note[0].toUpperCase() + note.slice(1).replace(/\.?$/, '.')}</p>`)}
+      ${!app.deployment && explanation?.notes.map((note) => html`<p class="note" key="${note}">${icon('warning')}${capitalize(note).replace(/\.?$/, '.')}</p>`)}
       ${tasks.length ? html`<table key="instances">${tableHead('Instance', 'State', 'Agent', ['Address', 'wide'], ['Version', 'wide'], ['CPU', 'wide number'], ['Memory', 'wide number'], ['Started', 'wide'], '')}
         <tbody>${sorted.slice(0, ROWS).map((task) => instanceRow(app, task, versions.find((it) => it.version === task.version), usages.get(task.id)))}</tbody></table>
         ${sorted.length > ROWS && html`<p class="lede">${plural(sorted.length - ROWS, 'more instance')}.</p>`}`
