@@ -549,13 +549,14 @@ fn strip_comments_and_tests(text: &str) -> String {
 fn documents() -> Vec<(PathBuf, String)> {
     let mut paths = files_below(&root().join("docs"));
     paths.extend([root().join("README.md"), root().join("CHANGELOG.md")]);
+    paths.extend(["shop", "vagrant"].map(|name| root().join("examples").join(name).join("README.md")));
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
 fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir).into_iter().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().filter(|_| !dir.ends_with(".vagrant")) {
         let path = entry.unwrap().path();
         if path.is_dir() { files.extend(files_below(&path)) } else { files.push(path) }
     }
