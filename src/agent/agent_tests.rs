@@ -270,7 +270,7 @@ async fn reports_killing_state_before_killed() {
     let mut session = master.welcome().await;
     master.run(&mut session, "a", "serve").await;
     session.wait_for_status("a", TaskState::Running).await;
-    let stop = Assignment::Stop { task: TaskId::new("a"), reason: "scaled down".to_owned() };
+    let stop = Assignment::Stop { task: TaskId::new("a"), reason: "scaled down".to_owned(), grace: None };
     master.assign(&mut session, vec![stop]).await;
     let killing = session.wait_for_status("a", TaskState::Killing).await;
     let killed = session.wait_for_status("a", TaskState::Killed).await;
@@ -467,7 +467,7 @@ async fn stops_and_reports_tasks_without_writable_disk() {
         master.acknowledge(&mut session, &running).await;
     }
     break_checkpoints(dir.path());
-    let stop = Assignment::Stop { task: TaskId::new("a"), reason: "scaled down".to_owned() };
+    let stop = Assignment::Stop { task: TaskId::new("a"), reason: "scaled down".to_owned(), grace: None };
     master.assign(&mut session, vec![stop]).await;
     let killed = session.wait_for_status("a", TaskState::Killed).await;
     session.wait_for_conditions(|conditions| conditions.disk_pressure.is_some()).await;

@@ -363,6 +363,7 @@ impl AgentCore {
                     batch.act(Effect::RemoveImages(images));
                 }
             }
+            FromMaster::ExecutorMessage { .. } => {}
             FromMaster::Refuse { .. } => self.was_refused = true,
             FromMaster::Redirect { .. } | FromMaster::Measure(_) => {} // Handled outside the core.
         }
@@ -389,7 +390,7 @@ impl AgentCore {
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => self.run_task(*launch, batch),
-                Assignment::Stop { task, reason } => self.stop_task(&task, &reason, batch),
+                Assignment::Stop { task, reason, grace } => self.stop_task(&task, &reason, grace, batch),
             }
         }
     }
@@ -439,8 +440,9 @@ impl AgentCore {
         self.tasks.insert(id, task);
     }
 
-    fn stop_task(&mut self, id: &TaskId, reason: &str, batch: &mut EffectBatch) {
+    fn stop_task(&mut self, id: &TaskId, reason: &str, grace: Option<Duration>, batch: &mut EffectBatch) {
         if let Some(task) = self.tasks.get_mut(id) {
+            task.record.launch.kill_grace = grace.unwrap_or(task.record.launch.kill_grace);
             return task.request_stop(reason, batch);
         }
         if !is_valid_file_name(id) {
@@ -483,7 +485,7 @@ impl AgentCore {
         }
         self.orphaned_tasks = Some(orphans);
         for (task, reason) in std::mem::take(&mut self.pending_stops) {
-            self.stop_task(&task, &reason, batch);
+            self.stop_task(&task, &reason, None, batch);
         }
         self.report_orphaned_tasks(batch);
         let has_orphans = self.orphaned_tasks.as_ref().is_some_and(|orphans| !orphans.is_empty());

@@ -1,6 +1,7 @@
 //! Mesos' APIs on masters: that of schedulers, and the endpoints that operators and their tools read.
 
 mod master;
+mod scheduler;
 mod wire;
 
 use super::route::Permission::Public;
@@ -21,6 +22,18 @@ pub(super) fn routes() -> Vec<Route> {
             .ok("")
             .served_by(AnyMaster)
             .reserved(),
+        route(
+            "POST /api/v1/scheduler",
+            super::route::Permission::Deploy,
+            scheduler::handle,
+            "Make a call as a framework",
+        )
+        .scoped(super::route::Scoping::Handler)
+        .body("MesosJson")
+        .responds(202, "")
+        .or(200, "After SUBSCRIBE, a stream of events", "")
+        .or(307, "SUBSCRIBE has to be sent to the leader", "")
+        .served_by(AnyMaster),
         route("GET /redirect", Public, master::redirect, "Find the leader")
             .or(307, "Location has the address of the leader", "")
             .served_by(AnyMaster),

@@ -17,6 +17,7 @@ pub(super) mod events;
 pub(super) mod exec;
 pub(super) mod files;
 pub(super) mod flags;
+mod frameworks;
 mod history;
 pub(in crate::api) mod hosts;
 pub(super) mod images;

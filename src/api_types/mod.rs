@@ -18,6 +18,7 @@ pub mod endpoints;
 pub mod error;
 pub mod explain;
 pub mod failure;
+pub mod frameworks;
 pub mod images;
 pub mod members;
 pub mod progress;

@@ -32,7 +32,7 @@ use crate::env::{Clock, inherit_rng, random_uuid};
 use crate::keyring::Keyring;
 use crate::measurements::Measurements;
 use crate::state::{Command, DatacenterChange};
-use crate::store::{Leadership, SessionRenewals, StateStore};
+use crate::store::{Leadership, OfferedAgents, SessionRenewals, StateStore};
 use crate::telemetry::SchedulingMetrics;
 use crate::transport::AcmeClient;
 
@@ -56,6 +56,7 @@ pub struct ControllerManager {
     /// Default for apps that set no placement strategy.
     pub strategy: Strategy,
     pub renewals: Arc<SessionRenewals>,
+    pub offered: Arc<OfferedAgents>,
     pub keyring: Keyring,
     /// `None` keeps the name that the cluster has.
     pub datacenter: Option<DatacenterName>,
@@ -129,7 +130,14 @@ impl ControllerManager {
             },
             ControllerSlot::new(store(), |store| {
                 let eligibility = AgentEligibility::new(connections(), self.limits);
-                Scheduling::new(store, eligibility, stats(), self.metrics.clone(), self.strategy)
+                Scheduling::new(
+                    store,
+                    eligibility,
+                    Arc::clone(&self.offered),
+                    stats(),
+                    self.metrics.clone(),
+                    self.strategy,
+                )
             }),
             ControllerSlot::new(store(), GarbageCollector::new),
             ControllerSlot::new(store(), ConfigKeys::new),

@@ -1,5 +1,6 @@
 //! Places pending instances with the scheduler and proposes their launch.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use tokio::time::Instant;
 use super::agent_eligibility::IneligibleAgentsCache;
 use super::leader_store::instant_of;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
-use crate::domain::{Strategy, Timestamp};
+use crate::domain::{AgentId, Strategy, Timestamp};
 use crate::env::blocking;
 use crate::scheduler::{CycleReport, PlacementIndex, placements_per_cycle};
 use crate::state::{ClusterState, Command, Placement};
-use crate::store::View;
+use crate::store::{OfferHold, OfferedAgents, View};
 use crate::telemetry::SchedulingMetrics;
 
 /// How often to check again while instances are pending and agents are ineligible. A message from a silent
@@ -30,6 +31,9 @@ pub(super) struct Scheduling {
     store: LeaderStore,
     eligibility: AgentEligibility,
     ineligible: IneligibleAgentsCache,
+    offered: Arc<OfferedAgents>,
+    /// The last cycle found no other agents than those that frameworks were just offered.
+    needs_offered: bool,
     stats: Arc<LeaderStats>,
     metrics: SchedulingMetrics,
     placement_index: PlacementIndex,
@@ -39,6 +43,7 @@ impl Scheduling {
     pub(super) fn new(
         store: LeaderStore,
         eligibility: AgentEligibility,
+        offered: Arc<OfferedAgents>,
         stats: Arc<LeaderStats>,
         metrics: SchedulingMetrics,
         strategy: Strategy,
@@ -47,6 +52,8 @@ impl Scheduling {
             store,
             eligibility,
             ineligible: IneligibleAgentsCache::default(),
+            offered,
+            needs_offered: false,
             stats,
             metrics,
             placement_index: PlacementIndex::new(strategy),
@@ -61,20 +68,29 @@ impl Scheduling {
             LeaderStats::set(&self.stats.pending, 0);
             return Ok(None);
         }
-        let report = self.decide(&view, now).await;
+        let hold =
+            if std::mem::take(&mut self.needs_offered) { OfferHold::Exclusive } else { OfferHold::Recent };
+        let avoided = self.offered.at_least(hold);
+        let has_avoided = !avoided.is_empty();
+        let report = self.decide(&view, avoided, now).await;
+        self.needs_offered = has_avoided && hold == OfferHold::Recent && !report.blocked.is_empty();
         self.metrics.cycle(report.placements.len(), started_at.elapsed());
         LeaderStats::set(&self.stats.pending, report.left);
-        let has_ineligible = !self.ineligible.agents(&self.eligibility, &view).is_empty();
+        let has_ineligible = has_avoided || !self.ineligible.agents(&self.eligibility, &view).is_empty();
         let recheck_at =
             (!report.blocked.is_empty() && has_ineligible).then(|| started_at + INELIGIBLE_CHECK_INTERVAL);
         let next_check_at = report.next_check_at.map(|moment| instant_of(moment, now));
         self.launch(report.placements, view.index).await?;
-        Ok([next_check_at, recheck_at].into_iter().flatten().min())
+        Ok([next_check_at, recheck_at, self.needs_offered.then_some(started_at)].into_iter().flatten().min())
     }
 
-    async fn decide(&mut self, view: &View, now: Timestamp) -> CycleReport {
+    async fn decide(&mut self, view: &View, mut avoided: BTreeSet<AgentId>, now: Timestamp) -> CycleReport {
         let max = placements_per_cycle(view.agents.len());
-        let ineligible = self.ineligible.agents(&self.eligibility, view);
+        let mut ineligible = self.ineligible.agents(&self.eligibility, view);
+        if !avoided.is_empty() {
+            avoided.extend(ineligible.iter().cloned());
+            ineligible = &avoided;
+        }
         if self.placement_index.pending() < BLOCKING_CYCLE_MIN {
             return self.placement_index.cycle_up_to(max, view, ineligible, now);
         }

@@ -108,6 +108,7 @@ impl Cluster {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            offered: Arc::default(),
             keyring: Default::default(),
             acme: None,
             datacenter: None,

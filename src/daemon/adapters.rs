@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use crate::api::{self, ReplaceError, ReplaceOutcome};
 use crate::controllers::{AgentEligibility, MemberLevels};
 use crate::dispatcher::{MasterAddresses, MasterUrls, Proxies, Pulls};
-use crate::domain::{AgentId, Level};
+use crate::domain::{AgentId, FileContent, Level, TaskId};
 use crate::endpoints::{ClosedPort, Ingresses};
 use crate::env;
 use crate::protocol::MasterAddress;
@@ -179,6 +179,25 @@ pub(super) fn master_urls(raft: &RaftHandle) -> MasterUrls {
         Master { node, http: at.http, https: at.https, cluster: at.cluster_address }.url()
     };
     Arc::new(move || membership.members().into_iter().map(url).collect())
+}
+
+pub(super) struct FrameworkAgents {
+    pub(super) eligibility: AgentEligibility,
+    pub(super) sessions: Arc<crate::dispatcher::Sessions>,
+}
+
+impl crate::service::frameworks::FrameworkAgents for FrameworkAgents {
+    fn ineligible_agents(&self, state: &ClusterState) -> IneligibleAgents {
+        self.eligibility.ineligible_agents(state)
+    }
+
+    fn send_to_executor(&self, agent: &AgentId, executor: TaskId, data: FileContent) {
+        self.sessions.send_to_executor(agent, executor, data);
+    }
+
+    fn executor_messages(&self) -> BoxFuture<'_, Vec<(TaskId, FileContent)>> {
+        Box::pin(async { self.sessions.from_executors.next().await.into() })
+    }
 }
 
 pub(super) struct StepDown {

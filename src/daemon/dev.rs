@@ -322,6 +322,7 @@ async fn start_masters(
             datacenter: Some(settings.datacenter_name()),
             dns_ttl: Duration::ZERO,
             liveness: LivenessLimits::default(),
+            frameworks: Default::default(),
             raft_runtime: Some(raft_runtime.clone()),
             credentials: None,
             audit_log: None,

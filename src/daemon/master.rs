@@ -25,6 +25,7 @@ use crate::env::{self, Clock};
 use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
+use crate::service::frameworks::FrameworkLimits;
 use crate::store::{Master, StateStore};
 use crate::telemetry::Registry;
 use crate::transport::AcmeClient;
@@ -45,6 +46,7 @@ pub struct MasterConfig {
     pub max_connections: usize,
     pub cluster: TcpListener,
     pub liveness: LivenessLimits,
+    pub frameworks: FrameworkLimits,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
     pub strategy: Strategy,
     /// First and last service port that is assigned while this master is the leader.
@@ -136,11 +138,16 @@ pub async fn start_for_hosts(
         metrics: registry.scheduling(),
         strategy: config.strategy,
         renewals: service.session_renewals(),
+        offered: service.frameworks().offered_agents(),
         keyring: keyring.clone(),
         datacenter: config.datacenter,
         dns_ttl: config.dns_ttl,
         acme: config.acme,
     };
+    let framework_agents = Arc::new(adapters::FrameworkAgents {
+        eligibility: eligibility.clone(),
+        sessions: dispatcher.sessions(),
+    });
     let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
     let sampled = Arc::clone(&backups);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
@@ -180,6 +187,11 @@ pub async fn start_for_hosts(
     };
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
+        env::spawn(Arc::clone(service.frameworks()).run(
+            framework_agents,
+            config.frameworks,
+            shutdown.clone(),
+        )),
         dispatcher.start(shutdown.clone()),
         env::spawn(api::serve_all(listeners, router, hosts, config.max_connections, shutdown.clone())),
     ];

@@ -303,6 +303,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         app_hosts: Default::default(),
         datacenter: settings.datacenter,
         dns_ttl,
+        frameworks: settings.frameworks,
         liveness: LivenessLimits {
             agent_timeout: settings.agent_timeout,
             restart_grace: settings.agent_restart_grace,

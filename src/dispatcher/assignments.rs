@@ -89,7 +89,7 @@ fn changed_assignment(
     }
     let assignment = match desired_state {
         DesiredState::Run => launch_of(state, row, task).map(|launch| Assignment::Run(Box::new(launch))),
-        DesiredState::Stop => Some(stop(task)),
+        DesiredState::Stop => Some(stop(state, row, task)),
     }?;
     sent.insert(row.id.clone(), current);
     Some(assignment)
@@ -117,9 +117,10 @@ pub(super) fn split_into_messages(assignments: Vec<Assignment>) -> Vec<Vec<Assig
     messages
 }
 
-fn stop(task: &TaskRow) -> Assignment {
+fn stop(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Assignment {
     let reason = task.stop.clone().unwrap_or_else(|| "no longer needed".to_owned());
-    Assignment::Stop { task: task.id.clone(), reason }
+    let grace = state.frameworks.tasks.get(&row.id).and_then(|task| task.kill_grace);
+    Assignment::Stop { task: task.id.clone(), reason, grace }
 }
 
 /// Returns terminal statuses for tasks that the state places on the agent, but that its registration does not list.
@@ -165,7 +166,11 @@ impl UnneededTasks<'_> {
     /// A restored cluster may give a task the id that the lost cluster gave to a task on another agent.
     fn stop_duplicate(&self, task: &TaskId) -> Option<Assignment> {
         self.state.task(task).filter(|(_, known)| known.agent != *self.agent && !self.is_outdated)?;
-        Some(Assignment::Stop { task: task.clone(), reason: "the task runs on another agent".to_owned() })
+        Some(Assignment::Stop {
+            task: task.clone(),
+            reason: "the task runs on another agent".to_owned(),
+            grace: None,
+        })
     }
 
     /// Ignores tasks whose agent is unknown, since they belong to another cluster.
@@ -191,7 +196,7 @@ impl UnneededTasks<'_> {
             Some(_) => return None,
         };
         tracing::warn!(agent = %self.agent, %task, reason, "stopping unneeded task");
-        Some(Assignment::Stop { task: task.clone(), reason: reason.to_owned() })
+        Some(Assignment::Stop { task: task.clone(), reason: reason.to_owned(), grace: None })
     }
 }
 

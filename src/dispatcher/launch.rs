@@ -13,6 +13,9 @@ use crate::state::{ClusterState, InstanceRow, TaskRow};
 /// `None` if the state has lost the app version or one of its files, which is a bug that `state::invariants` detects.
 pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<TaskLaunch> {
     let spec = &state.app_version_of(row)?.spec;
+    if matches!(row.owner(), crate::domain::Owner::Framework(_)) {
+        return super::frameworks::launch_of(state, row, task, spec);
+    }
     let private =
         spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_port(port.index));
     let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
@@ -73,6 +76,7 @@ pub(super) fn launch(
         min_ready: upgrade.options.min_ready(),
         reload_index: reload_index(state, row),
         containers: Vec::new(),
+        executor: None,
     })
 }
 

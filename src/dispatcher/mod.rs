@@ -8,6 +8,8 @@ mod admission;
 mod assignments;
 mod catalog;
 mod certificates;
+mod executor_messages;
+mod frameworks;
 mod handover;
 mod images;
 mod launch;
@@ -43,6 +45,7 @@ use crate::store::StateStore;
 use crate::transport::Connection;
 
 pub use catalog::MasterAddresses;
+pub use executor_messages::ExecutorMessages;
 pub use images::Pulls;
 pub use proxies::Proxies;
 pub use sessions::{ConnectionStatus, Sessions};

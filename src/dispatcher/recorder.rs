@@ -19,6 +19,9 @@ use crate::store::{ProposeError, StateStore};
 /// Limits an entry to about 300 KiB.
 const ENTRY_STATUSES_MAX: usize = 2_048;
 
+/// The size of a typical status. That of a custom executor counts as several.
+const STATUS_BYTES: usize = 150;
+
 /// Maximum number of concurrent entries. More would only make the entries smaller.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 
@@ -114,7 +117,11 @@ impl RecorderTask {
 
 fn status_count(command: &Command) -> usize {
     match command {
-        Command::RecordStatuses { statuses, .. } => statuses.len().max(1),
+        Command::RecordStatuses { statuses, .. } => {
+            let sent = statuses.iter().filter_map(|(_, status)| status.executor_update.as_ref());
+            statuses.len().max(1)
+                + sent.map(|sent| sent.status.as_bytes().len() / STATUS_BYTES).sum::<usize>()
+        }
         _ => 1,
     }
 }

@@ -63,6 +63,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 leadership: store.leadership(),
                 recorder: recorder.clone(),
                 entry,
+                sessions: Arc::clone(sessions),
                 connection,
                 has_unsent: false,
                 last_contact: Instant::now(),
@@ -111,6 +112,7 @@ struct Session {
     leadership: watch::Receiver<Leadership>,
     recorder: Recorder,
     entry: SessionEntry,
+    sessions: Arc<super::Sessions>,
     connection: Connection,
     /// The connection has buffered messages.
     has_unsent: bool,
@@ -392,6 +394,10 @@ impl Session {
             ChangedInstances::All => changed_assignments(&self.agent, &view, &mut self.sent_assignments),
         };
         self.assign(&view, assignments, false).await?;
+        for (executor, data) in self.entry.for_executors.take() {
+            let fence = self.fence(&view)?;
+            self.send(&FromMaster::ExecutorMessage { fence, executor, data }).await?;
+        }
         self.reconcile_volumes(&view).await
     }
 

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::domain::{AgentId, InstanceId};
+use super::ExecutorMessages;
+use crate::domain::{AgentId, FileContent, InstanceId, TaskId};
 
 /// Maximum number of changed instances that are stored per agent. Beyond this limit, all its instances are compared.
 const CHANGED_MAX: usize = 4_096;
@@ -35,6 +36,8 @@ pub(super) struct SessionEntry {
     assigned_until: Arc<AtomicU64>,
     status: Arc<SharedStatus>,
     pub(super) changes: Arc<ChangeSignal>,
+    /// The session sends them after the assignments that have changed.
+    pub(super) for_executors: Arc<ExecutorMessages>,
     /// Notified when the agent opens another connection, or has to.
     pub(super) replaced: Arc<Notify>,
 }
@@ -46,6 +49,7 @@ impl SessionEntry {
             assigned_until: Arc::default(),
             status: SharedStatus::connected(),
             changes: Arc::default(),
+            for_executors: Arc::default(),
             replaced: Arc::default(),
         }
     }
@@ -129,11 +133,14 @@ pub struct Sessions {
     listening: Mutex<Option<(u64, Instant)>>,
     /// Counts opened and closed connections.
     changes: watch::Sender<u64>,
+    /// From the executors of all agents.
+    pub from_executors: ExecutorMessages,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { entries: Mutex::default(), listening: Mutex::default(), changes: watch::channel(0).0 }
+        let (entries, listening, from_executors) = Default::default();
+        Self { entries, listening, changes: watch::channel(0).0, from_executors }
     }
 }
 
@@ -214,6 +221,17 @@ impl Sessions {
         }
         drop(entries);
         self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Drops the message unless the agent is connected.
+    pub fn send_to_executor(&self, agent: &AgentId, executor: TaskId, data: FileContent) {
+        let entries = self.lock();
+        let is_connected =
+            |entry: &&SessionEntry| matches!(entry.status.get(), ConnectionStatus::Connected { .. });
+        if let Some(entry) = entries.get(agent).filter(is_connected) {
+            entry.for_executors.push(executor, data);
+            entry.changes.wake.notify_one();
+        }
     }
 
     /// Closes the connection of an agent.

@@ -12,7 +12,7 @@ use super::file_content::FileContent;
 use super::health_check::HealthCheck;
 use super::readiness_check::ReadinessCheck;
 use super::resources::{ResourceLimits, Resources};
-use super::{KILL_GRACE, LaunchSecret, MIN_READY, TaskId};
+use super::{ExecutorLaunch, KILL_GRACE, LaunchSecret, MIN_READY, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskLaunch {
@@ -71,6 +71,9 @@ pub struct TaskLaunch {
     /// The containers of a pod. Empty for an app.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<PodContainer>,
+    /// Set for a custom executor of a framework, and for its tasks. Sent only to agents of [`super::Level::FRAMEWORKS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub executor: Option<Box<ExecutorLaunch>>,
 }
 
 /// One container of a pod, with everything that it needs to run.
@@ -118,6 +121,7 @@ impl TaskLaunch {
             reload_index: 0,
             private_ports: Vec::new(),
             containers: Vec::new(),
+            executor: None,
         }
     }
 
@@ -141,7 +145,13 @@ impl TaskLaunch {
             LaunchSecret::Value(value) => value.as_bytes().len(),
             LaunchSecret::Unavailable(why) => why.len(),
         });
-        let files = files.chain(secrets);
+        let messages = self.executor.iter().map(|launch| match &**launch {
+            ExecutorLaunch::Executor { framework_info, executor_info, .. } => {
+                framework_info.as_bytes().len() + executor_info.as_bytes().len()
+            }
+            ExecutorLaunch::Task { task_info, .. } => task_info.as_bytes().len(),
+        });
+        let files = files.chain(secrets).chain(messages);
         let own: usize = self.env.iter().map(|(name, value)| name.len() + value.len()).chain(files).sum();
         own + self.containers.iter().map(|container| container.launch.values_bytes()).sum::<usize>()
     }

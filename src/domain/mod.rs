@@ -20,6 +20,7 @@ pub mod every_agent;
 pub mod evidence;
 mod file_content;
 pub mod fingerprint;
+pub mod framework;
 pub mod group;
 pub mod health_check;
 pub mod host_route;
@@ -71,10 +72,13 @@ pub use error_rate::{ERRORS_MIN, ErrorRate, VersionErrorRates};
 pub use evidence::{Evidence, FailedResponse};
 pub use file_content::FileContent;
 pub use fingerprint::fingerprint;
+pub use framework::{ExecutorLaunch, ExecutorUpdate};
 pub use group::{GroupDefinition, GroupSettings, ROOT_GROUP};
 pub use health_check::{HealthCheck, HealthProtocol};
 pub use host_route::{HOST_ROUTES_MAX, HostError, HostRoute, PortHost};
-pub use id::{AgentId, AppId, ClusterId, DeploymentId, IdError, InstanceId, JobId, OfferId, RunId, TaskId};
+pub use id::{
+    AgentId, AppId, ClusterId, DeploymentId, FrameworkId, IdError, InstanceId, JobId, OfferId, RunId, TaskId,
+};
 pub use image::{ImageDigests, ImageName, PinnedImages, PullProgress, UnusedImage};
 pub use instance::Goal;
 pub use job::{ConcurrencyPolicy, JobDefinition, RestartPolicy, RunCause};

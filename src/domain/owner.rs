@@ -3,6 +3,7 @@
 //! `state::owner` has the answers that need the state, and `state::apply::owner` the effects. Every `match` on an
 //! [`Owner`] names all kinds, so that the compiler lists what a new kind must answer.
 
+use super::id::FRAMEWORK_MARK;
 use super::{AppId, JobId, RunId};
 
 /// What an instance belongs to. Each variant has the id under which its instances and versions are stored.
@@ -12,13 +13,19 @@ pub enum Owner<'a> {
     App(&'a AppId),
     /// A run of a job; see [`AppId::of_run`]. It may have ended.
     Run(&'a AppId),
+    /// A framework; see [`AppId::of_framework`]. It may have been removed.
+    Framework(&'a AppId),
 }
 
 impl AppId {
-    /// The kind of workload that this id names. The id of a run has a capital letter, which no id of an app can have.
+    /// The kind of workload that this id names. Only the ids of runs and frameworks have a capital letter.
     pub fn owner(&self) -> Owner<'_> {
-        let has_capital = self.as_str().bytes().any(|byte| byte.is_ascii_uppercase());
-        if has_capital { Owner::Run(self) } else { Owner::App(self) }
+        if !self.as_str().bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return Owner::App(self);
+        }
+        let is_framework =
+            self.as_str().rsplit('/').next().is_some_and(|name| name.starts_with(FRAMEWORK_MARK));
+        if is_framework { Owner::Framework(self) } else { Owner::Run(self) }
     }
 }
 
@@ -26,7 +33,7 @@ impl<'a> Owner<'a> {
     /// The inverse of [`AppId::of_run`].
     pub fn job_and_run(self) -> Option<(JobId, RunId)> {
         match self {
-            Self::App(_) => None,
+            Self::App(_) | Self::Framework(_) => None,
             Self::Run(id) => {
                 let (job, run) = id.as_str().strip_prefix('/')?.rsplit_once('/')?;
                 Some((JobId::parse(&job.replace('/', ".")).ok()?, RunId::new(run)))
@@ -37,7 +44,7 @@ impl<'a> Owner<'a> {
     /// The path that a scope must cover. A run has that of its job.
     pub fn scope_path(self) -> &'a str {
         match self {
-            Self::App(id) => id.as_str(),
+            Self::App(id) | Self::Framework(id) => id.as_str(),
             Self::Run(id) => id.parent(),
         }
     }
@@ -46,7 +53,7 @@ impl<'a> Owner<'a> {
     pub fn is_visible_in_v2(self) -> bool {
         match self {
             Self::App(_) => true,
-            Self::Run(_) => false,
+            Self::Run(_) | Self::Framework(_) => false,
         }
     }
 
@@ -54,7 +61,7 @@ impl<'a> Owner<'a> {
     pub fn has_endpoints(self) -> bool {
         match self {
             Self::App(_) => true,
-            Self::Run(_) => false,
+            Self::Run(_) | Self::Framework(_) => false,
         }
     }
 
@@ -63,7 +70,7 @@ impl<'a> Owner<'a> {
         match self {
             Self::App(_) => true,
             // It would start from the beginning.
-            Self::Run(_) => false,
+            Self::Run(_) | Self::Framework(_) => false,
         }
     }
 
@@ -71,7 +78,7 @@ impl<'a> Owner<'a> {
     pub fn has_outcome(self) -> bool {
         match self {
             Self::App(_) => false,
-            Self::Run(_) => true,
+            Self::Run(_) | Self::Framework(_) => true,
         }
     }
 }

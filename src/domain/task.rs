@@ -107,6 +107,9 @@ pub struct TaskStatus {
     /// Without checks, it has run for some time and accepts connections. Only running tasks are ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ready: bool,
+    /// Set if a custom executor has sent this status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub executor_update: Option<Box<super::ExecutorUpdate>>,
 }
 
 impl TaskStatus {
@@ -120,6 +123,7 @@ impl TaskStatus {
             readiness: None,
             ip_addresses: Vec::new(),
             ready: false,
+            executor_update: None,
         }
     }
 }

@@ -24,8 +24,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, ImageDigests, InstanceId, Level, PortRanges,
-    PullProgress, StoredVolume, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId, VolumeAction,
+    AgentConditions, AgentId, AgentInfo, ClusterId, Evidence, FileContent, ImageDigests, InstanceId, Level,
+    PortRanges, PullProgress, StoredVolume, TaskId, TaskLaunch, TaskStatus, UnusedImage, UpdateId,
+    VolumeAction,
 };
 
 pub use catalog::{
@@ -117,6 +118,8 @@ pub enum FromAgent {
     Catalog(CatalogChanges),
     /// Instances that have persistent volumes on the agent, but no task. Sent repeatedly.
     UnusedVolumes { instances: Vec<InstanceId> },
+    /// From a custom executor for its framework. It may be lost. From [`Level::FRAMEWORKS`] on.
+    ExecutorMessage { executor: TaskId, data: FileContent },
     /// From [`Level::V0_2`] on.
     Images(ImageReport),
     /// All persistent volumes. Sent after each registration, and repeatedly while there are any. Replaces
@@ -249,6 +252,8 @@ pub enum FromMaster {
     HeartbeatAck { fence: Fence, seq: u64 },
     /// The response to [`FromAgent::UnusedVolumes`]: those to delete at once.
     RemoveVolumes { fence: Fence, instances: Vec<InstanceId> },
+    /// From a framework for one of its custom executors. It may be lost. From [`Level::FRAMEWORKS`] on.
+    ExecutorMessage { fence: Fence, executor: TaskId, data: FileContent },
     /// The response to [`ImageReport::Unused`]: the images that no app or job needs.
     RemoveImages { fence: Fence, images: Vec<UnusedImage> },
     /// What to do with volumes of the latest [`FromAgent::Volumes`]. All others stay as they are.
@@ -262,6 +267,9 @@ pub enum Assignment {
     Stop {
         task: TaskId,
         reason: String,
+        /// Replaces the grace period of the launch. Only frameworks set it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        grace: Option<Duration>,
     },
 }
 

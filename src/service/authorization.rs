@@ -82,7 +82,14 @@ pub fn authorize_task(access: &Access, state: &ClusterState, task: &TaskId) -> R
     let Some(owner) = id.app() else { return Err(Denial::UnknownDefinition { object: object() }) };
     let failure = || state.apps.get(&owner)?.last_failure.as_ref().filter(|failure| failure.task == id);
     let version = state.task(&id).map(|(row, _)| row.version).or_else(|| Some(failure()?.version));
-    let version = version.and_then(|version| state.versions.get(&(owner.clone(), version)));
+    let version = version.and_then(|version| state.versions.get(&(owner.clone(), version)).map(|it| &**it));
+    // A task of a framework runs what its executor runs, if it has one.
+    let of_framework = || {
+        let (row, _) = state.task(&id)?;
+        let executor = state.frameworks.tasks.get(&row.id).and_then(|task| task.executor.as_ref());
+        state.app_version_of(state.instances.get(executor.unwrap_or(&row.id))?)
+    };
+    let version = version.or_else(of_framework);
     let version = version.ok_or_else(|| Denial::UnknownDefinition { object: object() })?;
     existing(access, Object::App(&owner), Some(&version.spec))?;
     app(access, state, &owner)

@@ -102,6 +102,12 @@ pub struct MasterFlags {
     /// Longest wait for agents after many were lost at once; 0 replaces their instances without a wait [default: 2m]
     #[arg(long, env = "PLATFORMD_BRAKE_TIME", value_name = "DURATION")]
     pub brake_time: Option<String>,
+    /// Time after which an offer that a framework has not answered is rescinded [default: 2m]
+    #[arg(long, env = "PLATFORMD_OFFER_TIMEOUT", value_name = "DURATION")]
+    pub offer_timeout: Option<String>,
+    /// Shortest time for which the tasks of a disconnected framework keep running [default: 60s]
+    #[arg(long, env = "PLATFORMD_MIN_FAILOVER", value_name = "DURATION")]
+    pub min_failover: Option<String>,
     /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
     #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
     pub dns: Option<String>,
@@ -129,6 +135,7 @@ impl MasterFlags {
         fill!(self from file: https, advertise_https, tls_cert, tls_key);
         fill!(self from file: acme_email, acme_directory, acme_ca_file);
         fill!(self from file: datacenter);
+        fill!(self from file: offer_timeout, min_failover);
         fill!(self from file: join, audit_log, backup_dir, backup_every, backup_keep);
         fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
               cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,

@@ -11,6 +11,7 @@ use super::{
     dns,
 };
 use crate::domain::{DatacenterName, Strategy};
+use crate::service::frameworks::FrameworkLimits;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {
@@ -48,6 +49,7 @@ pub struct MasterSettings {
     pub agent_restart_grace: Duration,
     /// Longest wait for agents after many were lost at once.
     pub brake_time: Duration,
+    pub frameworks: FrameworkLimits,
     /// `None` if this master answers no DNS queries.
     pub dns: Option<DnsSettings>,
     /// Strategy for apps that do not choose one. Applies while this master is the leader.
@@ -147,6 +149,7 @@ impl MasterSettings {
                 BRAKE_TIME,
                 (Duration::ZERO, DAY),
             )?,
+            frameworks: framework_limits(flags.offer_timeout, flags.min_failover)?,
             dns: dns::dns(flags.dns, flags.dns_ttl)?,
             placement_strategy: strategy(flags.placement_strategy.as_deref())?,
             service_ports: super::ingress::service_ports(flags.service_ports.as_deref())?,
@@ -170,6 +173,17 @@ impl MasterSettings {
 
 fn datacenter(raw: &str) -> Result<DatacenterName, BadSetting> {
     raw.parse::<DatacenterName>().map_err(|error| BadSetting::new("--datacenter", raw, error.to_string()))
+}
+
+fn framework_limits(
+    offer_timeout: Option<String>,
+    min_failover: Option<String>,
+) -> Result<FrameworkLimits, BadSetting> {
+    let (default, bounds) = (FrameworkLimits::default(), (Duration::from_secs(1), DAY));
+    Ok(FrameworkLimits {
+        offer_timeout: values::duration("--offer-timeout", offer_timeout, default.offer_timeout, bounds)?,
+        failover_min: values::duration("--min-failover", min_failover, default.failover_min, bounds)?,
+    })
 }
 
 fn strategy(given: Option<&str>) -> Result<Strategy, BadSetting> {

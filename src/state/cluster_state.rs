@@ -12,6 +12,7 @@ use super::brake::Brake;
 use super::certificates::Certificates;
 use super::datacenters::Datacenters;
 use super::failures::DeploymentFailures;
+use super::frameworks::Frameworks;
 use super::groups::GroupVersionRow;
 use super::history::History;
 use super::hosts::HostIndex;
@@ -133,6 +134,9 @@ pub struct ClusterState {
     pub runs: Table<AppId, RunRow>,
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub job_histories: Table<JobId, JobHistory>,
+    /// Other schedulers, with their tasks and executors (`Framework`).
+    #[serde(skip_serializing_if = "Frameworks::is_unused")]
+    pub frameworks: Frameworks,
     /// Live instances by agent, derived from `instances`.
     #[serde(skip)]
     pub(super) by_agent: Index<AgentId, InstanceId>,
@@ -195,6 +199,7 @@ impl ClusterState {
             self.instances.insert(id, row);
         }
         self.by_agent = Index::of(live);
+        self.frameworks.by_id = self.frameworks.index_of_tasks();
         self.service_ports = ServicePorts::of(self.all_service_ports());
         self.hosts = HostIndex::of(&self);
         self.roles = self.count_role_usage();
@@ -412,7 +417,13 @@ impl ClusterState {
     pub fn apps_changed_since(&self, old: &Self) -> BTreeSet<AppId> {
         let mut changed: BTreeSet<AppId> = self.apps.keys_changed_since(&old.apps).into_iter().collect();
         changed.extend(self.versions.keys_changed_since(&old.versions).into_iter().map(|(app, _)| app));
-        let instances = self.instances.changes_since(&old.instances);
+        let mut instances = self.instances.changes_since(&old.instances);
+        // Their frameworks manage them, and may change thousands in a second.
+        let is_of_framework =
+            |row: &Arc<InstanceRow>| matches!(row.owner(), crate::domain::Owner::Framework(_));
+        instances.retain(|change| {
+            self.frameworks.is_unused() || !change.after.or(change.before).is_some_and(is_of_framework)
+        });
         let mut apps: Vec<&AppId> =
             instances.iter().filter_map(|change| Some(&change.after.or(change.before)?.app)).collect();
         apps.dedup(); // Instances are sorted by app.

@@ -288,6 +288,8 @@ pub enum Command {
     /// Makes the instance of a run pending again, because its launch was never sent. Proposed by
     /// `controllers::unsent_runs`, from [`Level::RECOVERY`] on. Ignored unless the task is staging and unreachable.
     RequeueUnsentTask { task: TaskId },
+    /// Changes a framework, or its tasks. Proposed by `service::frameworks`, from [`Level::FRAMEWORKS`] on.
+    Framework(Box<super::frameworks::FrameworkCommand>),
     /// Sets the time of the state back, and the timers with it. Proposed by `controllers::clock`, from
     /// [`Level::RECOVERY`] on. Ignored unless `to` is earlier.
     CorrectTime { to: Timestamp },
@@ -496,6 +498,7 @@ impl Command {
             Self::ReplaceLostRunTask { .. } => "replace_lost_run_task",
             Self::StartScheduledRun { .. } => "start_scheduled_run",
             Self::RequeueUnsentTask { .. } => "requeue_unsent_task",
+            Self::Framework(_) => "framework",
             Self::CorrectTime { .. } => "correct_time",
         }
     }

@@ -15,6 +15,7 @@ pub fn broken_invariants(state: &ClusterState) -> Vec<String> {
     broken.extend(state.kv.broken_invariants());
     broken.extend(state.broken_secret_invariants());
     check_runs(state, &mut broken);
+    state.frameworks.check(state, &mut broken);
     broken
 }
 

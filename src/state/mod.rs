@@ -15,6 +15,7 @@ pub mod digest;
 pub mod event;
 mod failed_starts;
 mod failures;
+pub mod frameworks;
 mod groups;
 pub mod history;
 mod hosts;

@@ -15,6 +15,7 @@ impl ClusterState {
         match owner.owner() {
             Owner::App(app) => self.apps.get(app).map(|row| row.version),
             Owner::Run(run) => self.runs.get(run).map(|row| row.version),
+            Owner::Framework(_) => None,
         }
     }
 
@@ -22,6 +23,8 @@ impl ClusterState {
     pub fn app_version_of(&self, instance: &InstanceRow) -> Option<&AppVersion> {
         let version = match instance.owner() {
             Owner::App(id) | Owner::Run(id) => self.versions.get(&(id.clone(), instance.version)),
+            // Each of its tasks has its own.
+            Owner::Framework(_) => return self.frameworks.version_of(&instance.id),
         };
         version.map(|version| &**version)
     }
@@ -32,7 +35,7 @@ impl ClusterState {
         match owner.owner() {
             Owner::App(app) => Some(self.current(app).map_or(0, |current| current.spec.instances)),
             // It gets its instance when it starts, and loses it when it ends.
-            Owner::Run(_) => None,
+            Owner::Run(_) | Owner::Framework(_) => None,
         }
     }
 
@@ -47,6 +50,7 @@ impl ClusterState {
                 if is_old { row.old_delay } else { row.delay }
             }
             Owner::Run(run) => self.runs.get(run)?.delay,
+            Owner::Framework(_) => None,
         }
     }
 
@@ -61,7 +65,7 @@ impl ClusterState {
             // It was removed.
             Owner::App(_) => true,
             // It keeps the definition with which it was created.
-            Owner::Run(_) => false,
+            Owner::Run(_) | Owner::Framework(_) => false,
         }
     }
 }

@@ -189,7 +189,8 @@ fn compact_task(
         unreachable_since,
         inactive,
     } = task;
-    let TaskStatus { state, at, message, exit, health, readiness, ip_addresses, ready } = status;
+    let TaskStatus { state, at, message, exit, health, readiness, ip_addresses, ready, executor_update } =
+        status;
     let (agent, current_hostname) = *agents.get(agent)?;
     let is_typical = reserved_part.is_empty()
         && stop.is_none()
@@ -198,6 +199,7 @@ fn compact_task(
         && !inactive
         && exit.is_none()
         && readiness.is_none()
+        && executor_update.is_none()
         && *ready == ready_at.is_some()
         && current_hostname == hostname
         && id.is_attempt(instance, *attempt)

@@ -88,12 +88,15 @@ impl ClusterState {
     pub fn role_of<'a>(&'a self, instance: &'a InstanceRow) -> &'a str {
         match instance.owner() {
             owner @ (Owner::App(_) | Owner::Run(_)) => group_role(owner),
+            Owner::Framework(_) => {
+                self.app_version_of(instance).map_or(crate::domain::ANY_ROLE, |version| &version.spec.role)
+            }
         }
     }
 
     /// Otherwise nothing is counted, so that launches cost nothing more.
     fn needs_role_usage(&self) -> bool {
-        !self.quotas.is_empty()
+        !self.quotas.is_empty() || !self.frameworks.is_empty()
     }
 
     /// What the tasks of a role and of its nested roles use. Nothing while no quota or framework needs to know.

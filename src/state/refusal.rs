@@ -81,6 +81,8 @@ pub enum Refusal {
     /// The job changed since the command was planned.
     #[error("job {0} has changed")]
     JobChanged(JobId),
+    #[error(transparent)]
+    Framework(super::frameworks::FrameworkRefusal),
     #[error("job {0} not found")]
     UnknownJob(JobId),
     #[error("run {0} not found")]

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::event::{AppEvent, DeploymentChange, DeploymentEvent, LivePlan};
+use super::frameworks::Frameworks;
 use super::index::ServicePorts;
 use super::{
     AppChangeRecord, ClusterState, DeploymentFailures, DeploymentOutcome, DeploymentRow, EndedDeployment,
@@ -38,6 +39,7 @@ impl ScopedState {
         let (view, old) = (Arc::make_mut(&mut self.view), &self.source);
         copy_shared_parts(view, &new);
         follow_apps(&self.scope, view, old, &new);
+        follow_frameworks(&self.scope, &mut view.frameworks, &old.frameworks, &new.frameworks);
         follow_deployments(&self.scope, view, old, &new);
         self.source = new;
         Arc::clone(&self.view)
@@ -90,6 +92,18 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
         view.service_ports = ServicePorts::of(view.all_service_ports());
         view.hosts = super::hosts::HostIndex::of(view);
     }
+}
+
+fn follow_frameworks(scope: &Scope, view: &mut Frameworks, old: &Frameworks, new: &Frameworks) {
+    fn covered<T>(scope: &Scope, owner: &AppId, row: &Arc<T>) -> Option<Arc<T>> {
+        scope.covers_app(owner).then(|| Arc::clone(row))
+    }
+    view.generations = new.generations;
+    follow(&mut view.rows, &old.rows, &new.rows, |_, row| covered(scope, &row.owner, row));
+    follow(&mut view.tasks, &old.tasks, &new.tasks, |_, row| covered(scope, &row.owner, row));
+    follow(&mut view.executors, &old.executors, &new.executors, |_, row| covered(scope, &row.owner, row));
+    follow(&mut view.ended, &old.ended, &new.ended, |owner, row| covered(scope, owner, row));
+    follow(&mut view.by_id, &old.by_id, &new.by_id, |(owner, _), row| covered(scope, owner, row));
 }
 
 /// A deployment of several scopes has only the apps of this one, in the same steps.

@@ -3,6 +3,7 @@
 //! `raft::store` implements it for masters, [`in_memory`] for tests.
 
 pub mod in_memory;
+mod offered_agents;
 mod session_renewals;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::state::{Applied, ClusterState, Command};
 
+pub use offered_agents::{OfferHold, OfferedAgents};
 pub use session_renewals::SessionRenewals;
 
 pub type View = Arc<ClusterState>;

@@ -274,6 +274,7 @@ impl Agent {
                                     | FromMaster::Routes(_)
                                     | FromMaster::Catalog(_)
                                     | FromMaster::SendCatalog
+                                    | FromMaster::ExecutorMessage { .. }
                                     | FromMaster::RemoveImages { .. }
             | FromMaster::RemoveVolumes { .. }
                                     | FromMaster::Refuse { .. } => {}

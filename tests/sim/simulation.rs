@@ -285,6 +285,7 @@ pub fn add_master(
                 datacenter: None,
                 dns_ttl: Duration::ZERO,
                 liveness: LivenessLimits::default(),
+                frameworks: Default::default(),
                 raft_runtime: None,
                 credentials: None,
                 audit_log: None,

@@ -199,7 +199,7 @@ impl Simulation {
                 if *runs {
                     Assignment::Run(Box::new(a_launch(task.as_str())))
                 } else {
-                    Assignment::Stop { task: task.clone(), reason: "scaled down".to_owned() }
+                    Assignment::Stop { task: task.clone(), reason: "scaled down".to_owned(), grace: None }
                 }
             })
             .collect();
@@ -223,7 +223,7 @@ impl Simulation {
         let is_needed = |task: &TaskId| self.desired.get(task).is_some_and(|(_, state)| !state.is_terminal());
         let unneeded: Vec<TaskId> = tasks.into_iter().filter(|task| !is_needed(task)).collect();
         self.stopped.extend(unneeded.iter().cloned());
-        let stop = |task| Assignment::Stop { task, reason: "unneeded".to_owned() };
+        let stop = |task| Assignment::Stop { task, reason: "unneeded".to_owned(), grace: None };
         let (fence, tasks) = (self.fence(), unneeded.into_iter().map(stop).collect());
         self.send(FromMaster::Assign { fence, full: false, tasks });
     }
@@ -355,7 +355,8 @@ impl Simulation {
             }
             Step::OldLeader(at) => {
                 let Some(task) = nth(self.desired.keys().cloned().collect(), at) else { return };
-                let stop = Assignment::Stop { task: task.clone(), reason: "old-leader".to_owned() };
+                let stop =
+                    Assignment::Stop { task: task.clone(), reason: "old-leader".to_owned(), grace: None };
                 let run = Assignment::Run(Box::new(a_launch("old-leader")));
                 let fence = a_fence(0, self.index + 1000);
                 self.input(Input::MessageReceived(FromMaster::Assign {

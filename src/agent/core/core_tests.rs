@@ -131,7 +131,11 @@ impl TestAgent {
     }
 
     fn stop(&mut self, task: &str) -> Input {
-        self.assign(Assignment::Stop { task: TaskId::new(task), reason: "scaled down".to_owned() })
+        self.assign(Assignment::Stop {
+            task: TaskId::new(task),
+            reason: "scaled down".to_owned(),
+            grace: None,
+        })
     }
 
     /// An agent with a running task `a`, whose updates are acknowledged.
@@ -288,7 +292,7 @@ fn ignores_older_assignment_list_of_same_term() {
     let old = FromMaster::Assign {
         fence: a_fence(5, 0),
         full: true,
-        tasks: vec![Assignment::Stop { task: TaskId::new("a"), reason: String::new() }],
+        tasks: vec![Assignment::Stop { task: TaskId::new("a"), reason: String::new(), grace: None }],
     };
     agent.check(Input::MessageReceived(old), &[]);
 }
@@ -299,7 +303,7 @@ fn disconnects_from_leader_of_older_term() {
     let old = FromMaster::Assign {
         fence: a_fence(4, 999),
         full: true,
-        tasks: vec![Assignment::Stop { task: TaskId::new("a"), reason: String::new() }],
+        tasks: vec![Assignment::Stop { task: TaskId::new("a"), reason: String::new(), grace: None }],
     };
     agent.check(Input::MessageReceived(old), &["disconnect"]);
     assert_eq!(agent.core.last_fence().map(|fence| fence.term), Some(5));
@@ -309,7 +313,7 @@ fn disconnects_from_leader_of_older_term() {
 fn disconnects_from_master_of_another_cluster() {
     let mut agent = TestAgent::with_running_task(a_launch("a"));
     let fence = Fence { cluster: ClusterId::new("other"), epoch: 9, term: 9, index: 9 };
-    let stop = Assignment::Stop { task: TaskId::new("a"), reason: String::new() };
+    let stop = Assignment::Stop { task: TaskId::new("a"), reason: String::new(), grace: None };
     agent.check(
         Input::MessageReceived(FromMaster::Assign { fence, full: true, tasks: vec![stop] }),
         &["disconnect"],

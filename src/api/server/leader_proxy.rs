@@ -116,6 +116,12 @@ pub(crate) async fn forward_unless_leader<Responding: Future<Output = Response>>
     respond(context, request, is_read, locally).await.unwrap_or_else(IntoResponse::into_response)
 }
 
+/// Forwards a write whose handler has found that this master does not lead.
+pub(crate) async fn forward_to_leader(context: &Context, request: Request) -> Result<Response, ApiError> {
+    let elected = |_| std::future::ready(ApiError::from(ServiceError::NotLeader).into_response());
+    Box::pin(respond(context, request, /* is_read */ false, elected)).await
+}
+
 /// A copy of the state that includes every write acknowledged before this call. Works on every master: the leader tells
 /// the others which log entry they have to wait for.
 ///

@@ -207,6 +207,7 @@ fn task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
         None => {
             let mut failures = state.apps.values().filter_map(|row| row.last_failure.as_ref());
             let failure = failures.find(|failure| failure.task == *task).map(|failure| &failure.agent);
+            let failure = failure.or_else(|| state.agent_of_ended_framework_task(task));
             failure.or_else(|| state.ended_run_task(task).map(|task| &task.agent))?
         }
     };

@@ -25,7 +25,7 @@ static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// Marks responses that continue while the task runs. Compression would delay them.
 #[derive(Clone, Copy)]
-struct Streaming;
+pub(in crate::api) struct Streaming;
 
 pub(in crate::api) fn is_compressible(
     _: StatusCode,

@@ -9,7 +9,9 @@ use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
 use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::{apps, authority, certificates, join, progress, prometheus, quotas, secrets, volumes};
+use crate::api::v1::{
+    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, volumes,
+};
 use crate::api_types::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
@@ -93,6 +95,28 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .query("force")
             .body("DeployRequest")
             .ok("DeployResponse"),
+        route("GET /v1/frameworks", View, frameworks::list, "List frameworks")
+            .scoped(Filtered)
+            .ok("FrameworkList"),
+        route("GET /v1/frameworks/{framework}", View, frameworks::show, "Show a framework and its tasks")
+            .scoped(Filtered)
+            .ok("FrameworkDetails"),
+        route(
+            "DELETE /v1/frameworks/{framework}",
+            Deploy,
+            frameworks::tear_down,
+            "Stop a framework and all its tasks",
+        )
+        .scoped(Filtered)
+        .ok("Framework"),
+        route(
+            "GET /v1/frameworks/{framework}/explain",
+            View,
+            frameworks::explain,
+            "Explain why a framework gets no offers",
+        )
+        .scoped(Filtered)
+        .ok("FrameworkExplanation"),
         route("GET /v1/brake", View, brake::show, "Show the brake")
             .scoped(Filtered)
             .query("stale")

@@ -46,6 +46,12 @@ impl Session {
                 self.pending.push_back(PendingReport::Conditions(conditions));
                 Ok(())
             }
+            FromAgent::ExecutorMessage { executor, data } => {
+                if self.store.snapshot().task(&executor).is_some_and(|(_, task)| task.agent == self.agent) {
+                    self.sessions.from_executors.push(executor, data);
+                }
+                Ok(())
+            }
             FromAgent::Catalog(copy) => {
                 // The copy takes effect with the next log entry, which also wakes blocking queries.
                 let is_used = self.sent_catalog.offer(copy, &self.store.snapshot());

@@ -85,6 +85,7 @@ pub(super) fn register(
         task.inactive = false;
         if task.unreachable_since.take().is_some() {
             record.instance_event(row, InstanceChange::Reachable);
+            super::frameworks::record_reachability(state, &id);
         }
         state.update_role_usage(&id);
     }
@@ -153,6 +154,7 @@ pub(super) fn mark_unreachable(
         if task.unreachable_since.is_none() {
             task.unreachable_since = Some(since);
             record.instance_event(row, InstanceChange::Unreachable);
+            super::frameworks::record_reachability(state, &id);
         }
         state.update_role_usage(&id);
     }
@@ -176,6 +178,7 @@ pub(super) fn drain(
     }
     record.agent_event(row, AgentChange::Draining { deadline });
     state.drains.insert(agent.clone(), drain);
+    super::frameworks::drain(state, agent, record);
     // Instances with persistent volumes stay with their data.
     let moving = state.live_instances_on(agent).filter(|row| !state.is_resident(row));
     for id in moving.map(|row| row.id.clone()).collect::<Vec<_>>() {

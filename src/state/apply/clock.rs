@@ -68,6 +68,15 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
             correction.move_start(since);
         }
     });
+    update_rows(&mut state.frameworks.rows, |row| {
+        for since in row.disconnected_at.iter_mut().chain(row.removed.as_mut().map(|removal| &mut removal.at))
+        {
+            correction.move_start(since);
+        }
+    });
+    update_rows(&mut state.frameworks.tasks, |task| {
+        correction.move_start(&mut task.launched_at);
+    });
     update_rows(&mut state.drains, |row| correction.move_timer(&mut row.since, &mut row.deadline));
     // The start of a lock-delay is not stored, so only those move that have certainly started later.
     let latest_end = to.plus(LOCK_DELAY_MAX);

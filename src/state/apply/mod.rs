@@ -9,6 +9,7 @@ mod clock;
 mod deployments;
 mod drains;
 mod failures;
+mod frameworks;
 mod images;
 mod instances;
 mod jobs;
@@ -248,6 +249,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             jobs::start_scheduled_run(state, start, *first_missed, record);
         }
         Command::RequeueUnsentTask { task } => jobs::requeue_unsent(state, task, record),
+        Command::Framework(command) => frameworks::apply(state, command, record),
         Command::CorrectTime { to } => clock::correct(state, *to, record),
     }
 }

@@ -1,8 +1,16 @@
 //! Lets each kind of [`Owner`] react to changes of its instances.
 
-use super::{Recorder, jobs, tasks};
-use crate::domain::{Goal, Owner};
+use super::{Recorder, frameworks, jobs, tasks};
+use crate::domain::{AppId, Goal, InstanceId, Owner};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
+
+/// Records that the task of an instance has a new status, which may be its last.
+pub(super) fn record_status(state: &mut ClusterState, owner: &AppId, id: &InstanceId, record: &mut Recorder) {
+    match owner.owner() {
+        Owner::App(_) | Owner::Run(_) => {}
+        Owner::Framework(_) => frameworks::record_status(state, id, record),
+    }
+}
 
 /// Records that `task` of `row` has ended. Returns whether the instance gets another task.
 pub(super) fn record_task_end(
@@ -18,6 +26,8 @@ pub(super) fn record_task_end(
             is_desired
         }
         Owner::Run(_) => is_desired && jobs::record_task_end(state, row, record),
+        // The framework decides whether to launch another one.
+        Owner::Framework(_) => false,
     }
 }
 
@@ -27,5 +37,6 @@ pub(super) fn record_removal(state: &mut ClusterState, row: &InstanceRow, record
         // Garbage collection deletes its unused versions.
         Owner::App(_) => {}
         Owner::Run(_) => jobs::clean_up(state, row, record),
+        Owner::Framework(_) => frameworks::record_removal(state, row),
     }
 }

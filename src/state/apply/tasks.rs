@@ -24,7 +24,11 @@ pub(super) fn launch(state: &mut ClusterState, placements: &[Placement], record:
     }
 }
 
-fn launch_one(state: &mut ClusterState, placement: &Placement, record: &mut Recorder) -> Result<(), Refusal> {
+pub(super) fn launch_one(
+    state: &mut ClusterState,
+    placement: &Placement,
+    record: &mut Recorder,
+) -> Result<(), Refusal> {
     let id = &placement.instance;
     let not_pending = || Refusal::NotPending(id.clone());
     let instance = state.instances.get(id).ok_or_else(not_pending)?;
@@ -182,6 +186,7 @@ fn record_status(
     if to == TaskState::Running && from != to {
         record_volumes(state, &instance);
     }
+    owner::record_status(state, &app, &instance, record);
     if to.is_terminal() {
         record_end(state, &instance, now, record);
     } else if to != from {

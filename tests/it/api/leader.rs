@@ -88,6 +88,7 @@ impl Leader {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            offered: api.frameworks.offered_agents(),
             keyring: Default::default(),
             acme: None,
             datacenter: None,
@@ -132,6 +133,10 @@ impl Leader {
     pub fn disconnect(&self, agent: &AgentId, assigned_until: u64) {
         self.connections.closed.lock().unwrap().insert(agent.clone(), (Instant::now(), assigned_until));
         self.connections.changes.send_modify(|count| *count += 1);
+    }
+
+    pub fn reconnect(&self, agent: &AgentId) {
+        self.connections.closed.lock().unwrap().remove(agent);
     }
 
     pub fn tasks(&self, state: TaskState) -> Vec<TaskRow> {

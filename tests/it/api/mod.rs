@@ -17,6 +17,7 @@ mod drain;
 mod endpoints;
 mod events;
 mod every_agent;
+mod frameworks;
 mod fuzz;
 mod generated;
 mod groups;

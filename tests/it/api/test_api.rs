@@ -45,6 +45,7 @@ pub struct TestApi {
     pub store: Arc<TestStore>,
     pub clock: Arc<ManualClock>,
     pub fakes: Arc<Fakes>,
+    pub frameworks: Arc<platformd::service::frameworks::Frameworks>,
 }
 
 /// A store whose leadership is set by tests.
@@ -288,7 +289,8 @@ impl TestApi {
             links: Arc::default(),
             security: Security::off(),
         };
-        Self { router: router(state), store, clock, fakes }
+        let frameworks = Arc::clone(state.service.frameworks());
+        Self { router: router(state), frameworks, store, clock, fakes }
     }
 
     pub fn state(&self) -> View {

@@ -85,6 +85,7 @@ impl Leader {
             metrics: Registry::master().scheduling(),
             strategy: Default::default(),
             renewals: Arc::default(),
+            offered: Arc::default(),
             keyring: Default::default(),
             acme: None,
             datacenter: None,

@@ -7,6 +7,7 @@
 mod first_release;
 
 mod autoscaling;
+mod frameworks;
 mod images;
 mod jobs;
 mod typed_rows;

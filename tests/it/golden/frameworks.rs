@@ -1,0 +1,108 @@
+//! Log entries about frameworks, and the state that they give.
+
+use platformd::domain::framework::{ExecutorDefinition, FrameworkInfo, TaskDefinition};
+use platformd::domain::{ExecutorUpdate, FileContent, FrameworkId};
+use platformd::state::frameworks::{FrameworkCommand, LaunchFrameworkTasks, NewTask, RemovalCause};
+use platformd::state::{ClusterState, apply};
+
+use super::*;
+
+fn commands() -> Vec<Command> {
+    let (id, owner) = (FrameworkId::new("f"), AppId::of_framework(None, "Spark job", 1));
+    let (encoded, at) = (FileContent::new(b"protobuf"), Timestamp::from_millis(1_000));
+    let info = Arc::new(FrameworkInfo {
+        name: "Spark job".to_owned(),
+        user: "nobody".to_owned(),
+        roles: ["a".to_owned()].into(),
+        failover_timeout: Duration::from_secs(7),
+        checkpoint: true,
+        abilities: Default::default(),
+        principal: Some("ann".to_owned()),
+        hostname: None,
+        webui_url: None,
+        encoded: encoded.clone(),
+    });
+    let (spec, last) = (RunSpec { role: "a".to_owned(), ..RunSpec::default() }, SpecVersion::default());
+    let version =
+        AppVersion { app: owner.clone(), spec, last_scaling: last, last_config_change: last, keys_index: 0 };
+    let resources = Resources { cpus: Scalar::from_thousandths(100), ..Resources::default() };
+    let definition = Arc::new(TaskDefinition {
+        id: "0".to_owned(),
+        name: "first".to_owned(),
+        executor_id: Some("e".to_owned()),
+        resources: resources.clone(),
+        ports: Vec::new(),
+        version: version.clone(),
+        completion_time_max: Some(Duration::from_secs(9)),
+        encoded: encoded.clone(),
+    });
+    let of_executor = ExecutorDefinition {
+        id: "e".to_owned(),
+        resources,
+        ports: Vec::new(),
+        version,
+        encoded: encoded.clone(),
+    };
+    let [executor, task] = [1, 2].map(|number| InstanceId::new_id(&owner, uuid::Uuid::from_u128(number)));
+    let agent = an_agent("agent-1");
+    let launch = LaunchFrameworkTasks {
+        framework: id.clone(),
+        owner: owner.clone(),
+        agent: agent.id.clone(),
+        incarnation: agent.incarnation.clone(),
+        tasks: vec![NewTask {
+            instance: task.clone(),
+            definition,
+            executor: Some((executor.clone(), Arc::new(of_executor))),
+        }],
+    };
+    let executor_update = Some(Box::new(ExecutorUpdate { number: 1, status: encoded }));
+    let statuses = vec![(
+        TaskId::of(&task, 1),
+        TaskStatus { executor_update, ..TaskStatus::new(TaskState::Finished, at, "") },
+    )];
+    let (roles, other) = (info.roles.clone(), FrameworkId::new("other"));
+    let of_frameworks = [
+        FrameworkCommand::Subscribe {
+            id: id.clone(),
+            info,
+            suppressed: Default::default(),
+            access: Default::default(),
+        },
+        FrameworkCommand::Suppress { id: id.clone(), roles, is_suppressed: true },
+        FrameworkCommand::Launch(launch),
+        FrameworkCommand::Kill { owner, task: "0".to_owned(), grace: Some(Duration::from_secs(1)) },
+        FrameworkCommand::Shutdown { executor },
+        FrameworkCommand::Acknowledge { task: task.clone(), number: 0 },
+        FrameworkCommand::GiveUp { task: task.clone() },
+        FrameworkCommand::Expire { task },
+        FrameworkCommand::Disconnect { id, since: at },
+        FrameworkCommand::Remove { id: other.clone(), cause: RemovalCause::Timeout },
+        FrameworkCommand::Forget { id: other },
+    ];
+    let report = Command::RecordStatuses { agent: agent.id.clone(), statuses };
+    let register = Command::RegisterAgent {
+        info: Box::new(agent),
+        held_ports: PortRanges::default(),
+        identity_token: None,
+    };
+    [register]
+        .into_iter()
+        .chain(of_frameworks.map(|command| Command::Framework(Box::new(command))))
+        .chain([report])
+        .collect()
+}
+
+#[test]
+fn reads_log_entry_and_state_with_frameworks() {
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_000), commands: commands() };
+    let read: LogEntry =
+        codec::decode("log entry", &read_or_write("entry-frameworks.bin", &codec::encode(&entry))).unwrap();
+    assert_eq!(read, entry);
+    let mut state = ClusterState::default();
+    assert_eq!(apply(&mut state, 1, &entry).refusals, []);
+    assert_eq!((state.frameworks.tasks.len(), state.frameworks.executors.len()), (1, 1));
+    let read: ClusterState =
+        codec::decode("state", &read_or_write("state-frameworks.bin", &codec::encode(&state))).unwrap();
+    assert_eq!(read.frameworks, state.frameworks);
+}
