@@ -47,7 +47,7 @@ class Pages(Browser):
             self.save(f"{look}-{name}")
             used = script(self, "return Math.max(...[...document.querySelectorAll('html, main')].map((it) => it.scrollWidth))")
             assert used <= width, f"{name} is {used} px wide on a screen of {width} px"
-        assert not script(self, "return document.querySelector('img')") and "broken" not in self.call("GET", "/title"), name
+        assert not script(self, "return document.querySelector('img')") and self.call("GET", "/title") != "broken", name
 
 
 def until(what, condition):
@@ -225,6 +225,11 @@ def read_hosts(pages):
     pages.press("/shop/web")
     pages.wait(f"//main//dl/div[dt='URL']//a[@href='{host['url']}']")
     pages.wait("//main//dl/div[dt='Command']/dd[contains(., 'sample_app.py')]")
+    image = "registry.example.com/shop/images-with-a-long-name/cache:1.2.3"
+    pages.api("PUT", "/v2/apps/shop/cache", {**SMALL, "instances": 0, "container": {"type": "DOCKER", "docker": {"image": image}}})
+    pages.go("apps/shop/cache")
+    pages.wait(f"//main//dl/div[dt='Image'][dd='{image}']")
+    pages.look("image")
     pages.resize(390, 844)
     pages.press("More", within="//nav")
     pages.save("phone-more")

@@ -4,7 +4,7 @@ import { get } from '../api.js';
 import { apiButton, placeholder, queryButton } from '../controls.js';
 import { formatTime } from '../format.js';
 import { html } from '../html.js';
-import { linkTo, linkToAgent, linkToApp } from '../router.js';
+import { isFramework, linkTo, linkToAgent, linkToApp } from '../router.js';
 import { icon } from '../status.js';
 
 const KINDS = { change: 'Changes', deployment: 'Deployments', failure: 'Failures', agent: 'Agents', cluster: 'Masters', instance: 'Instances' };
@@ -18,7 +18,7 @@ const SHAPES_BY_TYPE = {
 const addressFor = (kind) => `/v1/events?limit=200&kind=${kind || Object.keys(KINDS).filter((it) => it !== 'instance')}`;
 
 function subjectOf({ appId, apps, agentId, host, jobId, member }) {
-  if (appId) return [appId, linkToApp(appId)];
+  if (appId) return [appId, isFramework(appId) ? linkTo('frameworks') : linkToApp(appId)];
   if (jobId) return [`Job ${jobId}`, linkTo('jobs', jobId)];
   if (apps?.length === 0) return ['The', linkTo('apps')];
   if (apps) return [`${apps.length} apps`, linkTo('apps')];

@@ -3,7 +3,7 @@
 import { get, getOptional, quote } from '../api.js';
 import { apiButton, moreRows, placeholder, tableHead } from '../controls.js';
 import { confirmAction } from '../dialog.js';
-import { formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
+import { capitalize, formatAgo, formatDuration, formatMemory, formatNumber, plural, secondsSince } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToAgent } from '../router.js';
 import { may } from '../session.js';
@@ -16,7 +16,7 @@ import { icon } from '../status.js';
  * @typedef {{ id: string, name: string, task: string, state: string, agentId: string, host: string, executorId?: string,
  *   resources: Resources, updatedAt: string, healthy?: boolean, message?: string }} Task
  * @typedef {{ framework: Framework, tasks: Task[], endedTasks: Task[], tasksLeftOut: number, executors: { id: string, task: string, agentId: string }[] }} Details
- * @typedef {{ role: string, reasons: { message: string, suggestion?: string }[] }} RoleExplanation
+ * @typedef {{ role: string, reasons: { agents: number, hosts: string[], message: string, suggestion?: string }[] }} RoleExplanation
  * @typedef {import('../router.js').Context<{ frameworks?: Framework[], details?: Details, roles: RoleExplanation[] }>} Context
  */
 
@@ -76,7 +76,8 @@ function taskRow({ id, name, task, state, agentId, host, executorId, resources, 
 
 /** @param {RoleExplanation[]} roles */
 const offers = (roles) => roles.some((it) => it.reasons.length) && html`<section class="panel" key="offers"><header><div><h2>Offers</h2>
-  ${roles.map(({ role, reasons }) => reasons.map(({ message, suggestion }) => html`<p>${roles.length > 1 && html`<b>${role}</b>: `}${message}${suggestion && `; ${suggestion}`}</p>`))}</div></header></section>`;
+  ${roles.map(({ role, reasons }) => reasons.map(({ agents, hosts, message, suggestion }) => html`<p>${roles.length > 1 && html`<b>${role}</b> `}
+    ${agents ? html`<span title="${hosts.join(', ')}">${plural(agents, 'agent')}</span>: ${message}` : capitalize(message)}. ${suggestion}</p>`))}</div></header></section>`;
 
 export const frameworkView = {
   /** @param {Context} context */
