@@ -58,6 +58,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "certificates" "docs/guides/certificates.md"
             "protocols" "docs/guides/protocols.md"
             "discovery" "docs/guides/discovery.md"
+            "datacenters" "docs/guides/datacenters.md"
             "placement" "docs/guides/placement.md"
             "quotas" "docs/guides/quotas.md"
             "pods-and-groups" "docs/guides/pods-and-groups.md"

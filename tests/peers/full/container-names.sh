@@ -122,6 +122,18 @@ expect "TCP" 172.17.0.1 "$(ask +tcp +short web.service.consul)"
 expect "a failure of the other server" SERVFAIL "$(ask silent.example.test +tries=1 +time=30 | grep -o SERVFAIL)"
 ! grep -E 'consul|mesos' "$dir/upstream.log" || fail "names of apps were forwarded"
 
+echo "dev: names of a linked datacenter"
+start other "$binary" dev --datacenters 2 --data-dir "$dir/other" --http 127.0.0.1:8090 --cluster 127.0.0.1:0 --dns off \
+    --proxy off --runtime process examples/hello.json
+other=$started
+wait_for 60 "the link is added" "$binary" datacenters add dc2 http://127.0.2.1:8090
+resolves_in_dc2() { [ "$(docker exec "$(container bridged)" musl-resolve hello.service.dc2.consul)" = 172.17.0.1 ]; }
+wait_for 60 "the container resolves an app of dc2" resolves_in_dc2
+"$binary" datacenters disconnect dc2 >/dev/null
+kill "$other"
+wait "$other"
+resolves_in_dc2 || fail "the container has lost the names of dc2"
+
 echo "dev: clients outside the network get nothing"
 for transport in +notcp +tcp; do
     ! dig -b "$host" @172.17.0.1 "$transport" +tries=1 +time=1 www.example.test >/dev/null || fail "an open resolver"
