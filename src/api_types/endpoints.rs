@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 pub struct EndpointList {
     pub index: u64,
     pub has_proxies: bool,
+    /// Where service ports answer, if not on `localhost`: in the further datacenters of `dev`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_host: Option<String>,
     pub services: Vec<Service>,
     pub conflicts: Vec<PortConflict>,
 }

@@ -120,7 +120,7 @@ soon "the open watch has ended" '*response code: 500*' cat "$dir/watch-key.log"
 soon "the list shows the outage" '*dc2*unreachable*' platformd 1 datacenters list
 check "the status shows it" '*datacenter dc2: https://10.2.0.1:8443: no *' platformd 1 status
 check "a local deployment works" '*Done in*' platformd 1 scale hello 2
-check "a stale read has the last copy" '*10.2.0.1*dc2*' consul catalog nodes -datacenter dc2 -service hello -stale
+check "a stale read has the last copy" '*"10.2.0.1"*"dc2"*' consul watch -datacenter dc2 -stale -type service -service hello
 for port in 8600 8601; do
     check "port $port still resolves the app of dc2" 10.2.0.1 resolve "$port" +short hello.service.dc2.consul
 done

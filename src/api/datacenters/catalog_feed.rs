@@ -34,6 +34,9 @@ const WAIT: Duration = Duration::from_secs(1);
 /// Longest time, besides [`WAIT`], without any part of the response.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// Longest wait for the end of an election. Shorter than [`SILENCE_MAX`].
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+
 /// An instance takes about 250 bytes.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
@@ -85,8 +88,10 @@ pub(super) async fn serve(
 ) -> Result<Response, ApiError> {
     let started_at = Instant::now();
     let mut applied = context.store().applied_index();
-    let state = context.read(/* stale */ true).await?;
-    if context.leadership().leader.is_none() || state.cluster.is_none() {
+    let mut leadership = context.leadership_watch();
+    let electing = async { leadership.wait_for(|now| now.leader.is_some()).await.is_ok() };
+    let has_leader = timeout(ELECTION_WAIT, electing).await.unwrap_or(false);
+    if !has_leader || context.read(/* stale */ true).await?.cluster.is_none() {
         let message = "This master has no leader, so its catalog may be outdated. Ask another master.";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }

@@ -274,7 +274,7 @@ fn respond_to(route: &Route, name: &str, failure: Failure) -> Response {
             error(StatusCode::BAD_REQUEST, ErrorCode::UnknownDatacenter, message)
         }
         Failure::Unreachable(problem) => {
-            let message = format!("No path to datacenter {name}: {problem}. Nothing was changed.");
+            let message = format!("No path to datacenter {name}: {problem}.");
             error(unavailable, ErrorCode::DatacenterUnreachable, &message)
         }
         Failure::OutcomeUnknown(problem) => {

@@ -11,8 +11,8 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::server::extract::Query;
 use crate::api_types::endpoints::{self as body, EndpointList, Service};
-use crate::domain::{AgentId, AppId};
-use crate::endpoints::{ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
+use crate::domain::{AgentId, AppId, DatacenterName};
+use crate::endpoints::{AppHosts, ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
 use crate::env::blocking;
 use crate::state::ClusterState;
 
@@ -26,6 +26,11 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
     let (view, app) = read_for_optional_app(&context, &query).await?;
     let closed = context.closed_ports().map(by_port);
     let ingresses = context.ingresses(&view).unwrap_or_default();
+    // The further datacenters of `dev` each have one address for masters and proxy.
+    let has_own_address = ingresses.app_hosts == AppHosts::WithLocalhost
+        && *view.datacenters.name() != DatacenterName::default();
+    let proxy_host = context.local_master.http.rsplit_once(':').filter(|_| has_own_address);
+    let proxy_host = proxy_host.map(|(host, _)| host.to_owned());
     let work = move || {
         let is_served = |groups: Option<&str>| groups.is_none_or(|groups| ingresses.serves_group(groups));
         let table = match &app {
@@ -47,6 +52,7 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
         EndpointList {
             index: view.index,
             has_proxies: view.has_proxies(),
+            proxy_host,
             services: services.collect(),
             conflicts: conflicts.collect(),
         }

@@ -66,6 +66,9 @@ impl Response {
         match self.status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => Err(master.refusal(&error_message(&self.body))),
+            _ if matches!(self.code, ErrorCode::UnknownDatacenter | ErrorCode::DatacenterUnreachable) => {
+                Err(ExitError::new(exit_code::FAILED, error_message(&self.body)))
+            }
             status => {
                 let text =
                     format!("master {} responded with {status}: {}", master.url, error_message(&self.body));

@@ -47,7 +47,8 @@ pub(super) async fn service_ports(master: &MasterClient, apps: &[&AppId]) -> Vec
                     lines.push(format!("{id}: service port {port} is closed on {host}: {reason}"));
                 } else {
                     lines.push(format!(
-                        "{id} answers at localhost:{port}{} on every machine with an agent",
+                        "{id} answers at {}:{port}{} on every machine with an agent",
+                        endpoints.proxy_host.as_deref().unwrap_or("localhost"),
                         remarks(service)
                     ));
                 }

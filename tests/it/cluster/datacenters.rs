@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::dns::discovery::ask;
-use super::harness::{DEADLINE, Process, eventually, get, kill_tasks_below, task_ports};
+use super::harness::{Cluster, DEADLINE, Process, eventually, get, kill_tasks_below, task_ports};
 use crate::spawned::{free_addresses, hello_app, platformd};
 
 struct Dev {
@@ -88,6 +88,7 @@ fn dev_runs_two_linked_datacenters() {
     let script = "echo from-$PLATFORMD_DATACENTER at $PLATFORMD_MASTER_URLS; exec sleep 600";
     dev.expect(&["run", "--dc", "dc2", "--name", "where", "--", script], true, "");
     dev.expect(&["ps", "where"], false, "");
+    dev.expect(&["restart", "hello", "--dc", "dc2"], true, "/hello answers at 127.0.2.1:");
     let line = format!("from-dc2 at http://{}", in_dc2(&dev.api));
     eventually("the output arrives", || {
         dev.run(&["logs", "where", "--dc", "dc2"]).1.contains(&line).then_some(())
@@ -115,6 +116,66 @@ fn dev_runs_two_linked_datacenters() {
     assert_eq!(get(&dev.api, "/v1/catalog/datacenters").unwrap().json(), json!(["dc1"]));
     assert!(!dev.dir.path().join("state/dc2/masters/1").exists());
     assert_eq!(process.stop(Signal::INT), Some(0));
+}
+
+/// Repeats the command until it succeeds, and returns its output.
+fn succeeds(api: &str, arguments: &[&str]) -> String {
+    eventually(&format!("{arguments:?}"), || {
+        let output = platformd(arguments).env("PLATFORMD_URL", api).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
+}
+
+#[test]
+fn link_outlives_the_master_that_it_uses() {
+    let dc1 = Cluster::start(1, 0, "process");
+    let mut dc2 = Cluster::start_with(3, 0, "process", &["--datacenter", "dc2"]);
+    let urls: Vec<String> = dc2.http.iter().map(|address| format!("http://{address}")).collect();
+    let api = &dc1.http[0];
+    succeeds(api, &["datacenters", "add", "dc2", &urls.join(",")]);
+    let log = dc1.masters[0].as_ref().unwrap();
+    log.wait_for_text("reached datacenter");
+    let used = urls.iter().position(|url| log.text().contains(&format!("url=\"{url}\""))).unwrap();
+    dc2.masters[used] = None;
+    succeeds(api, &["kv", "put", "color", "red", "--dc", "dc2"]);
+    assert_eq!(succeeds(&dc2.http[(used + 1) % 3], &["kv", "get", "color"]).trim(), "red");
+}
+
+#[test]
+fn link_keeps_the_name_and_is_encrypted_once_there_is_a_secret() {
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
+    let private = |name: &str, text: &str| {
+        let file = dir.path().join(name);
+        std::fs::write(&file, text).unwrap();
+        std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+        file.to_str().unwrap().to_owned()
+    };
+    let start = |n: usize, more: &[&str]| {
+        let data_dir = dir.path().join(n.to_string());
+        let own = ["--http", &addresses[n], "--cluster", &addresses[n + 2], "--dns", "off"];
+        Process::start(
+            &[["master", "--data-dir", data_dir.to_str().unwrap()].as_slice(), &own, more].concat(),
+        )
+    };
+    let (users, here, there) = (private("users", "ann:secret"), &addresses[0], &addresses[1]);
+    let first = start(0, &["--datacenter", "east"]);
+    let _other = start(1, &["--datacenter", "west", "--http-credentials", &users]);
+    let token =
+        succeeds(there, &["token", "create", "link", "--role", "viewer", "--http-credentials", &users]);
+    succeeds(here, &["datacenters", "add", "west", &format!("http://{there}"), "--token", token.trim()]);
+    assert_eq!(first.stop(Signal::TERM), Some(0));
+
+    let secret = private("secret", &succeeds(here, &["secret", "create"]));
+    let second = start(0, &["--datacenter", "north", "--cluster-secret-file", &secret]);
+    second.wait_for_text("ignored --datacenter");
+    second.wait_for_text("tokens of links encrypted");
+    succeeds(here, &["ps", "--dc", "west"]);
+    assert_eq!(get(here, "/v1/catalog/datacenters").unwrap().json(), json!(["east", "west"]));
+    let backup = dir.path().join("backup");
+    succeeds(here, &["backup", "save", backup.to_str().unwrap()]);
+    let stored = String::from_utf8_lossy(&std::fs::read(backup).unwrap()).into_owned();
+    assert!(stored.contains(there.as_str()) && !stored.contains(token.trim()));
+    assert!(!second.text().contains(token.trim()));
 }
 
 /// Such a master ignores `dc` on Marathon's paths.
