@@ -34,6 +34,7 @@ pub(crate) fn failure_details(failure: &FailedTask) -> Vec<String> {
     let mut lines: Vec<String> = exit.into_iter().chain(checks).collect();
     if let Some(output) = failure.output.as_ref().filter(|output| !output.is_empty()) {
         lines.push("last output:".to_owned());
+        let output = fold_stack_frames(output);
         lines.extend(
             output.iter().skip(output.len().saturating_sub(LINES_MAX)).map(|line| format!("  {line}")),
         );
@@ -42,11 +43,33 @@ pub(crate) fn failure_details(failure: &FailedTask) -> Vec<String> {
     lines
 }
 
+/// Keeps only the first frame of each stack trace of Java, .NET or Node.js, since the exception stands above them.
+fn fold_stack_frames(output: &[String]) -> Vec<String> {
+    let is_frame = |line: &String| line.starts_with([' ', '\t']) && line.trim_start().starts_with("at ");
+    let fold = |run: &[String]| match run {
+        [first, rest @ ..] if rest.len() > 1 => {
+            vec![first.clone(), format!("    ({} more frames)", rest.len())]
+        }
+        _ => run.to_vec(),
+    };
+    output.chunk_by(|line, next| is_frame(line) && is_frame(next)).flat_map(fold).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn shows_the_exception_above_a_long_stack_trace() {
+        let frames = (0..30).map(|number| format!("\tat Main.f{number}"));
+        let output: Vec<String> = ["IOException: no disk".to_owned()].into_iter().chain(frames).collect();
+        assert_eq!(
+            failure_details(&crate::cli::client::json::from(json!({"output": output}))),
+            ["last output:", "  IOException: no disk", "  \tat Main.f0", "      (29 more frames)"]
+        );
+    }
 
     #[test]
     fn describes_exit_health_checks_and_last_lines() {

@@ -62,6 +62,9 @@ fn sets_up_masters_without_agents() {
     second.set_up(&["join", &first.create_token(&[]), "--no-agent"]).expect_error(2, "join with --master");
     let joined =
         second.set_up(&["join", &first.create_token(&["master"]), "--master", "--no-agent"]).expect_success();
+    let login =
+        format!("platformd login https://{},https://{} --fingerprint sha256:", first.https, second.https);
+    assert!(joined.contains(&login), "{joined}");
     let _second_master = second.start_master();
     let agent_unit = "etc/systemd/system/platformd-agent.service";
     for (machine, output) in [(&first, output), (&second, joined)] {

@@ -78,7 +78,18 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
     }
     layout.finish(Attempt::Join)?;
     services::start(&layout, &layout.written_settings()?, flags, !has_joined).await?;
-    if needs_master { print(SECOND_MASTER) } else { Ok(()) }
+    if !needs_master {
+        return Ok(());
+    }
+    let own = Machine::new(flags, &token.addresses)?.advertised(flags.https_port);
+    let others = token.addresses.iter().filter(|address| **address != own);
+    let urls: Vec<String> = others.chain([&own]).map(|address| format!("https://{address}")).collect();
+    print(&format!(
+        "{SECOND_MASTER}\nSo that commands work while a master is down, log in to all of them, with a token from \
+         'platformd token create':\n  platformd login {} --fingerprint {}\n",
+        urls.join(","),
+        token.fingerprint
+    ))
 }
 
 fn read_token(argument: &SecretArgument, as_master: bool) -> Result<JoinToken, ExitError> {
