@@ -131,7 +131,7 @@ def deploy_and_roll_back(browser, master):
     browser.save("usage")
 
     browser.press("Logs")
-    browser.text("listening")
+    browser.wait("//main//*[@role='log'][contains(., 'listening')]")
     browser.save("logs")
 
     browser.press("Edit")
@@ -188,7 +188,7 @@ def show_hostile_text(browser, master):
         browser.open(f"{master}/ui/#/{page}")
         browser.wait("//main//h1")
         if page == "apps/hostile?tab=logs":
-            browser.text(hostile)
+            browser.wait(f"//main//*[@role='log'][contains(., {json.dumps(hostile)})]")
         if browser.find("//img") or "broken" in browser.call("GET", "/title"):
             raise SystemExit(f"error: {page} does not escape text")
     print("escapes text on every page")

@@ -138,7 +138,7 @@ def use_viewer(browser, master, directory):
     expect_download(browser, directory / "openapi.json", '"openapi"')
 
     browser.open(f"{master.url}/ui/#/apps/shop/web?tab=logs")
-    browser.text("tick")
+    browser.wait("//main//*[@role='log'][contains(., 'tick')]")
     last = script(browser, "return document.querySelector('.lines').lastChild.textContent")
     browser.text(f"tick {int(last.split()[-1]) + 3}")
     browser.save("viewer")
