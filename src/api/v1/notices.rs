@@ -7,13 +7,17 @@ use crate::api::wire::job::waiting_for_agent;
 use crate::api_types::status::{Problem, ProblemCode, Subject};
 use crate::domain::{AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp};
 use crate::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
-use crate::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts};
+use crate::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow};
 
 /// Maximum number of notices of one kind.
 const NOTICES_MAX: usize = 20;
 
 /// How long a failure is listed that nothing will repeat: that of an upgrade, or of a job without a schedule.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// A run that is retried needs attention from this many failures on, until a retry has lasted for [`RETRY_SHOWN_FOR`].
+const RETRIES_MIN: u32 = 3;
+const RETRY_SHOWN_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum number of agents that are checked, for all apps on one host together.
 const AGENT_CHECKS_MAX: usize = 100_000;
@@ -57,20 +61,35 @@ pub(super) fn unused_keys(state: &ClusterState) -> Vec<Problem> {
 
 pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let notices = state.jobs.values().filter_map(|job| {
-        let mut runs = state.latest_failed_runs(job);
-        let latest = runs.next()?;
-        let repeats = job.schedules.iter().any(|row| row.schedule.enabled);
-        if !repeats && now.since(latest.ended_at) > FAILURE_SHOWN_FOR {
-            return None;
-        }
-        let (count, first) = runs.fold((1, latest), |(count, _), run| (count + 1, run));
-        let runs = if count == 1 { "its last run".to_owned() } else { format!("its last {count} runs") };
-        let (id, cause) = (&job.id, latest.failure.as_deref()?);
-        let message = format!("{runs} failed: {cause}; 'platformd job logs {id}' shows its output");
-        let problem = Problem::new(ProblemCode::JobFailing, Subject::Job(id.to_string()), message);
-        Some(Problem { since: Some(first.ended_at.to_string()), ..problem })
+        let (what, since) = failed_runs(state, job, now).or_else(|| retrying_run(state, job, now))?;
+        let message = format!("{what}; 'platformd job logs {}' shows its output", job.id);
+        let problem = Problem::new(ProblemCode::JobFailing, Subject::Job(job.id.to_string()), message);
+        Some(Problem { since: Some(since.to_string()), ..problem })
     });
     notices.take(NOTICES_MAX).collect()
+}
+
+fn failed_runs(state: &ClusterState, job: &JobRow, now: Timestamp) -> Option<(String, Timestamp)> {
+    let repeats = job.schedules.iter().any(|row| row.schedule.enabled);
+    let mut runs = state.latest_failed_runs(job);
+    let latest = runs.next().filter(|run| repeats || now.since(run.ended_at) <= FAILURE_SHOWN_FOR)?;
+    let (count, first) = runs.fold((1, latest), |(count, _), run| (count + 1, run));
+    let runs = if count == 1 { "its last run".to_owned() } else { format!("its last {count} runs") };
+    Some((format!("{runs} failed: {}", latest.failure.as_deref()?), first.ended_at))
+}
+
+/// With the restart policy `ON_FAILURE`, a run may never end.
+fn retrying_run(state: &ClusterState, job: &JobRow, now: Timestamp) -> Option<(String, Timestamp)> {
+    let run = state.active_runs(&job.id).find(|run| {
+        run.failures >= RETRIES_MIN && run.delay.is_some_and(|it| now.since(it.until()) < RETRY_SHOWN_FOR)
+    })?;
+    let message = format!(
+        "run {} has failed {} times, and is retried: {}",
+        run.id,
+        run.failures,
+        run.tasks.back()?.message
+    );
+    Some((message, run.created_at))
 }
 
 /// Apps that still have the configuration to which an automatic rollback has returned them, the latest first.

@@ -27,7 +27,7 @@ use crate::env::blocking;
 use crate::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use crate::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
 use crate::service::rollback_target;
-use crate::state::{ClusterState, InstanceRow};
+use crate::state::{ClusterState, FailedStarts, InstanceRow};
 
 /// Shortest time between two evaluations for one client, however fast the state changes.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -142,12 +142,17 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
         let runs = tasks.map(|task| {
             task.started_at.filter(|_| task.is_live()).map_or(Duration::ZERO, |at| now.since(at))
         });
+        let is_live_elsewhere = |failed: &FailedStarts| {
+            let rows = state.app_instances(app).filter(|it| it.is_counted() && !state.is_outdated(it));
+            rows.filter_map(|it| it.task.as_ref()).any(|task| task.is_live() && task.agent != failed.agent)
+        };
         AppFacts {
             version: row.version.to_string(),
             is_deploying: running.is_some_and(|it| it.touches(app)),
             instances: InstanceCounts::of_app(state, app, now).into(),
             failure: FailedTask::latest(state, app)
                 .or_else(|| Some(TaskFailure::of(app, of_current?).into())),
+            fails_on_one_agent: matches!(row.failed_starts.as_slice(), [only] if is_live_elsewhere(only)),
             shortest_run: runs.min().unwrap_or(Duration::MAX),
             min_run: Duration::ZERO,
         }

@@ -145,11 +145,10 @@ fn share_of_role(state: &ClusterState, app: &AppId) -> Option<String> {
     let role = group_role(app.owner()).split('/').next()?;
     let (share, weight) = (state.role_share(role), state.role_weight(role));
     let others = state.roles_in_use().filter(|(other, _)| !other.contains('/'));
-    let ahead =
-        pluralize(others.filter(|(other, _)| state.role_share(other) < share).count(), "role", "roles");
+    let place = others.filter(|(other, _)| state.role_share(other) < share).count() + 1;
     Some(format!(
-        "Role {role} has a share of {} % with the weight {weight}. Free resources go to the smallest share first; the share \
-         of {ahead} with tasks is smaller.",
+        "Role {role} has a share of {} % at weight {weight}, which is place {place} in the order in which roles get free \
+         resources.",
         share / 10_000
     ))
 }

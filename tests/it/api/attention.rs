@@ -109,6 +109,24 @@ async fn lists_failing_job_until_it_succeeds() {
 }
 
 #[tokio::test]
+async fn lists_run_that_is_retried_forever_and_retries_it_elsewhere() {
+    let api = api_with(&["a1", "a2"]);
+    let run_spec =
+        json!({"cmd": "report", "cpus": 0.1, "mem": 32, "disk": 0, "restart": {"policy": "ON_FAILURE"}});
+    api.post("/v1/jobs", json!({"id": "report", "run": run_spec})).await.expect_status(201);
+    api.post("/v1/jobs/report/runs", Value::Null).await.expect_status(201);
+    run(&api, |_, _| true);
+    let listed = lines(&api).await;
+    assert!(listed.len() == 1 && listed[0].contains("times, and is retried: no such file"), "{listed:?}");
+    let state = api.state();
+    let tasks = &state.runs.values().next().unwrap().tasks;
+    assert_ne!(tasks[0].agent, tasks[1].agent);
+    run(&api, |_, _| false);
+    api.clock.advance(Duration::from_secs(600));
+    assert_eq!(lines(&api).await, [""; 0], "a retry has lasted");
+}
+
+#[tokio::test]
 async fn lists_rolled_back_upgrade_until_next_change() {
     let api = api_with(&["a1"]);
     let is_bad = |state: &ClusterState, row: &InstanceRow| {

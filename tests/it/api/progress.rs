@@ -120,6 +120,29 @@ async fn app_does_not_start_after_three_failures_since_the_first_request() {
 }
 
 #[tokio::test]
+async fn failures_on_one_agent_do_not_end_a_start_on_others() {
+    let api = TestApi::default();
+    api.record(Command::RaiseLevel { level: platformd::domain::Level::LATEST });
+    let response =
+        api.put("/v2/apps/web", json!({"cmd": "serve", "instances": 3, "portDefinitions": []})).await;
+    let deployment = response.header("marathon-deployment-id");
+    let mut change = json!({"app": "web", "deployment": deployment, "version": response.json()["version"]});
+    let (failing, starting) = (api.launch("/web", "a1"), api.launch("/web", "a2"));
+    let mut fail = async |agent: &str, task: &TaskId| {
+        api.clock.advance(Duration::from_secs(1));
+        let (agent, at) = (AgentId::new(agent), api.state().now.plus(Duration::from_secs(1)));
+        let statuses = vec![(task.clone(), TaskStatus::new(TaskState::Failed, at, "no secret"))];
+        api.record(Command::RecordStatuses { agent: agent.clone(), statuses });
+        api.record(Command::RecordEvidence { agent, task: task.clone(), evidence: Evidence::default() });
+        follow(&api, &mut change).await["outcome"].take()
+    };
+    for task in &failing {
+        assert_eq!(fail("a1", task).await, "running");
+    }
+    assert_eq!(fail("a2", &starting[0]).await, "does_not_start");
+}
+
+#[tokio::test]
 async fn tells_replaced_cancelled_and_deleted_changes_apart() {
     let api = TestApi::default();
     let mut first = deploy(&api, "one").await;

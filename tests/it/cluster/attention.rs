@@ -1,5 +1,8 @@
 //! What `status`, `quota` and the metrics say about real processes.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+
 use serde_json::json;
 
 use super::harness::{Cluster, Process, apply, eventually, get};
@@ -101,4 +104,32 @@ fn limits_role_and_exports_metrics_of_quotas_and_jobs() {
     }
     run(api, "quota delete shop", 0);
     assert!(run(api, "quota list", 0).starts_with("No quotas."));
+}
+
+#[test]
+fn misspelt_image_is_no_error_of_the_runtime() {
+    if !platformd::testkit::image::has_docker() {
+        return;
+    }
+    // A registry without images.
+    let registry = TcpListener::bind("127.0.0.1:0").unwrap();
+    let image = format!("{}/misspelt:1", registry.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut client in registry.incoming().flatten() {
+            let _request = client.read(&mut [0; 4_096]);
+            let _sent =
+                client.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        }
+    });
+    let cluster = Cluster::start(1, 1, "docker");
+    let app = json!({"cpus": 0.1, "mem": 32, "container": {"type": "DOCKER", "docker": {"image": image}}});
+    apply(&cluster.http[0], "/x", &app);
+    eventually("the pull fails", || {
+        cluster.ask("/v2/apps/x")?.json()["app"]["lastTaskFailure"]["message"].as_str()?.find("misspelt")
+    });
+    let agents = cluster.ask("/v1/prometheus/targets?kind=agent").unwrap().json();
+    let metrics = get(agents[0]["targets"][0].as_str().unwrap(), "/metrics").unwrap().body;
+    let is_zero =
+        |name: &str| metrics.contains(&format!("{name}_total{{driver=\"docker\",operation=\"start\"}} 0\n"));
+    assert!(is_zero("runtime_errors") && !is_zero("runtime_operations"), "{metrics}");
 }
