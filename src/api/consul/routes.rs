@@ -110,7 +110,9 @@ pub(in crate::api) fn all() -> Vec<Route> {
             .scoped(Handler)
             .query(NODE_QUERY)
             .ok("ConsulJson"),
+        // `consul watch` asks for it first, with `dc`, also while that datacenter is unreachable.
         route("GET /v1/agent/self", View, agent::agent_self, "Show the master that answers")
+            .ignoring_datacenter()
             .scoped(Handler)
             .ok("ConsulJson"),
         route("GET /v1/agent/members", View, agent::members, "List machines")

@@ -79,6 +79,7 @@ async fn passes_requests_on_and_names_the_caller() {
     assert_eq!(dc1.ann.get("/v1/whoami?dc=dc2").await.json()["name"], "ann@dc1 via link");
     assert_eq!(dc1.ann.get("/v1/catalog/nodes?dc=dc2").await.json()[0]["Datacenter"], "dc2");
     dc1.ann.get("/v1/catalog/datacenters?dc=dc2").await.expect(200, json!(["dc1", "dc2"]));
+    assert_eq!(dc1.ann.get("/v1/agent/self?dc=dc2").await.json()["Config"]["Datacenter"], "dc1");
 
     expect_code(dc1.ann.delete("/v2/apps/new?dc=dc3").await, 400, "unknown_datacenter");
     assert_eq!(dc1.ann.get("/v1/kv/color?dc=dc3").await.expect_status(500).text, "No path to datacenter");
