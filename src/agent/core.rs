@@ -9,9 +9,12 @@ mod core_properties;
 pub(super) mod core_tests;
 pub(super) mod effect;
 pub(super) mod effect_batch;
+#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no executor API"))]
+pub(super) mod executors;
 pub(super) mod exit_text;
 pub(super) mod fence_guard;
 pub(super) mod health_evaluation;
+mod orphans;
 mod ports;
 pub(super) mod readiness;
 pub(super) mod record;
@@ -35,21 +38,12 @@ use crate::domain::{
     Timestamp, condition_message,
 };
 use crate::protocol::{
-    Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask, PROTOCOL_VERSION, Register,
-    RoutesApplied, protocol_version,
+    Assignment, Fence, FromAgent, FromMaster, IdentityToken, PROTOCOL_VERSION, Register, RoutesApplied,
+    protocol_version,
 };
 
 /// Interval at which unacknowledged status updates are sent again. Much longer than a commit takes.
 pub(crate) const RESEND_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Interval at which the agent searches for tasks without a record.
-const LIST_INTERVAL: Duration = Duration::from_secs(20);
-/// Search interval while tasks without a record exist.
-const ORPHANS_LIST_INTERVAL: Duration = Duration::from_secs(5);
-const LIST_RETRY_DELAY: Duration = Duration::from_secs(5);
-
-/// Maximum number of orphaned tasks per message. The rest wait for a later search.
-const ORPHANED_TASKS_MAX: usize = 512;
 
 /// Number of removed tasks whose final status is kept, so that a late assignment does not start them again.
 const REMOVED_TASKS_MAX: usize = 4096;
@@ -236,6 +230,7 @@ impl AgentCore {
             }
             Input::EvidenceCollected { task, evidence } => self.send_evidence(task, evidence, batch),
             Input::TaskRemoved { task, result } => self.on_removed(&task, result, batch),
+            Input::ExecutorCalled { executor, call } => self.on_executor_call(&executor, call, batch),
             Input::VolumesListed(volumes) => self.report_volumes(volumes, batch),
             Input::VolumesChanged => batch.act(Effect::ListVolumes),
             Input::ProbeFinished { task, result } => {
@@ -274,6 +269,8 @@ impl AgentCore {
             Timer::RetryStop(task) => self.with_task(&task, |task| task.retry_stop(batch)),
             Timer::RetryReload(task) => self.with_task(&task, |task| task.retry_reload(batch)),
             Timer::RetryRemove(task) => self.with_task(&task, |task| task.remove_if_ended(batch)),
+            Timer::CheckSubscription(task) => self.with_task(&task, |task| task.check_subscription(batch)),
+            Timer::SignalExecutor(task) => self.with_task(&task, |task| task.send_stop(batch)),
             Timer::CheckReadiness(task) => self.with_task(&task, |task| task.check_readiness(batch)),
         }
     }
@@ -283,6 +280,7 @@ impl AgentCore {
         for task in self.tasks.values_mut() {
             task.resume(&boot_id, batch);
         }
+        self.end_tasks_of_ended(self.executors_in_use(), batch);
         self.list_tasks(batch);
     }
 
@@ -363,7 +361,11 @@ impl AgentCore {
                     batch.act(Effect::RemoveImages(images));
                 }
             }
-            FromMaster::ExecutorMessage { .. } => {}
+            FromMaster::ExecutorMessage { fence, executor, data } => {
+                if self.accept_fence(&fence, batch) {
+                    self.send_to_executor(&executor, &data, batch);
+                }
+            }
             FromMaster::Refuse { .. } => self.was_refused = true,
             FromMaster::Redirect { .. } | FromMaster::Measure(_) => {} // Handled outside the core.
         }
@@ -383,10 +385,12 @@ impl AgentCore {
         true
     }
 
-    fn on_assignments(&mut self, is_full: bool, assignments: Vec<Assignment>, batch: &mut EffectBatch) {
+    fn on_assignments(&mut self, is_full: bool, mut assignments: Vec<Assignment>, batch: &mut EffectBatch) {
         if is_full {
             self.warn_about_unassigned_tasks(&assignments, batch);
         }
+        // Executors come before their tasks.
+        assignments.sort_by_key(|it| matches!(it, Assignment::Run(launch) if launch.in_executor().is_some()));
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => self.run_task(*launch, batch),
@@ -427,6 +431,8 @@ impl AgentCore {
         let final_status = self.removed_tasks.iter().find(|(removed, _)| *removed == id);
         if let Some((_, status)) = final_status {
             batch.send_update(task.record.queue_update(status.clone()));
+        } else if task.record.launch.in_executor().is_some() {
+            self.launch_in_executor(&mut task, batch);
         } else if self.info.refuses_processes && !is_orphan && task.record.launch.has_process() {
             task.finish(TaskState::Failed, CONTAINERS_ONLY, None, batch);
         } else if !task.may_exist
@@ -463,47 +469,6 @@ impl AgentCore {
             task.finish(TaskState::Killed, &message, None, batch);
         }
         self.tasks.insert(id.clone(), task);
-    }
-
-    /// Keeps tasks without a record until a master assigns or stops them.
-    fn on_tasks_listed(&mut self, result: Result<Vec<TaskHandle>, DriverError>, batch: &mut EffectBatch) {
-        self.is_listing = false;
-        let removed = std::mem::take(&mut self.removed_while_listing);
-        let handles = match result {
-            Ok(handles) => handles,
-            Err(error) => {
-                batch.warn(format!("cannot list tasks: {error}; retrying"));
-                return batch.start_timer(LIST_RETRY_DELAY, Timer::ListTasks);
-            }
-        };
-        let is_known = |task: &TaskId| self.tasks.contains_key(task) || removed.contains(task);
-        let orphans = handles.into_iter().filter(|handle| !is_known(&handle.task));
-        let orphans: BTreeMap<_, _> = orphans.map(|handle| (handle.task.clone(), handle)).collect();
-        let previous = self.orphaned_tasks.take().unwrap_or_default();
-        for task in orphans.keys().filter(|task| !previous.contains_key(task)) {
-            batch.warn(format!("found task {task} without a record; keeping it until the leader decides"));
-        }
-        self.orphaned_tasks = Some(orphans);
-        for (task, reason) in std::mem::take(&mut self.pending_stops) {
-            self.stop_task(&task, &reason, None, batch);
-        }
-        self.report_orphaned_tasks(batch);
-        let has_orphans = self.orphaned_tasks.as_ref().is_some_and(|orphans| !orphans.is_empty());
-        let interval = if has_orphans { ORPHANS_LIST_INTERVAL } else { LIST_INTERVAL };
-        batch.start_timer(interval, Timer::ListTasks);
-    }
-
-    fn report_orphaned_tasks(&self, batch: &mut EffectBatch) {
-        let orphans = self.orphaned_tasks.iter().flat_map(BTreeMap::values).take(ORPHANED_TASKS_MAX);
-        let tasks: Vec<OrphanedTask> = orphans
-            .map(|handle| OrphanedTask {
-                task: handle.task.clone(),
-                agent: handle.previous_agent.as_ref().unwrap_or(&self.info.id).clone(),
-            })
-            .collect();
-        if self.is_registered() && !tasks.is_empty() {
-            batch.send(FromAgent::OrphanedTasks { tasks });
-        }
     }
 
     fn on_port_conflict(&mut self, task: &TaskId, ports: &[PortInUse], batch: &mut EffectBatch) {
@@ -585,6 +550,7 @@ impl AgentCore {
     }
 
     fn finish(&mut self, mut batch: EffectBatch) -> Vec<Effect> {
+        self.end_tasks_of_ended(self.changed_executors(&batch), &mut batch);
         let is_resend_due = self.is_registered() && !self.is_resend_scheduled;
         if is_resend_due && self.unacknowledged_updates().next().is_some() {
             self.is_resend_scheduled = true;

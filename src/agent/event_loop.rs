@@ -9,9 +9,11 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::core::effect::{Effect, Input};
+use super::core::executors::ExecutorCall;
 use super::core::record::TaskRecord;
 use super::core::{AgentCore, on_input};
 use super::driver::DriverError;
+use super::executors::{ExecutorRequest, Executors};
 use super::leader_connection::{self, ConnectionEvent};
 use super::measurements::{MeasurementSources, Reporter};
 use super::operations::Operations;
@@ -41,6 +43,7 @@ pub(super) struct EventLoop {
     pub(super) checkpoints: Checkpoints,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) operations: Operations,
+    pub(super) executors: Executors,
     pub(super) proxy: Option<Arc<dyn HostProxy>>,
     /// `None` if this agent does not report the state of a proxy.
     pub(super) proxy_report: Option<watch::Receiver<RoutesApplied>>,
@@ -74,6 +77,7 @@ enum LoopEvent {
     OperationResult(Box<Input>),
     Connection(ConnectionEvent),
     ProxyReported(RoutesApplied),
+    ExecutorCalled(Box<ExecutorRequest>),
     OperationEnded,
     CheckDue,
     ShutdownRequested,
@@ -107,6 +111,7 @@ impl EventLoop {
                 LoopEvent::OperationResult(input) => self.on_operation_result(*input).await,
                 LoopEvent::Connection(event) => self.on_connection_event(event).await,
                 LoopEvent::ProxyReported(report) => self.handle(Input::ProxyReported(report)).await,
+                LoopEvent::ExecutorCalled(request) => self.on_executor_request(*request).await,
                 LoopEvent::OperationEnded => {}
                 LoopEvent::CheckDue => self.run_periodic_checks().await,
                 LoopEvent::ShutdownRequested if self.stop_tasks_on_shutdown => {
@@ -160,6 +165,8 @@ impl EventLoop {
             () = self.operations.next_ended(), if !self.operations.is_idle() => LoopEvent::OperationEnded,
             () = self.view.volumes_changed.notified() => LoopEvent::OperationResult(Box::new(Input::VolumesChanged)),
             _ = checks.tick() => LoopEvent::CheckDue,
+            // Last, so that a busy executor delays nothing else.
+            Some(request) = self.executors.requests.recv() => LoopEvent::ExecutorCalled(Box::new(request)),
         }
     }
 
@@ -202,6 +209,18 @@ impl EventLoop {
         log_condition_changes(&previous, self.core.conditions());
     }
 
+    async fn on_executor_request(&mut self, request: ExecutorRequest) {
+        let ExecutorRequest { executor, call, stream, done } = request;
+        if self.core.record(&executor).is_none_or(TaskRecord::is_ended) {
+            return;
+        }
+        if let Some(stream) = stream {
+            self.executors.subscribe(executor.clone(), stream);
+        }
+        self.handle(Input::ExecutorCalled { executor, call }).await;
+        let _ = done.send(());
+    }
+
     async fn on_connection_event(&mut self, event: ConnectionEvent) {
         match event {
             ConnectionEvent::Connected(outbox) => {
@@ -212,6 +231,11 @@ impl EventLoop {
                 self.reporter.iter().for_each(|reporter| reporter.apply(&changes));
             }
             ConnectionEvent::MessageReceived(message) => {
+                if matches!(message, FromMaster::Assign { .. }) {
+                    for executor in self.executors.take_disconnected() {
+                        self.handle(Input::ExecutorCalled { executor, call: ExecutorCall::Disconnect }).await;
+                    }
+                }
                 let is_welcome = matches!(message, FromMaster::Welcome { .. });
                 self.handle(Input::MessageReceived(message)).await;
                 if is_welcome {
@@ -290,6 +314,7 @@ impl EventLoop {
             Effect::SaveFence(_) | Effect::SaveRecord(_) => {} // Done by `handle`.
             Effect::DeleteRecord(task) => {
                 self.view.remove_task(&task);
+                self.executors.forget(&task);
                 self.unsaved.records.remove(&task);
                 if let Err(error) = self.checkpoints.delete(&task) {
                     tracing::warn!(%task, %error, "failed to delete task record");
@@ -300,7 +325,9 @@ impl EventLoop {
                 tracing::warn!(reason, "disconnected from master");
                 self.outbox = None;
             }
-            Effect::StartTask { launch, check_ports } => {
+            Effect::SendToExecutor { executor, event } => self.executors.send(&executor, &event),
+            Effect::StartTask { mut launch, check_ports } => {
+                self.executors.host.add_variables(&mut launch);
                 self.exclude_task_ports_from_proxy();
                 self.operations.start(launch, check_ports);
             }

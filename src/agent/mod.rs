@@ -11,6 +11,8 @@ mod core;
 pub mod driver;
 mod event_loop;
 mod evidence;
+#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no executor API"))]
+mod executors;
 pub mod host;
 mod ingress_settings;
 mod leader_connection;
@@ -37,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use self::core::AgentCore;
 use self::driver::TaskDriver;
 use self::event_loop::{EventLoop, INPUTS_MAX, Unsaved};
+use self::executors::Executors;
 use self::measurements::MeasurementSources;
 use self::operations::Operations;
 use self::storage::checkpoint::Checkpoints;
@@ -50,6 +53,7 @@ use crate::transport::Security;
 
 pub use self::core::record::TaskRecord;
 pub use self::driver::KEPT_OUTPUT_BYTES;
+pub use self::executors::ExecutorHost;
 #[cfg(not(feature = "sim"))]
 pub use self::host::port_probe::KernelPorts;
 pub use self::ingress_settings::IngressSettings;
@@ -59,9 +63,14 @@ pub use self::proxy::{
     FirewallRules, ProxyClient, ProxySettings, RunningProxy, is_proxy_running, stop_proxy,
 };
 pub use self::routes::{MetricsPage, router};
+#[cfg(not(feature = "sim"))]
+pub use self::routes::{executor::executor_router, mesos::MesosEndpoints};
 pub use self::storage::data_dir::{AgentDataDir, DataDirError};
 pub use self::storage::volume_manager::VolumeManager;
 pub use self::view::AgentView;
+
+/// The parent of the directories of tasks, in the data directory.
+pub const TASKS_DIR: &str = "tasks";
 
 #[derive(Clone, Debug)]
 pub struct AgentSettings {
@@ -244,6 +253,8 @@ impl Agent {
             return Err(AgentError::Info(validation_error));
         }
         let identity_token = data_dir.identity_token().clone();
+        let tasks_dir = std::path::absolute(path.join(TASKS_DIR)).unwrap_or_default();
+        let executors = Executors::new(info.clone(), &identity_token, tasks_dir);
         let mut core = AgentCore::new(info, identity_token, data_dir.latest_fence().cloned(), records);
         core.has_dns = dns.is_some();
         let event_loop = EventLoop {
@@ -252,6 +263,7 @@ impl Agent {
             checkpoints,
             clock,
             operations,
+            executors,
             proxy,
             proxy_report,
             measurement_sources,
@@ -273,6 +285,10 @@ impl Agent {
     /// The state for metrics and the agent's HTTP API.
     pub fn view(&self) -> Arc<AgentView> {
         Arc::clone(&self.view)
+    }
+
+    pub fn executor_host(&self) -> Arc<ExecutorHost> {
+        Arc::clone(&self.event_loop.executors.host)
     }
 
     /// Runs until `shutdown`. Tasks keep running unless `stop_tasks_on_shutdown` is set.

@@ -1,7 +1,11 @@
 //! The agent's HTTP API: metrics, tasks and their output.
 
 pub(super) mod exec;
+#[cfg(not(feature = "sim"))]
+pub(super) mod executor;
 pub(super) mod files;
+#[cfg(not(feature = "sim"))]
+pub(super) mod mesos;
 pub(super) mod usage;
 
 #[cfg(not(feature = "sim"))]
@@ -184,7 +188,7 @@ async fn stream_logs(
         }
     };
     let task = TaskId::new(id.as_str());
-    let record = context.view.task(&task);
+    let record = context.view.task_or_executor(&task);
     // The output of the latest tasks is kept for some time after they were removed.
     let removed = || TaskHandle::new(task);
     let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {
@@ -237,7 +241,7 @@ async fn read_file(
     Path(id): Path<String>,
     Query(FileQuery { path }): Query<FileQuery>,
 ) -> Response {
-    let Some(record) = context.view.task(&TaskId::new(id.as_str())) else {
+    let Some(record) = context.view.task_or_executor(&TaskId::new(id.as_str())) else {
         return not_found(format!("task {id:?} is not on this agent; files are deleted when a task ends"));
     };
     if let Some(response) = refuse_pod(&record) {
@@ -301,7 +305,7 @@ async fn show_output(
     if stream != "stdout" && stream != "stderr" {
         return not_found(format!("unknown output {stream:?}; use stdout or stderr"));
     }
-    let Some(record) = context.view.task(&TaskId::new(id.as_str())) else {
+    let Some(record) = context.view.task_or_executor(&TaskId::new(id.as_str())) else {
         return not_found(format!("task {id:?} not found on this agent"));
     };
     if let Some(response) = refuse_pod(&record) {

@@ -56,6 +56,34 @@ impl AgentView {
         tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
     }
 
+    /// For a task that an executor runs, returns that executor, which has the process, the output and the sandbox.
+    pub fn task_or_executor(&self, task: &TaskId) -> Option<TaskRecord> {
+        let record = self.task(task)?;
+        record.launch.in_executor().and_then(|(executor, _)| self.task(executor)).or(Some(record))
+    }
+
+    /// The live executor with these ids.
+    pub fn find_executor(&self, framework_id: &str, executor_id: &str) -> Option<TaskId> {
+        let is_named =
+            |record: &&TaskRecord| record.launch.executor_ids() == Some((framework_id, executor_id));
+        self.read_tasks()
+            .values()
+            .filter(is_named)
+            .find(|record| !record.is_ended())
+            .map(|record| record.task().clone())
+    }
+
+    /// The live executors that have started, and whether there are others.
+    pub fn executor_handles(&self) -> (Vec<TaskHandle>, bool) {
+        let tasks = self.read_tasks();
+        let live =
+            || tasks.values().filter(|record| record.launch.executor_ids().is_some() && !record.is_ended());
+        (
+            live().filter_map(|record| record.handle.clone()).collect(),
+            live().any(|record| record.handle.is_none()),
+        )
+    }
+
     pub fn has_live_task(&self, instance: &InstanceId) -> bool {
         let tasks = self.read_tasks();
         let from_instance = tasks.range(TaskId::new(instance.as_str())..);

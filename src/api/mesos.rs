@@ -1,15 +1,72 @@
 //! Mesos' APIs on masters: that of schedulers, and the endpoints that operators and their tools read.
 
 mod master;
+mod operator;
 mod scheduler;
 mod wire;
 
-use super::route::Permission::Public;
+use self::operator::endpoints;
+use super::route::Permission::{Deploy, Public, View};
+use super::route::Scoping::Handler;
 use super::route::ServedBy::AnyMaster;
-use super::route::{Route, route};
+use super::route::{NUMBER, Route, STRING, TEXT, route};
 
 pub(super) fn routes() -> Vec<Route> {
+    let read = |route: Route| {
+        route
+            .parameter("jsonp", STRING, "Wrap the JSON in a call of this function")
+            .query("stale")
+            .ok("MesosJson")
+    };
     vec![
+        route(
+            "POST /api/v1",
+            View,
+            operator::call,
+            "Call the operator API; changes need the role of their counterparts",
+        )
+        .read_only()
+        .body("MesosJson")
+        .ok("MesosJson")
+        .or(307, "SUBSCRIBE to a standby. Location has the address of the leader", ""),
+        read(route("GET /master/state", View, endpoints::state, "Show agents, frameworks and tasks")),
+        read(route(
+            "GET /master/state-summary",
+            View,
+            endpoints::summary,
+            "Show agents and frameworks with numbers of tasks",
+        )),
+        read(route("GET /master/slaves", View, endpoints::agents, "List agents")).parameter(
+            "slave_id",
+            STRING,
+            "Only this agent",
+        ),
+        read(route(
+            "GET /master/frameworks",
+            View,
+            endpoints::frameworks,
+            "List frameworks with their tasks",
+        ))
+        .parameter("framework_id", STRING, "Only this framework"),
+        read(route("GET /master/tasks", View, endpoints::tasks, "List tasks, the latest first"))
+            .parameter("framework_id", STRING, "Only those of this framework")
+            .parameter("task_id", STRING, "Only those with this id")
+            .parameter("limit", NUMBER, "At most so many; 100 by default")
+            .parameter("offset", NUMBER, "Skip so many")
+            .parameter("order", STRING, "asc for the oldest first"),
+        read(route("GET /master/roles", View, endpoints::roles, "List roles with quotas and resources")),
+        route(
+            "POST /master/teardown",
+            Deploy,
+            operator::changes::teardown,
+            "Remove the framework in frameworkId=ID",
+        )
+        .scoped(Handler)
+        .body(TEXT)
+        .ok(""),
+        route("GET /metrics/snapshot", View, operator::metrics::snapshot, "Read metrics under Mesos' names")
+            .ok("MesosJson")
+            .served_by(AnyMaster),
         route(
             "GET /version",
             Public,

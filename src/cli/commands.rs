@@ -14,6 +14,7 @@ pub mod drain;
 pub(super) mod events;
 pub(super) mod exec;
 pub(super) mod files;
+pub mod frameworks;
 pub(super) mod hosts;
 pub(super) mod images;
 pub(super) mod import;

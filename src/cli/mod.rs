@@ -42,6 +42,7 @@ pub enum Command {
     Install(commands::install::InstallCommand),
     App(AppCommand),
     Job(JobCommand),
+    Frameworks(commands::frameworks::FrameworksCommand),
     Brake(commands::brake::BrakeCommand),
     AgentsList {
         master: MasterAddress,
@@ -125,6 +126,9 @@ enum CliCommand {
     /// Run jobs: once, or at certain times
     #[command(subcommand)]
     Job(JobCommand),
+    /// Manage frameworks: other schedulers, which use Mesos' API
+    #[command(subcommand, alias = "framework")]
+    Frameworks(commands::frameworks::FrameworksCommand),
     /// Explain why an app or a run of a job is pending, or why tasks run where they do
     Explain {
         #[command(flatten)]
@@ -361,6 +365,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         CliCommand::Install(command) => Command::Install(command.with_settings(parsed.config)),
         CliCommand::App(command) => Command::App(command),
         CliCommand::Job(command) => Command::Job(command),
+        CliCommand::Frameworks(command) => Command::Frameworks(command),
         CliCommand::Brake(command) => Command::Brake(command),
         CliCommand::Agents(Agents::Drain { master, flags }) => Command::AgentsDrain { master, flags },
         CliCommand::Agents(Agents::Activate { master, agents }) => Command::AgentsActivate { master, agents },

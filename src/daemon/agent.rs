@@ -27,6 +27,7 @@ pub struct AgentRuntimeParts {
 
 pub struct RunningAgent {
     pub view: Arc<AgentView>,
+    pub executor_host: Arc<crate::agent::ExecutorHost>,
     pub registry: Arc<Registry>,
     pub driver: Arc<dyn TaskDriver>,
     pub proxy: Option<Arc<dyn HostProxy>>,
@@ -61,12 +62,12 @@ pub fn start(
             metrics: registry.runtime(),
         },
     )?;
-    let view = agent.view();
+    let (view, executor_host) = (agent.view(), agent.executor_host());
     let sampled = Arc::clone(&view);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let shutdown = CancellationToken::new();
     let running = env::spawn(agent.run(shutdown.clone()));
-    Ok(RunningAgent { view, registry, driver, proxy, master_access, shutdown, running })
+    Ok(RunningAgent { view, executor_host, registry, driver, proxy, master_access, shutdown, running })
 }
 
 impl RunningAgent {

@@ -50,6 +50,9 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
         Command::Install(command) => main_runtime()?.block_on(install(command)),
         Command::App(command) => main_runtime()?.block_on(cli::args::run(command, master_client)),
         Command::Job(command) => main_runtime()?.block_on(cli::commands::jobs::run(command, master_client)),
+        Command::Frameworks(command) => {
+            main_runtime()?.block_on(cli::commands::frameworks::run(command, master_client))
+        }
         Command::Brake(cli::commands::brake::BrakeCommand::Release { master }) => {
             main_runtime()?.block_on(cli::commands::brake::release(&master_client(master)?))
         }

@@ -32,7 +32,7 @@ use crate::transport::Security;
 const NAME_SERVERS_MAX: usize = 3;
 
 fn tasks_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("tasks")
+    data_dir.join(crate::agent::TASKS_DIR)
 }
 
 pub(super) struct RuntimeOptions<'a> {
@@ -281,7 +281,19 @@ pub(super) fn serve(
     let (view, driver, proxy) =
         (Arc::clone(&running.view), Arc::clone(&running.driver), running.proxy.clone());
     let router = crate::agent::router(view, metrics, tasks_dir(data_dir), driver, proxy, exec);
-    let router = running.master_access.clone().guard(router, clients, shutdown.clone());
+    let mesos = crate::agent::MesosEndpoints {
+        host: Arc::clone(&running.executor_host),
+        view: Arc::clone(&running.view),
+        driver: Arc::clone(&running.driver),
+        registry: Arc::clone(&running.registry),
+    };
+    let is_secured = running.master_access.security.is_on() || !matches!(clients, api::AgentClients::Anybody);
+    // Executors have no passwords, so their route has a guard of its own.
+    let for_executors =
+        crate::agent::executor_router(Arc::clone(&mesos.host), Arc::clone(&mesos.view), is_secured);
+    let guarded =
+        running.master_access.clone().guard(router.merge(mesos.router()), clients, shutdown.clone());
+    let router = for_executors.merge(guarded);
     crate::env::spawn(api::serve_for_hosts(
         listener,
         router,

@@ -4,6 +4,7 @@
 //! clusters deterministically: with the feature `sim` the same names refer to the simulation. `tokio::time` is
 //! used directly, since the simulator controls it.
 
+pub mod client_socket;
 pub mod clock;
 pub mod fs;
 pub mod injected_bugs;
@@ -15,5 +16,6 @@ pub mod process;
 pub mod tasks;
 pub mod text;
 
+pub use client_socket::{ClientSocket, IdleTimer};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use tasks::{blocking, inherit_rng, ordered_uuid, random_u64, random_uuid, spawn};

@@ -129,6 +129,11 @@ pub fn agent_info(agent: &domain::AgentInfo) -> AgentInfo {
     }
 }
 
+/// The name that Marathon gives the tasks of an app: `web.shop` for `/shop/web`.
+pub fn marathon_task_name(app: &str) -> String {
+    app.rsplit('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join(".")
+}
+
 pub fn version_info() -> operator::VersionInfo {
     let build_user = Some(concat!("platformd-", env!("CARGO_PKG_VERSION")).to_owned());
     operator::VersionInfo {

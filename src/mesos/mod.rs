@@ -7,6 +7,7 @@ mod schema;
 mod common;
 mod convert;
 mod encoding;
+pub mod endpoints;
 pub mod executor;
 mod json;
 pub mod operator;

@@ -37,6 +37,11 @@ impl Registry {
         Self::new(ProcessRole::Agent)
     }
 
+    /// Time since the start of this master or agent.
+    pub fn uptime(&self) -> std::time::Duration {
+        self.started.elapsed()
+    }
+
     fn new(role: ProcessRole) -> Self {
         let api = ApiMetrics::new();
         let scheduling = SchedulingMetrics::new();

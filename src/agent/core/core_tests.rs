@@ -16,6 +16,7 @@ use crate::testkit::a_container;
 
 mod conditions;
 mod evidence;
+mod executors;
 mod health;
 mod orphans;
 mod readiness;
@@ -218,6 +219,9 @@ fn describe(effect: &Effect) -> String {
         Effect::Disconnect(_) => "disconnect".to_owned(),
         Effect::StartTask { launch, check_ports } => {
             format!("start {}{}", launch.task, if *check_ports { "" } else { ", ports unchecked" })
+        }
+        Effect::SendToExecutor { executor, event } => {
+            format!("{} to {executor}", event.r#type.unwrap().name())
         }
         Effect::CancelStart(task) => format!("cancel start {task}"),
         Effect::WaitForTask(handle) => format!("wait {}", handle.task),

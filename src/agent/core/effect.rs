@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::executors::ExecutorCall;
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use crate::agent::checks::check_target::TaskNetwork;
@@ -12,6 +13,7 @@ use crate::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
     StoredVolume, TaskId, TaskLaunch, UnusedImage, VolumeAction,
 };
+use crate::mesos::executor::Event;
 use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, ImageReport, Routes, RoutesApplied};
 
 #[derive(Debug)]
@@ -48,6 +50,10 @@ pub(crate) enum Input {
     TaskRemoved {
         task: TaskId,
         result: Result<(), DriverError>,
+    },
+    ExecutorCalled {
+        executor: TaskId,
+        call: ExecutorCall,
     },
     TasksListed(Result<Vec<TaskHandle>, DriverError>),
     VolumesListed(Vec<StoredVolume>),
@@ -101,6 +107,10 @@ pub(crate) enum Timer {
     RetryStop(TaskId),
     RetryReload(TaskId),
     RetryRemove(TaskId),
+    /// Stops an executor unless it has subscribed.
+    CheckSubscription(TaskId),
+    /// The time that an executor has to shut down by itself is over.
+    SignalExecutor(TaskId),
     CheckReadiness(TaskId),
 }
 
@@ -117,6 +127,11 @@ pub(crate) enum Effect {
     Send(FromAgent),
     /// Disconnects from this master, with a reason. The agent then connects to another one.
     Disconnect(String),
+    /// Does nothing if the executor is not connected.
+    SendToExecutor {
+        executor: TaskId,
+        event: Box<Event>,
+    },
     StartTask {
         launch: Box<TaskLaunch>,
         /// Whether to fail if other programs use the task's host ports.

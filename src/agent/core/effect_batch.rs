@@ -10,7 +10,7 @@ use crate::agent::driver::TaskHandle;
 use crate::domain::{ImageDigests, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp};
 use crate::protocol::{Fence, FromAgent, ImageReport, StatusUpdate};
 
-/// Keeps a message at about 256 KiB.
+/// Keeps a message at about 256 KiB, or 32 MiB if all updates are the largest that executors may send.
 const UPDATES_PER_MESSAGE_MAX: usize = 512;
 
 pub(crate) struct EffectBatch {
@@ -36,6 +36,11 @@ impl EffectBatch {
 
     pub(crate) fn save(&mut self, task: &TaskId) {
         self.changed.insert(task.clone());
+    }
+
+    /// The tasks whose records will be saved.
+    pub(crate) fn changed(&self) -> impl Iterator<Item = &TaskId> {
+        self.changed.iter()
     }
 
     /// Sends a status update after the task's record is saved.

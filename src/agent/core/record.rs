@@ -4,9 +4,13 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::executors::ExecutorProgress;
 use crate::agent::driver::TaskHandle;
 use crate::domain::{TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
 use crate::protocol::{StatusUpdate, TaskReport};
+
+/// Maximum number of unacknowledged updates of a task whose executor sends them.
+const EXECUTOR_UPDATES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TaskRecord {
@@ -22,12 +26,14 @@ pub struct TaskRecord {
     /// Sequence number of the latest status update.
     #[serde(default)]
     pub seq: u64,
-    /// Status updates that no leader has acknowledged, oldest first. At most one per state.
+    /// Status updates that no leader has acknowledged, oldest first. At most one per state, unless an executor has sent them.
     #[serde(default)]
     pub unacknowledged: VecDeque<StatusUpdate>,
     /// Why the task has to stop. Set once the leader or the shutdown of the agent has requested it.
     #[serde(default, deserialize_with = "stop_reason")]
     pub stop: Option<String>,
+    #[serde(default, skip_serializing_if = "ExecutorProgress::is_default")]
+    pub progress: ExecutorProgress,
 }
 
 /// Reads the reason as a text, or as the enum that release fcb3dba stored.
@@ -63,6 +69,7 @@ impl TaskRecord {
             seq: 0,
             unacknowledged: VecDeque::new(),
             stop: None,
+            progress: ExecutorProgress::default(),
         }
     }
 
@@ -102,7 +109,10 @@ impl TaskRecord {
 
     /// Sets the status and queues it for the leader. Replaces a queued update of the same state, which bounds the queue.
     pub fn queue_update(&mut self, status: TaskStatus) -> StatusUpdate {
-        if self.unacknowledged.back().is_some_and(|last| last.status.state == status.state) {
+        // Updates of executors carry data for the framework.
+        let may_replace =
+            status.executor_update.is_none() || self.unacknowledged.len() >= EXECUTOR_UPDATES_MAX;
+        if may_replace && self.unacknowledged.back().is_some_and(|last| last.status.state == status.state) {
             self.unacknowledged.pop_back();
         }
         self.seq += 1;
@@ -118,6 +128,9 @@ impl TaskRecord {
     }
 
     pub fn report(&self) -> TaskReport {
-        TaskReport { task: self.task().clone(), status: self.status.clone() }
+        TaskReport {
+            task: self.task().clone(),
+            status: TaskStatus { executor_update: None, ..self.status.clone() },
+        }
     }
 }

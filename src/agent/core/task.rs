@@ -27,6 +27,8 @@ pub(crate) struct Task {
     pub(crate) may_exist: bool,
 
     pub(crate) is_starting: bool,
+    /// Whether this is an executor whose stream is open.
+    pub(crate) is_subscribed: bool,
     is_waiting_for_exit: bool,
     is_stopping: bool,
     is_removing: bool,
@@ -48,6 +50,7 @@ impl Task {
             may_exist: true,
 
             is_starting: false,
+            is_subscribed: false,
             is_waiting_for_exit: false,
             is_stopping: false,
             is_removing: false,
@@ -68,6 +71,9 @@ impl Task {
             }
             return;
         }
+        if self.record.launch.in_executor().is_some() {
+            return; // It continues when its executor subscribes again.
+        }
         let is_container = self.record.handle.as_ref().is_some_and(TaskHandle::needs_runtime);
         if self.record.boot_id != boot_id && !is_container {
             return self.finish(TaskState::Lost, exit_text::HOST_REBOOTED, None, batch);
@@ -76,6 +82,7 @@ impl Task {
             (None, None) => return self.start(false, batch),
             (_, Some(_)) => self.send_stop(batch),
             (Some(_), None) => {
+                self.expect_subscription(batch);
                 self.start_health_checks(false, batch);
                 self.schedule_readiness_check(batch);
             }
@@ -85,7 +92,7 @@ impl Task {
 
     /// Reports the task as killing and stops it. Later calls have no effect.
     pub(crate) fn request_stop(&mut self, reason: &str, batch: &mut EffectBatch) {
-        if self.record.is_ended() || self.record.stop.is_some() {
+        if self.stop_through_executor(reason, batch) || self.record.is_ended() || self.record.stop.is_some() {
             return;
         }
         self.record.stop = Some(reason.to_owned());

@@ -85,6 +85,7 @@ impl Task {
             self.send_stop(batch);
         } else {
             self.set_status(TaskState::Running, "", batch);
+            self.expect_subscription(batch);
             self.start_health_checks(true, batch);
             self.schedule_readiness_check(batch);
             self.send_reload(batch);

@@ -65,7 +65,7 @@ impl CommandRunner {
         if request.command.is_empty() {
             return Err("the command is empty".to_owned());
         }
-        let handle = self.view.task(task).and_then(|record| record.handle);
+        let handle = self.view.task_or_executor(task).and_then(|record| record.handle);
         let handle = handle.ok_or_else(|| format!("task {task} does not run on this agent"))?;
         tracing::info!(%task, command = ?request.command, "running a command of a client in a task");
         self.driver.run_command(&handle, request).await.map_err(|error| match error {

@@ -31,10 +31,10 @@ pub(crate) enum SandboxFile {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Entry {
-    name: String,
-    is_directory: bool,
-    bytes: u64,
-    modified_at: String,
+    pub(super) name: String,
+    pub(super) is_directory: bool,
+    pub(super) bytes: u64,
+    pub(super) modified_at: String,
 }
 
 /// Opens `path` within `sandbox`. The kernel rejects paths that lead out of it, also through symbolic links.
@@ -43,13 +43,17 @@ pub(crate) async fn open(sandbox: &Path, path: &str) -> io::Result<SandboxFile> 
     env::blocking(move || open_blocking(&sandbox, &path)).await
 }
 
-fn open_blocking(sandbox: &Path, path: &str) -> io::Result<SandboxFile> {
+pub(super) fn open_beneath(sandbox: &Path, path: &str) -> io::Result<File> {
     let path = if path.is_empty() { "." } else { path };
     let root = openat(CWD, sandbox, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     // Without NONBLOCK, a named pipe would wait for a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let file = File::from(openat2(&root, path, flags, Mode::empty(), resolve)?);
+    Ok(File::from(openat2(&root, path, flags, Mode::empty(), resolve)?))
+}
+
+fn open_blocking(sandbox: &Path, path: &str) -> io::Result<SandboxFile> {
+    let file = open_beneath(sandbox, path)?;
     let metadata = file.metadata()?;
     if metadata.is_dir() {
         return Ok(SandboxFile::Directory(list(&file)?));

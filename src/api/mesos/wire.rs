@@ -82,7 +82,7 @@ pub(super) fn master_pid(master: &Master) -> String {
 pub(super) fn master_info(master: &Master, state: &ClusterState) -> mesos::MasterInfo {
     let (host, port) = mesos::split_address(&master.http);
     let ip = host.parse::<IpAddr>().ok();
-    let cluster = state.cluster.as_ref().map_or("", |cluster| cluster.as_str());
+    let cluster = state.cluster.as_ref().map_or("", crate::domain::ClusterId::as_str);
     mesos::MasterInfo {
         id: format!("{cluster}-M{}", master.node),
         ip: host.parse::<Ipv4Addr>().map_or(0, |ip| u32::from_le_bytes(ip.octets())),

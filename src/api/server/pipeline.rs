@@ -22,6 +22,7 @@ use crate::api::error::ApiError;
 use crate::api::route::{Dialect, Route, ServedBy};
 use crate::api::router::Resolved;
 use crate::api::{consul, datacenters};
+use crate::env::ClientSocket;
 use crate::service::ServiceError;
 
 /// Responds to a request, and counts it under the `pattern` that its path has matched.
@@ -35,8 +36,14 @@ pub(crate) async fn handle(
     let metrics = context.metrics.api();
     let _active = metrics.begin();
     let (method, route) = (request.method().clone(), resolved.route);
+    let socket =
+        (route.dialect == Dialect::Mesos).then(|| request.extensions().get::<Arc<ClientSocket>>().cloned());
     let responding = AssertUnwindSafe(respond(&context, resolved, request)).catch_unwind();
     let mut response = responding.await.unwrap_or_else(|cause| panicked(&*cause));
+    // Schedulers send all their calls over one connection, however long it has been idle.
+    if let Some(socket) = socket.flatten().filter(|_| response.status() == StatusCode::ACCEPTED) {
+        socket.keep_open();
+    }
     if route.dialect == Dialect::Consul {
         headers::add_for_consul(response.headers_mut());
     } else {

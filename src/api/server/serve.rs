@@ -17,7 +17,7 @@ use futures_util::StreamExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -28,8 +28,8 @@ use super::headers::VIA;
 use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
 use crate::api::access::allowed_hosts::AllowedHosts;
 use crate::api::error::ApiError;
-use crate::env;
 use crate::env::net::{TcpListener, peek_byte};
+use crate::env::{self, ClientSocket, IdleTimer};
 use crate::transport::{HttpsAcceptor, Io};
 
 /// Longest time to receive the headers of a request, and longest time a connection may be idle.
@@ -97,9 +97,11 @@ pub async fn serve_all(
                     // Its own token, since each use takes a lock.
                     let shutdown = shutdown.child_token();
                     let connection = connections.add();
+                    let local = if let Accepted::Http(stream) = &accepted { stream.local_addr().ok() } else { None };
+                    let socket = ClientSocket::new(peer, local);
                     let opening = open(accepted, Arc::clone(&connection), forwarding.clone());
                     let serving_one =
-                        serve_one(Box::pin(opening), peer, router.clone(), hosts.clone(), connection, shutdown);
+                        serve_one(Box::pin(opening), socket, router.clone(), hosts.clone(), connection, shutdown);
                     serving.spawn(env::inherit_rng(serving_one));
                 }
                 Some(Err(error)) => {
@@ -147,7 +149,7 @@ async fn open(accepted: Accepted, connection: Arc<Connection>, forwarding: Forwa
 
 async fn serve_one(
     opening: impl Future<Output = Opened>,
-    peer: SocketAddr,
+    socket: Arc<ClientSocket>,
     router: Router,
     hosts: AllowedHosts,
     connection: Arc<Connection>,
@@ -165,10 +167,11 @@ async fn serve_one(
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
         channel.correct(request.headers_mut());
-        respond(request, peer, router.clone(), &hosts, &channel, Arc::clone(&connection))
+        request.extensions_mut().insert(Arc::clone(&socket));
+        respond(request, socket.peer, router.clone(), &hosts, &channel, Arc::clone(&connection))
     });
     let exchange = http1::Builder::new()
-        .timer(TokioTimer::new())
+        .timer(IdleTimer(Arc::clone(&socket)))
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         // The `Date` header would contain the real time, which makes simulations irreproducible.

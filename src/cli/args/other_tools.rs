@@ -56,7 +56,7 @@ const EQUIVALENTS: [(&str, &str); 44] = [
 
 /// Commands that list something if no subcommand follows.
 const LIST_COMMANDS: &[&str] =
-    &["agents", "cert", "context", "datacenters", "members", "job", "kv", "quota", "volumes"];
+    &["agents", "cert", "context", "datacenters", "frameworks", "members", "job", "kv", "quota", "volumes"];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
 pub(crate) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {

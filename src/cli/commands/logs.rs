@@ -24,7 +24,7 @@ pub(crate) async fn logs(master: &MasterClient, flags: &LogFlags) -> Result<(), 
         .await
 }
 
-/// Finds an app, or a task by its id or the short id of its instance.
+/// Finds an app, or a task by its id, by the short id of its instance, or as `FRAMEWORK/TASK`.
 pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, ExitError> {
     // Agents may have the output of a task that no longer exists.
     if TaskId::new(name).without_container().parts().is_some() {
@@ -35,6 +35,9 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
         && get_optional::<Json>(master, &api_path(app)).await?.is_some()
     {
         return Ok(Source::App(app.clone()));
+    }
+    if let Some(task) = super::frameworks::find_task(master, name).await? {
+        return Ok(Source::Task(task));
     }
     let Tasks { tasks } = get(master, "/v2/tasks").await?;
     let ids = tasks.iter().map(|task| task.id.as_str());

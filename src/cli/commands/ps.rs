@@ -71,6 +71,9 @@ pub(crate) async fn ps(
     format: OutputFormat,
 ) -> Result<(), ExitError> {
     let Some(app) = app else { return list(master, format).await };
+    if super::frameworks::find_unless_app(master, app).await?.is_some() {
+        return super::frameworks::status(master, app, format).await;
+    }
     let id = parse_name(app)?;
     if format == OutputFormat::Json {
         return Json::of(&apps::get::<OneApp<OnlyTasks>>(master, &id, "").await?.app).print();
@@ -105,6 +108,7 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
     } else {
         format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout())
     };
+    let table = table + &super::frameworks::footer(master, format).await;
     let table = table + &super::hosts::host_footer(master, None).await;
     print(&(table + &brake::get(master).await.as_ref().map(brake::footer).unwrap_or_default()))
 }

@@ -86,8 +86,10 @@ pub(crate) async fn top(
 ) -> Result<(), ExitError> {
     let mut path = "/v1/usage".to_owned();
     if let Some(app) = app {
-        let id = parse_name(app)?;
-        apps::find(master, &id).await?;
+        let id = match super::frameworks::find_unless_app(master, app).await? {
+            Some(details) => details.framework.owner,
+            None => apps::find(master, &parse_name(app)?).await?.id,
+        };
         path.push_str(&format!("?app={id}"));
     }
     loop {

@@ -24,7 +24,7 @@ enum Color {
 
 /// Statuses of apps, tasks, agents and masters with their colors.
 const STATUS_COLORS: [(Color, &[&str]); 3] = [
-    (Color::Green, &["running", "healthy", "ready", "reachable"]),
+    (Color::Green, &["running", "healthy", "ready", "reachable", "connected"]),
     (
         Color::Yellow,
         &[

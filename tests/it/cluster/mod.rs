@@ -26,6 +26,7 @@ mod logs;
 mod masters;
 mod measurements;
 mod members;
+mod mesos;
 mod placement;
 mod readiness;
 mod recovery;
