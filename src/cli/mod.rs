@@ -120,6 +120,7 @@ struct Arguments {
 }
 
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
 enum CliCommand {
     #[command(flatten)]
     App(AppCommand),

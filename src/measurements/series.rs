@@ -192,10 +192,14 @@ impl AllSeries {
     }
 
     pub(super) fn end_step(&mut self, state: &ClusterState, now: Instant) {
-        let expired: Vec<_> = self.reports.extract_if(.., |_, report| report.expires_at <= now).collect();
-        for (_, report) in &expired {
-            self.subtract(report);
-        }
+        let mut reports = std::mem::take(&mut self.reports);
+        reports.retain(|_, report| {
+            if report.expires_at <= now {
+                self.subtract(report);
+            }
+            report.expires_at > now
+        });
+        self.reports = reports;
         // A deleted app stays until no report includes it, since that will be subtracted.
         self.apps.retain(|app, series| series.rates != Rates::default() || state.apps.contains(app));
         self.cluster.end_step(true, now);
