@@ -75,9 +75,9 @@ class Follower {
     const tail = Math.max(TAIL_MIN, Math.floor(LINES_KEPT / Math.max(1, running.length))), { signal } = this.stop;
     this.first = running.length === 1 ? shortId(running[0]) : '';
     const onOpen = () => { Object.assign(this, { lines: [], arrived: [], end: '' }); this.pane.replaceChildren(); this.report(); };
-    readLines(`${this.path}&follow=true&tail=${tail}`, (/** @type {string[]} */ texts) => this.receive(texts), signal, { onOpen }).then(() => 'The task has ended.', (error) => {
+    readLines(`${this.path}&follow=true&tail=${tail}`, (/** @type {string[]} */ texts) => this.receive(texts), signal, { onOpen }).then(() => 'The output has ended.', (error) => {
       // Without a status, the connection was lost.
-      if (!error.status) setTimeout(() => { if (!signal.aborted) this.connect(); }, RECONNECT_AFTER_MS);
+      if (!error.status || error.status >= 500) setTimeout(() => { if (!signal.aborted) this.connect(); }, RECONNECT_AFTER_MS);
       return html`<span class="problem">${error.message}</span>`;
     }).then((end) => { Object.assign(this, { end }); this.report(); });
   }
