@@ -29,6 +29,7 @@ app="\"cpus\": 0.1, \"mem\": 32, \"cmd\": \"while test -d $dir; do echo tick \$(
 api PUT /v2/apps/shop/web "{$app}" >/dev/null
 api PUT /v2/apps/bank/ledger "{$app}" >/dev/null
 browse roles
+api DELETE '/v2/apps/shop/cart?force=true' >/dev/null
 
 api GET /v1/backup >"$dir/backup"
 api PUT /v2/apps/shop/web '{"env": {"A": "upgraded"}, "upgradeStrategy": {"minReadySeconds": 0}}' >/dev/null

@@ -178,7 +178,6 @@ def use_deployer(browser, master):
     assert any(it["responseStatus"] == 200 for it in streams), streams
     log_in(browser, master.token("ci", "deployer"))
     browser.wait("//main//pre[contains(., 'green')]")
-    master.send("DELETE", "/v2/apps/shop/cart?force=true")
     print("a deployer of /shop creates an app, and keeps an edit when the token is revoked")
 
 
