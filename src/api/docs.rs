@@ -133,6 +133,9 @@ const FILES: &[(&str, &[u8])] = files! {
     "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
     "examples/every-agent.json" "examples/notes.json" "examples/web.yaml"
+    "examples/monitoring/alerts.test.yml" "examples/monitoring/alerts.yml" "examples/monitoring/prometheus.yml"
+    "examples/monitoring/dashboards/app.json" "examples/monitoring/dashboards/cluster.json"
+    "examples/framework/executor.py" "examples/framework/scheduler.py"
     "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"
     "examples/platformd.toml" "examples/postgres.json" "examples/rolling.json" "examples/spread.json"
 };
@@ -242,7 +245,7 @@ mod tests {
     use super::*;
 
     /// Limit for the compressed size of all pages and files together.
-    const TOTAL_BYTES_MAX: usize = 400_000;
+    const TOTAL_BYTES_MAX: usize = 450_000;
 
     #[test]
     fn embeds_every_page() {
