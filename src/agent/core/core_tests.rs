@@ -205,6 +205,7 @@ fn describe(effect: &Effect) -> String {
             format!("conditions {:?}", conditions.messages().collect::<Vec<_>>())
         }
         Effect::Send(FromAgent::Heartbeat { .. }) => "heartbeat".to_owned(),
+        Effect::Send(FromAgent::ExecutorMessage { .. }) => "executor message".to_owned(),
         Effect::Send(FromAgent::Measured(report)) => format!("{report:?}"),
         Effect::Send(FromAgent::OrphanedTasks { tasks }) => {
             let one = |orphan: &OrphanedTask| format!("{} of {}", orphan.task, orphan.agent);
