@@ -8,11 +8,15 @@ cd "$(dirname "$0")/../../.."
 # Toil connects to fixed ports after a failure, so it gets a network of its own.
 if [ "${1:-}" != --inside ]; then
     unshare --net true || { echo "cannot create a network namespace (needs root)"; exit 77; }
-    if ! install_from_conda_forge python=3.10 || ! python -m pip install -q toil==8.2.0 pymesos==0.3.15 >"$dir/pip.out" 2>&1; then
+    # Only in a virtual environment does Toil name its executor by the whole path.
+    if ! install_from_conda_forge python=3.10 || ! {
+        python -m venv "$dir/venv" && "$dir/venv/bin/pip" install -q --no-compile toil==8.2.0 pymesos==0.3.15
+    } >"$dir/pip.out" 2>&1; then
         echo "cannot install Python 3.10 with Toil (needs micromamba, conda-forge, PyPI and a C compiler)"
         exit 77
     fi
-    PLATFORMD_TEST_BINARY=$(binary_under_test) unshare --net tests/peers/full/toil.sh --inside
+    platformd=$(binary_under_test)
+    PATH=$dir/venv/bin:$PATH PLATFORMD_TEST_BINARY=$platformd unshare --net tests/peers/full/toil.sh --inside
     exit
 fi
 
@@ -22,7 +26,9 @@ ip link set lo up
 pids+=($!)
 wait_for 30 "cluster" curl -fsS http://127.0.0.1:8080/ready
 mkdir "$dir/work"
-HOME=$dir timeout 300 python tests/peers/full/toil_workflow.py "$dir/store" --batchSystem mesos --mesosEndpoint 127.0.0.1:8080 \
+cp tests/peers/full/toil_workflow.py "$dir/work"
+cd "$dir/work"
+HOME=$dir timeout 300 python toil_workflow.py "$dir/store" --batchSystem mesos --mesosEndpoint 127.0.0.1:8080 \
     --workDir "$dir/work" --retryCount 0 >"$dir/result" 2>"$dir/toil.log" || { tail -n 60 "$dir"/*.log; exit 1; }
 cat "$dir/result"
 [ "$(cat "$dir/result")" = "sum 71820100 from 6 jobs in executors" ]
