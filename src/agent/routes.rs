@@ -187,8 +187,8 @@ async fn stream_logs(
             return (StatusCode::BAD_REQUEST, text).into_response();
         }
     };
-    let task = TaskId::new(id.as_str());
-    let record = context.view.task_or_executor(&task);
+    let task = context.view.executor_or_task(&TaskId::new(id.as_str()));
+    let record = context.view.task(&task);
     // The output of the latest tasks is kept for some time after they were removed.
     let removed = || TaskHandle::new(task);
     let Some(handle) = record.map_or_else(|| Some(removed()), |record| record.handle) else {

@@ -1,6 +1,6 @@
 //! State of a running agent for metrics and the agent's HTTP API. Updated by `event_loop`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tokio::sync::{Notify, watch};
@@ -12,8 +12,13 @@ use crate::domain::{InstanceId, TaskId, TaskState};
 use crate::protocol::Fence;
 use crate::telemetry::{Samples, metrics};
 
+/// Number of removed tasks whose executor is remembered.
+const FORMER_EXECUTORS_MAX: usize = 4096;
+
 #[derive(Debug, Default)]
 pub struct AgentView {
+    /// Removed tasks with the executors that ran them, oldest first.
+    former_executors: RwLock<VecDeque<(TaskId, TaskId)>>,
     tasks: RwLock<BTreeMap<TaskId, TaskRecord>>,
     /// Notified when a task is added or its record changes, but not when it is removed.
     changes: watch::Sender<()>,
@@ -56,10 +61,18 @@ impl AgentView {
         tasks.get(task).cloned().or_else(|| tasks.get(&task.pod()?)?.of_container(task))
     }
 
-    /// For a task that an executor runs, returns that executor, which has the process, the output and the sandbox.
+    /// The task that has, or had, the process, the output and the sandbox of `task`: its executor, or else itself.
+    pub fn executor_or_task(&self, task: &TaskId) -> TaskId {
+        let current =
+            self.read_tasks().get(task).and_then(|record| Some(record.launch.in_executor()?.0.clone()));
+        let former = self.former_executors.read().unwrap_or_else(PoisonError::into_inner);
+        let former = former.iter().find(|(removed, _)| removed == task).map(|(_, executor)| executor);
+        current.unwrap_or_else(|| former.unwrap_or(task).clone())
+    }
+
+    /// The record of [`Self::executor_or_task`].
     pub fn task_or_executor(&self, task: &TaskId) -> Option<TaskRecord> {
-        let record = self.task(task)?;
-        record.launch.in_executor().and_then(|(executor, _)| self.task(executor)).or(Some(record))
+        self.task(&self.executor_or_task(task))
     }
 
     /// The live executor with these ids.
@@ -152,7 +165,14 @@ impl AgentView {
     }
 
     pub(super) fn remove_task(&self, task: &TaskId) {
-        self.write_tasks().remove(task);
+        let removed = self.write_tasks().remove(task);
+        if let Some((executor, _)) = removed.as_ref().and_then(|record| record.launch.in_executor()) {
+            let mut former = self.former_executors.write().unwrap_or_else(PoisonError::into_inner);
+            former.push_back((task.clone(), executor.clone()));
+            if former.len() > FORMER_EXECUTORS_MAX {
+                former.pop_front();
+            }
+        }
     }
 
     pub(super) fn update(&self, core: &AgentCore) {

@@ -97,10 +97,10 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Mesos serves each path with and without `/master`, and older tools add `.json` to some.
+/// Mesos serves each path with and without `/master` and a final slash, and older tools add `.json` to some.
 pub(super) fn aliases(path: &str) -> Vec<String> {
     let name = path.strip_prefix("/master").unwrap_or(path);
-    let suffixes: &[&str] =
-        if ["/state", "/tasks", "/roles"].contains(&name) { &["", ".json"] } else { &[""] };
-    suffixes.iter().flat_map(|suffix| [format!("{name}{suffix}"), format!("/master{name}{suffix}")]).collect()
+    let json = ["/state", "/tasks", "/roles"].contains(&name).then_some(".json");
+    let suffixes = ["", "/"].into_iter().chain(json);
+    suffixes.flat_map(|suffix| [format!("{name}{suffix}"), format!("/master{name}{suffix}")]).collect()
 }

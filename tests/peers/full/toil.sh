@@ -8,7 +8,6 @@ cd "$(dirname "$0")/../../.."
 # Toil connects to fixed ports after a failure, so it gets a network of its own.
 if [ "${1:-}" != --inside ]; then
     unshare --net true || { echo "cannot create a network namespace (needs root)"; exit 77; }
-    # Only in a virtual environment does Toil name its executor by the whole path.
     if ! install_from_conda_forge python=3.10 || ! {
         python -m venv "$dir/venv" && "$dir/venv/bin/pip" install -q --no-compile toil==8.2.0 pymesos==0.3.15
     } >"$dir/pip.out" 2>&1; then
@@ -28,6 +27,8 @@ wait_for 30 "cluster" curl -fsS http://127.0.0.1:8080/ready
 mkdir "$dir/work"
 cp tests/peers/full/toil_workflow.py "$dir/work"
 cd "$dir/work"
+# Toil then names its executor by the whole path in the virtual environment.
+export TOIL_CHECK_ENV=True
 HOME=$dir timeout 300 python toil_workflow.py "$dir/store" --batchSystem mesos --mesosEndpoint 127.0.0.1:8080 \
     --workDir "$dir/work" --retryCount 0 >"$dir/result" 2>"$dir/toil.log" || { tail -n 60 "$dir"/*.log; exit 1; }
 cat "$dir/result"

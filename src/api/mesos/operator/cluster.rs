@@ -145,7 +145,10 @@ impl Cluster {
 
     pub(super) fn frameworks(&self) -> operator::Frameworks {
         let mut all = operator::Frameworks::default();
-        all.frameworks.push(marathon::framework(&self.state));
+        let mut marathon = marathon::framework(&self.state);
+        // mesos-dns makes `marathon.mesos` from it.
+        marathon.framework_info.hostname = self.leader.as_ref().and_then(|leader| leader.hostname.clone());
+        all.frameworks.push(marathon);
         for row in self.state.frameworks.rows.values() {
             let list =
                 if row.removed.is_some() { &mut all.completed_frameworks } else { &mut all.frameworks };

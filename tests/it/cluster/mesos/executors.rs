@@ -113,6 +113,11 @@ fn executor_keeps_its_tasks_across_restart_of_agent() {
         (&json!("TASK_FAILED"), &json!("REASON_EXECUTOR_TERMINATED"))
     );
     assert_eq!(scheduler.events.next("FAILURE")["executor_id"]["value"], "e");
+    let authorization = [("Authorization", "Basic YW5uOnBhc3Mtb2YtYW5u")];
+    eventually("the agent has removed all tasks", || {
+        (http(&agent, "GET", "/v1/tasks", &authorization, "")?.json()["tasks"] == json!([])).then_some(())
+    });
+    assert_eq!(command(&cluster, "logs batch/b"), "I am e\n");
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn shows_and_tears_down_a_framework() {
     let state = call(&cluster.http[0], &json!({"type": "GET_STATE"}));
     assert!(!state.body.contains("not-for-readers"));
     assert_eq!(state.json()["get_state"]["get_tasks"]["tasks"][0]["framework_id"], scheduler.id);
-    let framework = get(&cluster.http[0], "/frameworks").unwrap().json()["frameworks"][1].take();
+    let framework = get(&cluster.http[0], "/master/frameworks/").unwrap().json()["frameworks"][1].take();
     assert_eq!((&framework["role"], &framework["tasks"][0]["id"]), (&json!("*"), &json!("0")));
 
     for (line, expected) in [
