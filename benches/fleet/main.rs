@@ -16,6 +16,7 @@
 )]
 
 mod cluster;
+mod frameworks;
 mod group;
 mod probe;
 mod simulated_agents;
@@ -39,6 +40,7 @@ struct Flags {
     agents: usize,
     instances: usize,
     group: usize,
+    frameworks: usize,
     masters: usize,
     rounds: usize,
     cpus: f64,
@@ -54,6 +56,7 @@ fn usage() -> ! {
     eprintln!(
         "flags: --agents N (200)  --instances N (2000)  --masters N (3)  --rounds N (1)\n\
          --group N (compare a group of N apps in one PUT with N single PUTs)\n\
+         --frameworks N (so many frameworks launch the instances as their tasks)\n\
          --cpus X (0.01; per instance)  --agent-cpus X (64; per agent)\n\
          --starting (agents report TASK_STARTING first)  --restart (restart the masters at the end)\n\
          --web-ui (measure the overview; needs chromium, chromedriver and python3)\n\
@@ -68,6 +71,7 @@ impl Flags {
             agents: 200,
             instances: 2_000,
             group: 0,
+            frameworks: 0,
             masters: 3,
             rounds: 1,
             cpus: 0.01,
@@ -85,6 +89,7 @@ impl Flags {
                 "--agents" => flags.agents = next().parse().unwrap_or_else(|_| usage()),
                 "--instances" => flags.instances = next().parse().unwrap_or_else(|_| usage()),
                 "--group" => flags.group = next().parse().unwrap_or_else(|_| usage()),
+                "--frameworks" => flags.frameworks = next().parse().unwrap_or_else(|_| usage()),
                 "--masters" => flags.masters = next().parse().unwrap_or_else(|_| usage()),
                 "--rounds" => flags.rounds = next().parse().unwrap_or_else(|_| usage()),
                 "--cpus" => flags.cpus = next().parse().unwrap_or_else(|_| usage()),
@@ -122,6 +127,9 @@ fn main() {
             files_max()
         );
         std::process::exit(69);
+    }
+    if flags.frameworks > 0 {
+        return frameworks::measure(&flags);
     }
     if flags.group > 0 {
         return group::compare(&flags);

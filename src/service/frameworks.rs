@@ -109,6 +109,11 @@ impl Frameworks {
         Arc::clone(&self.offered)
     }
 
+    /// Whether this master leads, or did a moment ago and may continue.
+    pub fn is_serving(&self) -> bool {
+        self.term.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// Runs `work` on a manager that has followed the latest state.
     fn with_manager<T>(&self, work: impl FnOnce(&mut Manager, Timestamp) -> T) -> Result<T, CallError> {
         let mut term = self.term.lock().unwrap_or_else(PoisonError::into_inner);

@@ -6,9 +6,11 @@ Usage: mesos_protobuf.py PLATFORMD HOST:PORT...
 
 import getpass
 import http.client
+import http.server
 import json
 import subprocess
 import sys
+import threading
 
 from google.protobuf import empty_pb2
 from google.protobuf.internal.encoder import _VarintBytes as varint
@@ -99,9 +101,11 @@ def main():
 
     failing = new_task(offer, "failing", 'echo "$GREETING $MESOS_TASK_ID"; head -c 20 "$MESOS_SANDBOX/input"; exit 3')
     failing.command.environment.variables.add(name="GREETING", value="hello from")
-    failing.command.uris.add(value=f"file://{__file__}", output_file="input")
-    # It would outlive the grace period of its definition, and the timeout of the stream.
-    checked = new_task(offer, "checked", "trap '' TERM; touch up; sleep 1000")
+    files = http.server.HTTPServer(("127.0.0.1", 0), http.server.SimpleHTTPRequestHandler)
+    threading.Thread(target=files.handle_request, daemon=True).start()
+    failing.command.uris.add(value=f"http://127.0.0.1:{files.server_port}/tests/peers/mesos_protobuf.py", output_file="input")
+    # Unless KILL shortens its grace period, it finishes by itself.
+    checked = new_task(offer, "checked", "trap '' TERM; touch up; sleep 100; echo late")
     checked.kill_policy.grace_period.nanoseconds = 1000 * 10**9
     check = checked.health_check
     check.type, check.command.value, check.delay_seconds, check.interval_seconds = check.COMMAND, "test -e up", 0, 1
@@ -122,6 +126,7 @@ def main():
     framework.call(KILL, field(1, checked.task_id) + field(3, policy))
     framework.wait_for("checked", lambda it: it.state == mesos.TASK_KILLED)
     assert framework.updates["checked"][-2].state == mesos.TASK_KILLING
+    assert "late" not in subprocess.check_output([platformd, "logs", shown["tasks"][0]["task"]], text=True)
     framework.call(TEARDOWN)
     framework.stream.read()
     print("a framework with Mesos' protobuf classes ran, checked and killed tasks through a standby")

@@ -25,7 +25,7 @@ for n in 0 1 2; do
 done
 for n in 0 1; do
     "$platformd" agent --data-dir "$dir/agent$n" --http 127.0.0.1:0 --masters "$all_masters" --hostname localhost \
-        --runtime process --proxy off --resources 'cpus:2;mem:1024' >"$dir/agent$n.log" 2>&1 &
+        --runtime process --proxy off --dns off --resources 'cpus:2;mem:1024' >"$dir/agent$n.log" 2>&1 &
     pids+=($!)
 done
 has_agents() { [ "$(curl -fsS "http://${apis[0]}/v1/agents" | grep -o '"status":"ready"' | wc -l)" = 2 ]; }

@@ -42,7 +42,7 @@ class Tasks(Scheduler):
             driver.change_master(next(address for address in self.addresses if address != self.killed))
 
     def reregistered(self, driver, master):
-        if self.launched:
+        with contextlib.suppress(*CALL_ERRORS):
             driver.reconcileTasks([{"task_id": {"value": task}} for task in self.launched])
 
     def resourceOffers(self, driver, offers):
@@ -98,7 +98,8 @@ def main():
     driver = MesosSchedulerDriver(tasks, framework, next(iter(pids)), implicit_acknowledgements=False)
     started = time.monotonic()
     driver.start()
-    is_done = tasks.done.wait(600)
+    while not (is_done := tasks.done.wait(1)) and not driver.aborted and time.monotonic() < started + 300:
+        pass
     driver.stop()
     driver.join()
     assert is_done and not tasks.errors, (len(tasks.finished), sorted(tasks.launched), tasks.errors)

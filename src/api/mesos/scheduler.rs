@@ -45,7 +45,7 @@ pub(super) async fn handle(State(context): State<Context>, request: Request) -> 
     let call: Call = Encoding::decode_call(content_type, &body)?;
     let kind = call.r#type.ok_or_else(|| calls::invalid("Expecting 'type' to be present"))?;
     let leadership = context.leadership();
-    if leadership.is_leader {
+    if leadership.is_leader || context.service.frameworks().is_serving() {
         return match kind {
             CallType::Subscribe => subscribe(&context, &parts, &caller, call).await,
             _ => carry_out(&context, &parts, &caller, kind, call).await,

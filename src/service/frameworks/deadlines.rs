@@ -39,7 +39,7 @@ pub(super) struct Deadlines {
     timers: BTreeSet<(Timestamp, Timer)>,
     /// The one timer of each framework.
     framework_timers: BTreeMap<FrameworkId, Timestamp>,
-    /// Since when this leader has had no stream of a framework.
+    /// Since when this leader has had no stream of a framework, until that is recorded.
     absent_since: BTreeMap<FrameworkId, Timestamp>,
 }
 
@@ -106,10 +106,10 @@ impl Manager {
                 Timer::Framework(id) => self.check_framework(&id, now),
                 Timer::LostAgent(agent) if self.state.brake().is_none() => self.check_agent(&agent, now),
                 Timer::Completion(task) if !is_restored => {
-                    self.proposals.push_own(FrameworkCommand::Expire { task })
+                    self.proposals.push_own(FrameworkCommand::Expire { task });
                 }
                 Timer::LostAgent(_) | Timer::Completion(_) => {
-                    drop(self.deadlines.timers.insert((later, timer)))
+                    self.deadlines.timers.insert((later, timer));
                 }
             }
         }
@@ -121,7 +121,8 @@ impl Manager {
         deadlines.framework_timers.remove(id);
         let row = state.frameworks.rows.get(id);
         let is_subscribed = self.subscriptions.contains_key(id);
-        if is_subscribed || row.is_none_or(|row| row.removed.is_some()) {
+        // A subscription is recorded before its stream opens. An absence that it has ended must not be recorded again.
+        if is_subscribed || row.is_none_or(|row| row.removed.is_some() || row.disconnected_at.is_some()) {
             deadlines.absent_since.remove(id);
         }
         let (Some(row), id) = (row, id.clone()) else { return };

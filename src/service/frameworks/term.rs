@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -11,13 +12,17 @@ use super::{CallError, FrameworkAgents, FrameworkLimits, Frameworks};
 use crate::domain::Timestamp;
 use crate::env::random_u64;
 use crate::state::Command;
-use crate::store::{OfferedAgents, ProposeError};
+use crate::store::{Leadership, OfferedAgents};
 
 /// How often the agents are checked for silence, of which nothing notifies.
 const ELIGIBILITY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After a proposal that has failed, and after the end of a term.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A leader that has lost contact with its quorum keeps its streams this long, and lets calls wait. Under load that
+/// happens for moments, and some clients end at the first call that fails.
+const LAPSE_MAX: Duration = Duration::from_secs(5);
 
 /// Longest sleep of the manager.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -68,7 +73,7 @@ impl Frameworks {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
-                _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => {}
+                () = end_of_term(self.store.leadership(), term) => {}
                 _ = self.record_commands(term) => {}
                 _ = self.run_manager(&*agents) => {}
                 _ = self.pass_messages(&*agents) => {}
@@ -127,10 +132,7 @@ impl Frameworks {
                     entry.iter().map(|it| Command::Framework(Box::new(it.command.clone()))).collect();
                 match self.store.propose(commands, Some(term)).await {
                     Ok(applied) => break applied,
-                    Err(ProposeError::NotLeader | ProposeError::TermEnded) => {
-                        return Err(CallError::NotLeading);
-                    }
-                    Err(ProposeError::Busy | ProposeError::OutcomeUnknown(_)) => sleep(RETRY_PAUSE).await,
+                    Err(_) => sleep(RETRY_PAUSE).await,
                 }
             };
             self.with_manager(|manager, now| manager.finish(entry, &applied, now))?;
@@ -145,6 +147,15 @@ impl Frameworks {
                     .into_iter()
                     .for_each(|(executor, data)| manager.on_executor_message(&executor, data, now));
             })?;
+        }
+    }
+}
+
+async fn end_of_term(mut leadership: watch::Receiver<Leadership>, term: u64) {
+    while leadership.wait_for(|now| !now.is_leader || now.term != term).await.is_ok() {
+        let decided = timeout(LAPSE_MAX, leadership.wait_for(|now| now.is_leader || now.term != term));
+        if !decided.await.is_ok_and(|now| now.is_ok_and(|now| now.term == term)) {
+            return;
         }
     }
 }

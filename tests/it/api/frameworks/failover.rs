@@ -197,3 +197,31 @@ async fn a_new_subscription_ends_the_old_one_and_its_offers() {
     assert_eq!(new.read_updates().await, ["t LOST INVALID_OFFERS"]);
     assert_eq!(cluster.api.get("/v1/frameworks").await.json()["frameworks"][0]["user"], "nobody");
 }
+
+#[tokio::test(start_paused = true)]
+async fn keeps_streams_and_takes_calls_while_the_leader_briefly_misses_its_quorum() {
+    let cluster = Cluster::with_one_agent().await;
+    let framework = cluster.subscribe("f").await;
+    let set_leader = |is_leader| cluster.api.store.leadership.send_modify(|it| it.is_leader = is_leader);
+    set_leader(false);
+    cluster.wait(4).await;
+    framework.launch(&framework.offer(), &[task("t", 1.0)]).await;
+    set_leader(true);
+    cluster.wait(10).await;
+    assert!(!framework.has_ended.is_cancelled() && framework.updates().is_empty());
+    set_leader(false);
+    cluster.wait(6).await;
+    assert!(framework.has_ended.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_a_framework_that_subscribes_at_its_deadline() {
+    for millis in 59_990..60_010 {
+        let cluster = Cluster::with_one_agent().await;
+        drop(cluster.subscribe("f").await);
+        cluster.api.clock.advance(Duration::from_millis(millis));
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+        let framework = cluster.subscribe("f").await;
+        assert_eq!((framework.take("ERROR"), framework.offers().len()), (vec![], 1), "after {millis} ms");
+    }
+}

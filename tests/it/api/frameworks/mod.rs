@@ -108,9 +108,9 @@ impl Cluster {
 
     /// Everything that the leader has in memory is lost.
     async fn change_leader(&self, seconds_without: u64) {
-        self.api.store.leadership.send_modify(|leadership| leadership.is_leader = false);
+        self.api.store.leadership.send_modify(|it| (it.is_leader, it.term) = (false, 2));
         self.wait(seconds_without).await;
-        self.api.store.leadership.send_modify(|leadership| leadership.is_leader = true);
+        self.api.store.leadership.send_modify(|it| (it.is_leader, it.term) = (true, 1));
         settle().await;
     }
 
@@ -280,7 +280,7 @@ impl Scheduler {
     #[track_caller]
     fn offer(&self) -> Value {
         let mut offers = self.offers();
-        assert_eq!(offers.len(), 1, "{offers:?}");
+        assert_eq!(offers.len(), 1, "{offers:?}; other events: {:?}", self.events.lock().unwrap());
         offers.remove(0)
     }
 
