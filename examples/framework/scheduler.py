@@ -36,6 +36,11 @@ class PrimeScheduler(Scheduler):  # type: ignore[misc]
         # A launch may have been lost with the leader. The answer to this question then says so.
         driver.reconcileTasks([{"task_id": {"value": task}} for task in self.launched])
 
+    def error(self, driver: Any, message: str) -> None:
+        # For example after a teardown. Otherwise pymesos would subscribe again and again.
+        print(f"error: {message}", file=sys.stderr)
+        driver.abort()
+
     def resourceOffers(self, driver: Any, offers: list[Json]) -> None:
         for offer in offers:
             free = {name: sum(it["scalar"]["value"] for it in offer["resources"] if it["name"] == name) for name in TASK}

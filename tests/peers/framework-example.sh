@@ -72,4 +72,13 @@ if grep TASK_FAILED "$dir/primes.log"; then exit 1; fi
 expect '^16$' grep -c TASK_FINISHED "$dir/primes.log"
 wait_for 30 "end of the executor" eval "! kill -0 $executor"
 expect 'primes +removed' admin frameworks list
+
+PLATFORMD_TOKEN=$(cat "$dir/token") python examples/framework/scheduler.py "127.0.0.1:$mesos" 10000000000 2000 >"$dir/long.log" 2>&1 &
+scheduler=$!
+pids+=("$scheduler")
+wait_for 30 "first result" grep -q TASK_FINISHED "$dir/long.log"
+executor=$(executor_pid)
+pids+=("$executor")
+admin frameworks teardown primes >/dev/null
+wait_for 30 "end of the scheduler after a teardown" eval "! kill -0 $scheduler"
 echo "counted 5761455 primes in 16 tasks; the executor survived a kill of its agent"

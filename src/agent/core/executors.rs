@@ -213,7 +213,12 @@ impl AgentCore {
                 }
             }
             _ => {
-                task.finish(TaskState::Dropped, "its executor is terminating, or has terminated", None, batch)
+                task.finish(
+                    TaskState::Dropped,
+                    "its executor is terminating, or has terminated",
+                    None,
+                    batch,
+                );
             }
         }
     }

@@ -82,12 +82,12 @@ fn answer(kind: ResponseType, cluster: &Cluster, metrics: metrics::Metrics) -> o
         ResponseType::GetAgents => response.get_agents = Some(operator::Agents { agents: cluster.agents() }),
         ResponseType::GetFrameworks => response.get_frameworks = Some(cluster.frameworks()),
         ResponseType::GetExecutors => {
-            response.get_executors = Some(operator::Executors { executors: cluster.executors() })
+            response.get_executors = Some(operator::Executors { executors: cluster.executors() });
         }
         ResponseType::GetTasks => response.get_tasks = Some(cluster.tasks_by_state()),
         ResponseType::GetRoles => response.get_roles = Some(operator::Roles { roles: cluster.roles() }),
         ResponseType::GetWeights => {
-            response.get_weights = Some(operator::Weights { weight_infos: cluster.weights() })
+            response.get_weights = Some(operator::Weights { weight_infos: cluster.weights() });
         }
         ResponseType::GetMaster => response.get_master = Some(cluster.master.clone()),
         ResponseType::GetQuota => {

@@ -130,7 +130,7 @@ fn differences(old: &ClusterState, cluster: &Cluster) -> Vec<Event> {
             change.after.filter(|row| row.removed.is_none()),
         ) {
             (None, Some(row)) => {
-                events.push(Event { framework_added: changed(row), ..Event::new(EventType::FrameworkAdded) })
+                events.push(Event { framework_added: changed(row), ..Event::new(EventType::FrameworkAdded) });
             }
             (Some(_), Some(row)) => {
                 events.push(Event {
