@@ -16,14 +16,26 @@ const MEM_MIN: Scalar = Scalar::from_thousandths(32_000);
 pub(super) enum Obstacle {
     NotSubscribed,
     Suppressed,
-    Filtered { until: Timestamp },
+    /// `cut_to` is what the role's quota leaves of the free resources, if that is less.
+    Filtered {
+        until: Timestamp,
+        cut_to: Option<Resources>,
+    },
     Quota,
     AgentUnavailable(String),
     Gpus,
-    Reserved { role: String },
+    Reserved {
+        role: String,
+    },
     TooLittleFree,
-    OfferedToOther { framework: FrameworkId, until: Timestamp, is_exclusive: bool },
-    Offered { at: Timestamp },
+    OfferedToOther {
+        framework: FrameworkId,
+        until: Timestamp,
+        is_exclusive: bool,
+    },
+    Offered {
+        at: Timestamp,
+    },
 }
 
 /// The free resources of one agent.
@@ -53,7 +65,7 @@ impl<'a> Availability<'a> {
         Self { state, row, available: row.available(), pools: row.pools(), problem }
     }
 
-    fn free(&self, role: &str) -> Resources {
+    pub(super) fn free(&self, role: &str) -> Resources {
         match &self.pools {
             None => self.available.clone(),
             Some(pools) => pools.available_to(&AcceptedRoles::of([ANY_ROLE, role])),

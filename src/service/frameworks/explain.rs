@@ -6,8 +6,8 @@ use super::availability::{Availability, Obstacle};
 use super::manager::Manager;
 use crate::api_types::frameworks::{FrameworkExplanation, OfferReason, OfferReasonCode, RoleExplanation};
 use crate::domain::{Access, Object, Scalar, Timestamp};
-use crate::state::AgentRow;
 use crate::state::frameworks::FrameworkRow;
+use crate::state::{AgentRow, RoleLimit};
 
 const HOSTS_MAX: usize = 10;
 
@@ -62,16 +62,18 @@ impl Manager {
         if row.suppressed.contains(role) {
             return Some(Obstacle::Suppressed);
         }
-        let resources = match Availability::of(&self.state, &self.ineligible, agent)
-            .offerable(role, row.info.abilities)
-        {
+        let availability = Availability::of(&self.state, &self.ineligible, agent);
+        let resources = match availability.offerable(role, row.info.abilities) {
             Ok(resources) => resources,
             Err(obstacle) => return Some(obstacle),
         };
         let offers = self.allocator.agent(&agent.info.id)?;
         let last = offers.last_offer(&row.id, role).filter(|_| offers.lease_of(&row.id).is_none());
         let filtered_until = last.and_then(|last| last.filtered_until(&resources, now));
-        filtered_until.map(|until| Obstacle::Filtered { until }).or_else(|| offers.obstacle(&row.id, now))
+        let cut_to = Some(resources).filter(|resources| *resources != availability.free(role));
+        filtered_until
+            .map(|until| Obstacle::Filtered { until, cut_to })
+            .or_else(|| offers.obstacle(&row.id, now))
     }
 
     /// The message and the suggestion.
@@ -82,12 +84,19 @@ impl Manager {
             Obstacle::Suppressed => {
                 ("the framework has suppressed the role".to_owned(), "It has to send REVIVE.")
             }
-            Obstacle::Filtered { until } => (
+            Obstacle::Filtered { until, cut_to: Some(left) } => (
+                format!(
+                    "the quota cuts the offer to {} CPUs and {} MiB, which the framework has refused until {until}",
+                    left.cpus, left.mem
+                ),
+                "If its tasks need more, raise the quota with 'platformd quota set'.",
+            ),
+            Obstacle::Filtered { until, cut_to: None } => (
                 format!("the framework has refused these resources until {until}"),
                 "It gets them then, after REVIVE, or when more is free.",
             ),
             Obstacle::Quota => {
-                let limit = self.state.role_limits(role).min_by_key(|limit| limit.left());
+                let limit = self.state.role_limits(role).min_by_key(RoleLimit::left);
                 let amounts = limit
                     .map(|it| format!(": {} uses {} of {} {}", it.role, it.used, it.limit, it.kind.unit()));
                 (

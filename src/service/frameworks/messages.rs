@@ -47,6 +47,9 @@ pub enum FrameworkCall {
     Nothing,
 }
 
+/// Of a task, and of its custom executor.
+pub type Definitions = (TaskDefinition, Option<ExecutorDefinition>);
+
 #[derive(Clone, Debug)]
 pub struct TaskRequest {
     pub id: String,
@@ -54,7 +57,7 @@ pub struct TaskRequest {
     /// The roles other than `*` that its resources name.
     pub roles: BTreeSet<String>,
     /// The definitions get their role and their owner when the offer is known. An error becomes `TASK_ERROR`.
-    pub definitions: Result<Box<(TaskDefinition, Option<ExecutorDefinition>)>, (UpdateReason, String)>,
+    pub definitions: Result<Box<Definitions>, (UpdateReason, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use crate::state::frameworks::{
     ExecutorRow, FrameworkRefusal, FrameworkTask, LaunchFrameworkTasks, LaunchRefusal, NewTask,
     UNACKNOWLEDGED_ENDS_MAX,
 };
-use crate::state::{AgentAvailability, ClusterState, Placement, Refusal};
+use crate::state::{AgentAvailability, ClusterState, Placement, Refusal, TaskRow};
 
 pub(super) fn launch(state: &mut ClusterState, command: &LaunchFrameworkTasks, record: &mut Recorder) {
     if state.frameworks.active(&command.framework).is_none_or(|row| row.owner != command.owner) {
@@ -87,7 +87,7 @@ fn running_executor(
     let mut rows = state.executors_on(&command.agent, &command.owner);
     let Some(row) = rows.find(|row| row.definition.id == executor.id) else { return Ok(None) };
     let instance = state.instances.get(&row.instance).filter(|instance| instance.goal == Goal::Running);
-    if instance.and_then(|instance| instance.task.as_ref()).is_none_or(|task| task.is_stopping()) {
+    if instance.and_then(|instance| instance.task.as_ref()).is_none_or(TaskRow::is_stopping) {
         return Err(LaunchRefusal::ExecutorStopping(executor.id.clone()));
     }
     if row.definition.encoded != executor.encoded {

@@ -286,7 +286,11 @@ async fn cuts_offers_to_the_quota_and_drops_launches_beyond_it() {
     assert_eq!(framework.offers(), NOTHING);
     cluster.report(&cluster.task("f", "a"), TaskState::Finished).await;
     cluster.wait(1).await;
-    assert_eq!(framework.offers().len(), 2);
+    let offers = framework.offers();
+    assert_eq!(offers.len(), 2);
+    framework.decline(&offers[0], 60).await;
+    let explanation = cluster.api.get("/v1/frameworks/f/explain").await.text;
+    assert!(explanation.contains("the quota cuts the offer to 3 CPUs"), "{explanation}");
 }
 
 #[tokio::test(start_paused = true)]
