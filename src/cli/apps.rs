@@ -97,26 +97,40 @@ pub(super) async fn with_summaries(
     Ok(apps.into_iter().map(add_summary).collect())
 }
 
-/// The error for an app that does not exist.
-pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
-    let job = app.as_str().trim_start_matches('/').replace('/', ".");
+fn job_name(app: &AppId) -> String {
+    app.as_str().trim_start_matches('/').replace('/', ".")
+}
+
+async fn all_ids(master: &MasterClient) -> Vec<String> {
+    let Apps { apps } = http::get(master, "/v2/apps").await.unwrap_or_default();
+    apps.into_iter().map(|app| app.id).collect()
+}
+
+/// The error for a name that is that of a job or a group.
+pub(super) async fn no_app(master: &MasterClient, app: &AppId) -> Option<ExitError> {
+    let job = job_name(app);
     if http::get::<Json>(master, &format!("/v1/jobs/{}", encode_segment(&job))).await.is_ok() {
         let text = format!(
-            "app {app} not found, but there is a job {job}; 'platformd job logs {job}' prints its output"
+            "app {app} not found, but there is a job {job}; 'platformd job logs {job}' prints its output, and \
+             'platformd job history {job}' lists its runs"
         );
-        return ExitError::new(exit_code::FAILED, text);
+        return Some(ExitError::new(exit_code::FAILED, text));
     }
-    let Apps { apps } = http::get(master, "/v2/apps").await.unwrap_or_default();
-    let names: Vec<&str> = apps.iter().map(|app| app.id.as_str()).collect();
-    let members: Vec<&str> = names.iter().copied().filter(|name| is_in_group(name, app)).collect();
-    if !members.is_empty() {
-        let more = if members.len() > MEMBERS_SHOWN { ", ..." } else { "" };
-        let shown = members.into_iter().take(MEMBERS_SHOWN).collect::<Vec<_>>().join(", ");
-        return ExitError::new(
-            exit_code::FAILED,
-            format!("{app} is a group; name one of its apps: {shown}{more}"),
-        );
+    let mut members = all_ids(master).await;
+    members.retain(|name| is_in_group(name, app));
+    let more = if members.len() > MEMBERS_SHOWN { ", ..." } else { "" };
+    members.truncate(MEMBERS_SHOWN);
+    let text = format!("{app} is a group; name one of its apps: {}{more}", members.join(", "));
+    (!members.is_empty()).then(|| ExitError::new(exit_code::FAILED, text))
+}
+
+/// The error for an app that does not exist.
+pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
+    if let Some(error) = no_app(master, app).await {
+        return error;
     }
+    let (job, ids) = (job_name(app), all_ids(master).await);
+    let names: Vec<&str> = ids.iter().map(String::as_str).collect();
     let advice = match closest(app.as_str(), &names) {
         Some(name) => format!("did you mean {name}?"),
         None if job.len() == SHORT_ID_CHARS && job.chars().all(|c| c.is_ascii_hexdigit()) => {

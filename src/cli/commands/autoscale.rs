@@ -44,6 +44,14 @@ pub struct AutoscaleFlags {
     output: OutputFormat,
 }
 
+const FLAGS: [(&str, &str); 5] = [
+    ("/min", "--min"),
+    ("/max", "--max"),
+    ("/cpuPercent", "--cpu"),
+    ("/requestsPerSecond", "--requests"),
+    ("/cooldownSeconds", "--cooldown in seconds"),
+];
+
 const COLUMNS: &[Column<AutoscaledApp>] = &[
     column("APP", Width::Shrinks, |it, _| it.app.clone()),
     column("INSTANCES", Width::Full, |it, _| it.instances.to_string()),
@@ -68,6 +76,7 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
         requests_per_second: flags.requests,
         cooldown_seconds: flags.cooldown.map(|time| u32::try_from(time.as_secs()).unwrap_or(u32::MAX)),
     });
+    request.map(AutoscalePolicy::from).iter().try_for_each(check_flags)?;
     let response = match &app {
         Some(app) if flags.off || request.is_some() => {
             master.announce();
@@ -91,6 +100,13 @@ pub(crate) async fn autoscale(master: &MasterClient, flags: &AutoscaleFlags) -> 
         (Some(app), None) => format!("{app} is not autoscaled\n"),
         (None, _) => "No app is autoscaled.\n".to_owned(),
     })
+}
+
+/// The master would name the fields of its API.
+fn check_flags(policy: &AutoscalePolicy) -> Result<(), ExitError> {
+    let Some(violation) = policy.violations().into_iter().next() else { return Ok(()) };
+    let flag = FLAGS.iter().find(|(path, _)| *path == violation.path).map_or("the policy", |(_, flag)| flag);
+    Err(ExitError::new(exit_code::USAGE, format!("{flag} {}", violation.message)))
 }
 
 /// A line for `platformd status APP`. Empty if the app is not autoscaled, or the master is too old.

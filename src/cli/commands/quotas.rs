@@ -149,6 +149,11 @@ async fn set(
         print_note(
             "the role uses more than its limit; its tasks keep running, but none starts or restarts until it is below",
         );
+    } else if used.iter().all(|(_, used)| *used == 0.0) {
+        print_note(&format!(
+            "nothing runs in this role yet; it covers the apps and jobs in the group /{0}, and frameworks with the role {0}",
+            quota.role
+        ));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::api_types::definitions::DefinitionList;
 use crate::api_types::deployments::{AppDeployment, Deployment, Upgrade};
 use crate::api_types::explain::Explanation;
 use crate::api_types::members::{Member, MemberList};
-use crate::api_types::status::{ClusterStatus, Problem};
+use crate::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use crate::cli::apps::{self, AppWithSummary, api_path, parse_name};
 use crate::cli::client::http::{MasterClient, encode_segment, get, get_optional};
 use crate::cli::client::json::Json;
@@ -25,6 +25,7 @@ use crate::cli::follow::describe_pause;
 use crate::cli::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
 use crate::cli::output::screen::{Screen, truncate};
 use crate::cli::output::table::{age, count_of, format_table, join};
+use crate::cli::output::terminal::escape_line;
 use crate::cli::output::versions;
 use crate::cli::{ExitError, OutputFormat, exit_code};
 use crate::domain::{AppId, Timestamp};
@@ -75,8 +76,12 @@ pub(crate) async fn status(
         && (name.starts_with('/') || get_optional::<Json>(master, &api_path(&id)).await?.is_some())
     {
         app(master, &id, format, &screen).await?;
-        let is_json = format == OutputFormat::Json;
-        return if is_json { Ok(()) } else { print(&super::hosts::host_footer(master, Some(&id)).await) };
+        if format == OutputFormat::Json {
+            return Ok(());
+        }
+        return print(
+            &(super::hosts::host_footer(master, Some(&id)).await + &problem_footer(master, &id).await),
+        );
     }
     match get_optional::<Json>(master, &format!("/v1/deployments/{}", encode_segment(name))).await? {
         Some(found) if format == OutputFormat::Json => return found.print(),
@@ -87,6 +92,11 @@ pub(crate) async fn status(
     // Several agents have the same host name if one has lost its data directory.
     found.retain(|agent| is_named(&agent.decode_or_default(), name));
     if found.is_empty() {
+        if let Ok(id) = parse_name(name)
+            && let Some(error) = apps::no_app(master, &id).await
+        {
+            return Err(error);
+        }
         let text = format!(
             "no app, agent or recent deployment is called {name:?}; see 'platformd ps' and 'platformd agents list'"
         );
@@ -96,6 +106,18 @@ pub(crate) async fn status(
         agent(master, &row, format, &screen).await?;
     }
     Ok(())
+}
+
+/// The problems of an app that its instances do not show.
+async fn problem_footer(master: &MasterClient, app: &AppId) -> String {
+    use ProblemCode::{AppErrors, AppOnOneHost, UpgradeErrors, UpgradeRolledBack};
+    let ClusterStatus { mut problems, .. } = get(master, "/v1/status").await.unwrap_or_default();
+    problems.retain(|it| {
+        it.subject == Some(Subject::App(app.to_string()))
+            && [AppErrors, AppOnOneHost, UpgradeErrors, UpgradeRolledBack].contains(&it.code)
+    });
+    let lines: String = problems.iter().map(|it| format!("  {}\n", escape_line(&it.message))).collect();
+    if lines.is_empty() { lines } else { format!("\nNeeds attention:\n{lines}") }
 }
 
 /// Prints what `platformd deploy` needs to create the app or pod again.

@@ -102,6 +102,12 @@ fn rolls_back_versions_that_fail_requests() {
         cluster.running("/web", 1);
     }
 
+    let status = run(&cluster, "status web", 0);
+    assert!(
+        status.split_once("Needs attention:").is_some_and(|(_, rest)| rest.contains("rolled back")),
+        "{status}"
+    );
+
     strategy(json!({"canary": {"share": 50}, "autoRollback": false, "maxErrorPercent": 0.5}));
     run(&cluster, "update web --env ERROR_PERCENT=100 --detach", 0);
     let is_held = |it: &Value| it["deployments"][0]["apps"][0]["hasTooManyErrors"] == true;

@@ -302,5 +302,10 @@ async fn commands_tell_a_group_from_a_missing_app() {
     master.deploy("id: /other/shop/db\ncmd: unrelated\ninstances: 0\n").await.expect(0, &[]);
     master.run("ps shop", "").await.expect(0, &["/shop/web"]);
     master.run("logs shop", "").await.expect(1, &["/shop is a group; name one of its apps: /shop/web\n"]);
+    master.run("status shop", "").await.expect(1, &["/shop is a group"]);
+    master
+        .run("autoscale shop/web --min 5 --max 2 --cpu 50", "")
+        .await
+        .expect(2, &["--max is 2; expected 5 to"]);
     master.run("ps sho", "").await.expect(1, &["app /sho not found"]);
 }
