@@ -24,7 +24,7 @@ prepare() {
     has platformd || [ "$1" = test ] || missing+=("platformd: cargo build --release, and add target/release to PATH")
     has javac || missing+=("Java 17 or later: apt install default-jdk-headless")
     [ -f "$jdbc" ] || missing+=("PostgreSQL's JDBC driver: apt install libpostgresql-jdbc-java, or set JDBC_JAR")
-    has dotnet || missing+=("the SDK of .NET 8: conda install -c conda-forge dotnet=8")
+    has dotnet || missing+=("the SDK of .NET 8: conda install -c conda-forge dotnet=8, in an activated environment")
     python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' 2>/dev/null || missing+=("Python 3.10 or later: apt install python3")
     has initdb || missing+=("PostgreSQL: apt install postgresql")
     has redis-server || missing+=("Redis 6.2 or later: apt install redis-server")

@@ -31,8 +31,8 @@ const KEY_BYTES_MAX: usize = 255;
 /// Maximum number of warnings per response.
 const WARNINGS_MAX: usize = 10;
 
-/// Longest text of one warning, in characters.
-const WARNING_CHARS_MAX: usize = 120;
+/// Longest text of one warning, in characters. All warnings fit into the 4 KiB that nginx has for the headers of a response.
+const WARNING_CHARS_MAX: usize = 250;
 
 pub struct WriteRequest {
     pub query: Query,
@@ -209,7 +209,8 @@ pub fn unknown_value(name: &str, value: &str) -> String {
 pub fn warn(response: &mut Response, warnings: &[String]) {
     for warning in warnings.iter().take(WARNINGS_MAX) {
         let visible = |it: char| if matches!(it, ' '..='~') && !matches!(it, '"' | '\\') { it } else { '?' };
-        let text: String = warning.chars().take(WARNING_CHARS_MAX).map(visible).collect();
+        let mut text: String = warning.chars().take(WARNING_CHARS_MAX).map(visible).collect();
+        text.extend(warning.chars().nth(WARNING_CHARS_MAX).map(|_| "..."));
         if let Ok(value) = HeaderValue::try_from(format!("299 platformd \"{text}\"")) {
             response.headers_mut().append(header::WARNING, value);
         }

@@ -207,7 +207,7 @@ fn decides_who_sets_the_number_of_autoscaled_instances() {
     let upgrade = put(api, "/web", &json!({"cmd": "exec sleep 2000", "instances": 1})).unwrap();
     let warnings = format!("{:?}", upgrade.headers);
     assert!(
-        warnings.contains("instances is 3 instead of 1") && warnings.contains("not judged"),
+        warnings.contains("instances is 3 instead of 1") && warnings.contains("_MODE=http"),
         "{warnings}"
     );
     cluster.running("/web", 3);

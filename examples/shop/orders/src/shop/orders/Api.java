@@ -7,7 +7,7 @@ import java.io.IOException;
 import java.sql.SQLException;
 import java.util.concurrent.atomic.LongAdder;
 
-/** The HTTP interface: {@code PUT /orders/ID}, {@code GET /sold/POSITION} and {@code GET /health}. */
+/** The HTTP interface: {@code PUT /orders/ID}, {@code GET /position}, {@code GET /sold/POSITION} and {@code GET /health}. */
 final class Api {
     private static final int BODY_BYTES_MAX = 4096;
 
@@ -49,6 +49,7 @@ final class Api {
         return switch (exchange.getRequestMethod() + " " + (prefix.equals("/") ? path : prefix)) {
             // The check ignores the database, since a restart of this service would not repair it.
             case "GET /health" -> new Response(200, "ok\n");
+            case "GET /position" -> new Response(200, store.position() + "\n");
             case "GET /sold/" -> new Response(200, store.soldUntil(Long.parseLong(name)));
             case "PUT /orders/" -> place(name, exchange.getRequestBody().readNBytes(BODY_BYTES_MAX + 1));
             default -> new Response(404, "not found\n");

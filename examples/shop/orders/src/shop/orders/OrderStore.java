@@ -70,6 +70,12 @@ final class OrderStore {
                 query(connection, "SELECT event FROM outbox WHERE position > ? ORDER BY position LIMIT 500", position));
     }
 
+    /** The position of the latest event. */
+    long position() throws SQLException {
+        var rows = database.transaction(connection -> query(connection, "SELECT coalesce(max(position), 0) FROM outbox"));
+        return Long.parseLong(rows.get(0));
+    }
+
     /** What a read model at this position must have: the position, then a line for each product. */
     String soldUntil(long position) throws SQLException {
         var lines = database.transaction(connection -> query(connection, """

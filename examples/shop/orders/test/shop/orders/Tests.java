@@ -53,6 +53,7 @@ public final class Tests {
         }
         expect("24\nmug 1\npot 20\ntea 2\n", STORE.soldUntil(24));
         expect(List.of(), STORE.eventsAfter(24));
+        expect(24L, STORE.position());
     }
 
     private static void refillsStreamThatWasLostDuringBatch() throws Exception {
