@@ -1,7 +1,7 @@
 //! Sends constant load through the traffic proxies of a real cluster while its apps are upgraded, scaled, moved and
 //! restarted, and while masters and agents fail. No request may fail.
 //!
-//! `cargo bench --bench upgrades -- [--quick] [--runtime process|docker] [--only NAME]`. Exits with an error if any
+//! `cargo bench --bench upgrades -- [--quick] [--ingress] [--runtime process|docker] [--only NAME]`. Exits with an error if any
 //! request failed.
 
 #![allow(
@@ -18,6 +18,7 @@ mod beside_docker;
 #[path = "../../tests/it/cluster/harness.rs"]
 #[allow(dead_code, unused_imports, reason = "shared with tests")]
 mod harness;
+mod ingress;
 mod load;
 mod scenarios;
 mod server;
@@ -25,6 +26,7 @@ mod server;
 #[allow(dead_code, reason = "shared with tests")]
 mod spawned;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use load::Rate;
@@ -45,10 +47,10 @@ impl Drop for Containers {
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let [command, port] = arguments.as_slice()
+    if let [command, port, others @ ..] = arguments.as_slice()
         && command == "serve"
     {
-        return server::serve(port.parse().unwrap());
+        return server::serve(port.parse().unwrap(), others.first().map(|port| port.parse().unwrap()));
     }
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
     let value = |flag: &str| arguments.iter().skip_while(|argument| *argument != flag).nth(1);
@@ -58,7 +60,11 @@ fn main() {
 
     let is_chosen = |name: &str| value("--only").is_none_or(|only| name.contains(only.as_str()));
     let program = std::env::current_exe().unwrap();
-    let (mut requests, mut failed) = (0, 0);
+    let (mut requests, mut failed) = (BTreeMap::new(), 0);
+    let has_ingress = has("--ingress");
+    if has_ingress && !ingress::GrpcClient::is_installed() {
+        platformd::testkit::not_run("gRPC calls", "Python's grpcio is not installed (pip install grpcio)");
+    }
     for runtime in ["process", "docker"] {
         if value("--runtime").is_some_and(|only| only != runtime) {
             continue;
@@ -73,22 +79,24 @@ fn main() {
         let _containers = image.as_ref().map(|image| Containers(image.name().to_owned()));
         let scenarios: Vec<_> = SCENARIOS.into_iter().filter(|(name, _)| is_chosen(name)).collect();
         if !scenarios.is_empty() {
-            let mut bench = Bench::start(runtime, image.as_ref(), &command, scenario_time);
+            let mut bench = Bench::start(runtime, image.as_ref(), &command, scenario_time, has_ingress);
             for (rate_name, rate) in rates {
                 println!("\n{runtime}, {rate_name}\n");
                 println!("| Scenario | Time | Requests | Failed | p99 |\n|---|---|---|---|---|");
                 bench.start_load(rate);
                 for (name, run) in &scenarios {
-                    let (sent, lost) = bench.measure(name, *run);
-                    requests += sent;
-                    failed += lost;
+                    let results = bench.measure(name, *run);
+                    for (protocol, sent) in results.by_protocol {
+                        *requests.entry(protocol).or_insert(0) += sent;
+                    }
+                    failed += results.failures.len();
                 }
             }
         }
-        if let Some(image) = image.as_ref().filter(|_| is_chosen("beside Docker")) {
+        if let Some(image) = image.as_ref().filter(|_| !has_ingress && is_chosen("beside Docker")) {
             beside_docker::run(image, &command, if has("--quick") { 1 } else { 5 });
         }
     }
-    println!("\n{requests} requests, {failed} failed");
+    println!("\n{} requests {requests:?}, {failed} failed", requests.values().sum::<usize>());
     std::process::exit(i32::from(failed > 0));
 }

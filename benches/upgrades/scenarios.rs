@@ -6,7 +6,8 @@ use platformd::testkit::image::TestImage;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, eventually, http, put};
-use crate::load::{Load, Rate};
+use crate::ingress;
+use crate::load::{Load, Protocol, Rate, Results};
 use crate::spawned::free_addresses;
 
 const MASTERS: usize = 3;
@@ -48,6 +49,8 @@ pub const SCENARIOS: [Scenario; 14] = [
 pub struct Bench {
     cluster: Cluster,
     service_port: u16,
+    /// If set, the load goes to this port of the ingress.
+    https_port: Option<u16>,
     app: Value,
     /// `VERSION` of the app, which it responds with.
     version: u32,
@@ -62,13 +65,16 @@ impl Bench {
         image: Option<&TestImage>,
         command: &str,
         scenario_time: Duration,
+        has_ingress: bool,
     ) -> Self {
         let mut cluster = Cluster::start(MASTERS, 0, runtime);
+        let ports: Vec<u16> =
+            free_addresses(3).iter().map(|it| it.rsplit(':').next().unwrap().parse().unwrap()).collect();
+        let (service_port, grpc_port, https_port) = (ports[0], ports[1], has_ingress.then_some(ports[2]));
         for address in ADDRESSES {
-            cluster.proxy = address;
+            (cluster.proxy, cluster.agent_flags) = (address, agent_flags(address, https_port));
             cluster.add_agent();
         }
-        let service_port = free_addresses(1)[0].rsplit(':').next().unwrap().parse().unwrap();
         let mut app = json!({
             "cmd": command, "cpus": 0.1, "mem": 32, "instances": INSTANCES, "taskKillGracePeriodSeconds": 1,
             // Given each time, because an update keeps what it does not name.
@@ -82,22 +88,53 @@ impl Bench {
         } else {
             app["portDefinitions"] = json!([{"port": service_port}]);
         }
-        let mut bench = Self { cluster, service_port, app, version: 0, load: None, scenario_time };
+        if has_ingress {
+            let (ports, port, argument) = match image {
+                Some(_) => (
+                    "/container/portMappings",
+                    json!({"containerPort": 8081, "hostPort": 0, "servicePort": grpc_port}),
+                    "8081",
+                ),
+                None => ("/portDefinitions", json!({"port": grpc_port}), "$PORT1"),
+            };
+            app.pointer_mut(ports).unwrap().as_array_mut().unwrap().push(port);
+            app["cmd"] = format!("{command} {argument}").into();
+            app["labels"] = json!({"PLATFORMD_0_HOST": ingress::HOST, "PLATFORMD_1_HOST": ingress::GRPC_HOST, "PLATFORMD_1_MODE": "grpc"});
+        }
+        let mut bench =
+            Self { cluster, service_port, https_port, app, version: 0, load: None, scenario_time };
         bench.upgrade(&json!({}));
         bench
     }
 
-    fn addresses(&self) -> Vec<String> {
-        ADDRESSES.iter().map(|address| format!("{address}:{}", self.service_port)).collect()
+    fn start_agent(&mut self, n: usize) {
+        self.cluster.agent_flags = agent_flags(ADDRESSES[n], self.https_port);
+        self.cluster.start_agent(n);
+    }
+
+    /// Waits until all proxies serve the app's host name. Returns the certificate of the authority.
+    fn wait_for_https(&self, port: u16) -> String {
+        let authority = eventually("the authority exists", || self.cluster.ask("/v1/ca/hosts")).json();
+        let authority = authority["certificate"].as_str().unwrap().to_owned();
+        let (runtime, tls) =
+            (tokio::runtime::Runtime::new().unwrap(), ingress::connector(&authority, Protocol::Http1));
+        for address in addresses(port) {
+            eventually("the proxy has the certificate", || {
+                runtime.block_on(ingress::connect(&address, Some(&tls))).ok()
+            });
+        }
+        authority
     }
 
     pub fn start_load(&mut self, rate: Rate) {
         self.load = None;
-        self.load = Some(Load::start(rate, self.addresses(), APP));
+        let authority = self.https_port.map(|port| self.wait_for_https(port));
+        let addresses = addresses(self.https_port.unwrap_or(self.service_port));
+        self.load = Some(Load::start(rate, &addresses, APP, authority.as_deref()));
     }
 
-    /// Runs a scenario and prints its row. Returns the numbers of requests and of failed ones.
-    pub fn measure(&mut self, name: &str, run: fn(&mut Self)) -> (usize, usize) {
+    /// Runs a scenario and prints its row.
+    pub fn measure(&mut self, name: &str, run: fn(&mut Self)) -> Results {
         let started_at = Instant::now();
         drop(self.results());
         run(self);
@@ -113,10 +150,10 @@ impl Bench {
         for failure in results.failures.iter().take(FAILURES_SHOWN) {
             println!("    {failure}");
         }
-        (requests, failed)
+        results
     }
 
-    fn results(&self) -> crate::load::Results {
+    fn results(&self) -> Results {
         self.load.as_ref().unwrap().take()
     }
 
@@ -156,7 +193,7 @@ impl Bench {
     fn wait_until_upgraded(&self) {
         self.cluster.running(APP, INSTANCES);
         let expected = format!("{APP} {}\n", self.version);
-        for address in self.addresses() {
+        for address in addresses(self.service_port) {
             eventually("the current version responds", || {
                 http(&address, "GET", "/", &[], "").filter(|answer| answer.status == 200)
             });
@@ -182,6 +219,14 @@ impl Bench {
         put(self.api(), APP, &json!({"instances": instances})).unwrap();
         self.cluster.running(APP, instances);
     }
+}
+
+fn addresses(port: u16) -> Vec<String> {
+    ADDRESSES.iter().map(|address| format!("{address}:{port}")).collect()
+}
+
+fn agent_flags(address: &str, https_port: Option<u16>) -> Vec<String> {
+    https_port.iter().map(|port| format!("--ingress-https={address}:{port}")).collect()
 }
 
 /// Marathon's default strategy with one more option.
@@ -235,7 +280,7 @@ fn kill_agent(bench: &mut Bench) {
     bench.wait_until_started();
     bench.cluster.agents[0].as_mut().unwrap().kill();
     std::thread::sleep(OUTAGE);
-    bench.cluster.start_agent(0);
+    bench.start_agent(0);
     bench.wait_until_upgraded();
 }
 
@@ -260,7 +305,7 @@ fn upgrade_binary(bench: &mut Bench) {
         };
         let previous = proxy().unwrap();
         bench.cluster.agents[agent].take().unwrap().stop(rustix::process::Signal::TERM);
-        bench.cluster.start_agent(agent);
+        bench.start_agent(agent);
         eventually("the agent replaces its proxy", || proxy().filter(|current| *current != previous));
     }
     bench.upgrade(&json!({}));
