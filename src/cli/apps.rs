@@ -106,7 +106,7 @@ async fn all_ids(master: &MasterClient) -> Vec<String> {
     apps.into_iter().map(|app| app.id).collect()
 }
 
-/// The error for a name that is that of a job or a group.
+/// The error for a name that is that of a job, a framework or a group.
 pub(super) async fn no_app(master: &MasterClient, app: &AppId) -> Option<ExitError> {
     let job = job_name(app);
     if http::get::<Json>(master, &format!("/v1/jobs/{}", encode_segment(&job))).await.is_ok() {
@@ -114,6 +114,11 @@ pub(super) async fn no_app(master: &MasterClient, app: &AppId) -> Option<ExitErr
             "app {app} not found, but there is a job {job}; 'platformd job logs {job}' prints its output, and \
              'platformd job history {job}' lists its runs"
         );
+        return Some(ExitError::new(exit_code::FAILED, text));
+    }
+    if http::get::<Json>(master, &format!("/v1/frameworks/{}", encode_segment(&job))).await.is_ok() {
+        let text =
+            format!("app {app} not found, but there is a framework {job}; see 'platformd frameworks --help'");
         return Some(ExitError::new(exit_code::FAILED, text));
     }
     let mut members = all_ids(master).await;

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::catalog_feed::{self, FeedClient};
 use super::client::LinkClient;
+use super::delegation::is_delegated;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::route::Permission::{Admin, View};
@@ -113,8 +114,13 @@ async fn disconnect(
     State(context): State<Context>,
     caller: Caller,
     Path(name): Path<String>,
+    headers: HeaderMap,
 ) -> Result<Json<DatacenterInfo>, ApiError> {
     let name = parse_name(&caller, &name)?;
+    if is_delegated(&headers) {
+        let message = "The link might not be there to reconnect. Send this to the datacenter's own masters, without dc.";
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
     context.service.set_link_disconnected(&caller, &name, true).await?;
     show(&context, &name).await
 }

@@ -256,6 +256,7 @@ async fn blocking_query_ends_with_a_change_or_with_the_link() {
 
     // The other side cuts the link.
     dc2.link(&dc1, "back", "viewer", None).await;
+    dc1.ann.post("/v1/datacenters/dc1/disconnect?dc=dc2", Value::Null).await.expect_status(409);
     let cut = async {
         later().await;
         dc2.disconnect("dc1").await;
