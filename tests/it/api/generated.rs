@@ -208,6 +208,7 @@ async fn survives_generated_requests() {
     let needs_agent = |path: &str| path.starts_with("/v1/tasks/") || path.ends_with("/logs");
     let operations: Vec<_> = operations().filter(|(path, ..)| !needs_agent(path)).collect();
     let api = TestApi::default();
+    api.record(Command::InitializeCluster { cluster: platformd::domain::ClusterId::new("c"), epoch: 0 });
     api.record(Command::RaiseLevel { level: Level::LATEST });
     api.app("/a", 1).await;
     api.run("/a", HOST);

@@ -195,7 +195,7 @@ fn decides_who_sets_the_number_of_autoscaled_instances() {
     apply(api, "/web", &app);
     cluster.running("/web", 1);
     assert!(run(&cluster, "autoscale web --max 3 --requests 5", 1).contains("no service port in HTTP mode"));
-    assert!(run(&cluster, "autoscale web --min 4 --max 3 --cpu 50", 1).contains("/max: is 3; expected 4 to"));
+    assert!(run(&cluster, "autoscale web --min 4 --max 3 --cpu 50", 2).contains("--max is 3; expected 4 to"));
     assert!(run(&cluster, "autoscale webb --max 3 --cpu 50", 1).contains("/webb"));
     run(&cluster, "autoscale web --max 3", 2);
     run(&cluster, "autoscale web --min 2 --max 3 --cpu 99", 0);

@@ -46,7 +46,8 @@ fn keeps_host_certificates_apart_from_the_api_and_encrypted_in_backups() {
         Authority::create("test").unwrap().issue_pem(&["*.example.com".to_owned()], now, now / 100).unwrap();
     home.write("chain.pem", &own.chain);
     home.write("key.pem", &own.key);
-    run("cert add chain.pem").fails(1, "no usable private key");
+    run("cert add chain.pem").fails(2, "pass its file with --key");
+    run("cert add chain.pem --key chain.pem").fails(1, "no usable private key");
     run("cert add chain.pem --key missing.pem").fails(2, "cannot read missing.pem");
     assert!(
         run("cert add chain.pem --key key.pem").ok().starts_with("added a certificate for *.example.com;")

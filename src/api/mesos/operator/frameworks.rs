@@ -31,7 +31,7 @@ pub(super) fn framework(cluster: &Cluster, row: &FrameworkRow) -> operator::Fram
                 agent_id: Id::new(&offer.agent.id),
                 hostname: offer.agent.hostname.clone(),
                 resources: allocated(&offer.resources, &offer.role),
-                allocation_info: Some(mesos::AllocationInfo { role: Some(offer.role.to_string()) }),
+                allocation_info: Some(mesos::AllocationInfo { role: Some(offer.role.clone()) }),
                 ..Default::default()
             })
             .collect(),

@@ -261,10 +261,10 @@ fn accept(accept: Accept, framework: Option<&FrameworkRow>) -> Result<FrameworkC
         }
         match kind {
             OperationType::Launch => {
-                tasks.extend(launch.task_infos.iter().map(|task| tasks::request(framework, task)))
+                tasks.extend(launch.task_infos.iter().map(|task| tasks::request(framework, task)));
             }
             OperationType::LaunchGroup => {
-                tasks.extend(group.task_group.tasks.iter().map(tasks::refuse_in_group))
+                tasks.extend(group.task_group.tasks.iter().map(tasks::refuse_in_group));
             }
             _ => {
                 let message = format!("The operation {} is not supported; only LAUNCH is", kind.name());

@@ -256,10 +256,10 @@ fn run_spec(
         (None, false) => return Err("'CommandInfo.value' must name the program".to_owned()),
         // With an image, `args` would follow its entrypoint instead of replacing it.
         (Some(_), false) if spec.image().is_some() => {
-            spec.cmd = shell_line(command, spec.docker_image().is_some())
+            spec.cmd = shell_line(command, spec.docker_image().is_some());
         }
         (Some(program), false) => {
-            spec.args = [program].into_iter().chain(command.arguments.iter().skip(1)).cloned().collect()
+            spec.args = [program].into_iter().chain(command.arguments.iter().skip(1)).cloned().collect();
         }
     }
     spec.user =
