@@ -303,7 +303,10 @@ impl TestApi {
         let response = self.router.clone().oneshot(request).await.unwrap();
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        let text = String::from_utf8(bytes.to_vec()).unwrap();
+        let text = match parts.headers.get("content-type") {
+            Some(kind) if kind == "application/octet-stream" => String::from_utf8_lossy(&bytes).into_owned(),
+            _ => String::from_utf8(bytes.to_vec()).unwrap(),
+        };
         let response = Response { status: parts.status, headers: parts.headers, text };
         openapi::check(&method, &path, &response);
         response
