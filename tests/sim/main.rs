@@ -12,6 +12,7 @@
 
 mod client;
 mod faults;
+mod frameworks;
 mod host_proxy;
 mod linearizability;
 mod locks;

@@ -24,6 +24,7 @@ use platformd::transport::Security;
 
 use crate::client;
 use crate::faults::{Faults, Step};
+use crate::frameworks;
 use crate::host_proxy::SimulatedProxy;
 use crate::linearizability::History;
 use crate::locks::{self, Lock};
@@ -101,6 +102,10 @@ pub fn run(seed: u64) -> Result<String, String> {
     let summary = with_oracle(|oracle| run_with(seed, oracle))?;
     let summary = with_oracle(|oracle| {
         nights::run(seed, oracle).map(|()| format!("{summary}; nights: {}", oracle.summary()))
+    })?;
+    let summary = with_oracle(|oracle| {
+        frameworks::run(seed, oracle)
+            .map(|tasks| format!("{summary}; frameworks: {tasks} tasks, {}", oracle.summary()))
     })?;
     with_oracle(|oracle| {
         recovery::run(seed, oracle).map(|()| format!("{summary}; recovery: {}", oracle.summary()))
