@@ -61,12 +61,13 @@ pub fn run(seed: u64, oracle: &Oracle) -> Result<usize, String> {
         sim.client(id, SeededRng::scope(seed + n, framework.run(masters.clone())));
     }
     let mut faults = Faults::new(seed, masters, agents, AGENT_OUTAGE_MAX);
-    let (mut runs, mut started_at) = (BTreeMap::new(), None);
+    let (mut runs, mut given_up, mut started_at) = (BTreeMap::new(), BTreeSet::new(), None);
     for step in 0.. {
         let is_done = sim.step().map_err(|error| error.to_string())?;
         oracle.set_time(sim.elapsed());
         if step % CHECK_EVERY == 0 {
-            check(oracle, &machines, &mut runs)?;
+            given_up.extend(given_up_tasks(oracle));
+            check(oracle, &machines, &mut runs, &given_up)?;
         }
         if is_done {
             break;
@@ -89,18 +90,29 @@ pub fn run(seed: u64, oracle: &Oracle) -> Result<usize, String> {
     oracle.failure().map_or(Ok(runs.len()), Err)
 }
 
+/// Tasks on lost agents that the cluster does without. A quota does not count them, although they may still run.
+fn given_up_tasks(oracle: &Oracle) -> Vec<TaskId> {
+    let state = oracle.state();
+    let tasks = state.instances.values().filter_map(|row| Some((row.task.as_ref()?, row.expunged)));
+    let lost = tasks
+        .filter(|(task, is_expunged)| task.unreachable_since.is_some() && (task.inactive || *is_expunged));
+    lost.map(|(task, _)| task.id.clone()).collect()
+}
+
 /// Looks at what the machines run. `runs` has the task that has run for each id of a framework.
 fn check(
     oracle: &Oracle,
     machines: &[Arc<Machine>],
     runs: &mut BTreeMap<String, TaskId>,
+    given_up: &BTreeSet<TaskId>,
 ) -> Result<(), String> {
     let (mut of_team, cpus) = (Scalar::ZERO, |cpus| Scalar::from_thousandths(cpus * 1_000));
     for machine in machines {
         let mut used = Resources::default();
         for launch in machine.tasks.running() {
             used = used.plus(&launch.resources);
-            if launch.app.starts_with("/team/") || launch.app.starts_with("/Framework-limited") {
+            let is_of_team = launch.app.starts_with("/team/") || launch.app.starts_with("/Framework-limited");
+            if is_of_team && !given_up.contains(&launch.task) {
                 of_team = of_team.plus(launch.resources.cpus);
             }
             if let Some((framework, id)) =
@@ -127,7 +139,7 @@ async fn set_quota(masters: &[String]) {
     ask_until(masters, "PUT", "/v1/quotas/team", None, Some(&quota), |answer| answer.status == 200).await;
 }
 
-/// The app competes for agents and for the quota. It is not replaced, so that no lost agent returns with a surplus.
+/// The app competes for agents and for the quota.
 async fn scale_app(masters: Vec<String>, is_healed: Arc<AtomicBool>) -> turmoil::Result {
     set_quota(&masters).await;
     for instances in [1, 4].into_iter().cycle().take_while(|_| !is_healed.load(Ordering::Relaxed)) {
