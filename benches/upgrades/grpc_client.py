@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-import grpc  # type: ignore[import]
+import grpc  # type: ignore[import-untyped]
 
 PAUSE_SECONDS = 0.01
 TIMEOUT_SECONDS = 30
