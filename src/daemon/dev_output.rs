@@ -271,7 +271,7 @@ mod tests {
     use super::*;
     use crate::env::ManualClock;
     use crate::store::in_memory::InMemoryStore;
-    use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
+    use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app, stop_listening};
 
     const SHORT: Duration = Duration::from_millis(300);
 
@@ -315,7 +315,7 @@ mod tests {
     async fn reports_running_app_that_does_not_listen_yet() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        stop_listening(listener);
         let lines = reported_lines(&[an_app("/mute").any_ports(1)], port).await;
         assert_eq!(lines, [format!("App      /mute is running but does not listen on 127.0.0.1:{port} yet")]);
     }

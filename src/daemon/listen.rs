@@ -61,6 +61,7 @@ pub(super) fn bind_error(flag: &str, address: &dyn Display, error: &io::Error) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testkit::stop_listening;
 
     fn bound() -> (std::net::TcpListener, Address) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -73,7 +74,7 @@ mod tests {
         let (listener, address) = bound();
         let free = async {
             sleep(PORT_RETRY_TIMEOUT / 2).await;
-            drop(listener);
+            stop_listening(listener);
         };
         let (bound, ()) = tokio::join!(bind("--http", &address), free);
         assert_eq!(bound.unwrap().address, address);

@@ -6,12 +6,14 @@
 //! * `slow_clients`: clients that keep connections open
 //! * `image`: small Docker images, built locally
 //! * [`not_run`]: reports a test that this machine cannot run
+//! * [`stop_listening`]: closes a port at once
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::missing_panics_doc)]
 
 mod builders;
 #[cfg(not(feature = "sim"))]
 pub mod image;
+mod listeners;
 mod not_run;
 pub mod simulated_agents;
 #[cfg(not(feature = "sim"))]
@@ -20,5 +22,6 @@ mod test_cluster;
 
 pub use crate::what_if::simulated_agent_updates;
 pub use builders::{AgentBuilder, AppBuilder, a_container, an_agent, an_app};
+pub use listeners::stop_listening;
 pub use not_run::not_run;
 pub use test_cluster::TestCluster;

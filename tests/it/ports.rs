@@ -9,6 +9,8 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use platformd::testkit::stop_listening;
+
 /// Ports of one kind, in blocks of equal size.
 struct Pool {
     first: u32,
@@ -36,7 +38,8 @@ impl Pool {
             let port = self.first + block * self.block_size;
             let name = SocketAddr::from_abstract_name(format!("platformd-test-port-{port}")).unwrap();
             let lease = UnixDatagram::bind_addr(&name).ok()?;
-            TcpListener::bind(format!("127.0.0.1:{port}")).is_ok().then_some((port, lease))
+            stop_listening(TcpListener::bind(format!("127.0.0.1:{port}")).ok()?);
+            Some((port, lease))
         };
         let (port, lease) = (0..self.blocks).find_map(try_next).expect("a free port");
         LEASES.with_borrow_mut(|leases| {

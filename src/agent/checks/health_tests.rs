@@ -18,6 +18,7 @@ use crate::agent::driver::fake::{FakeDriver, FakeMachine};
 use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck, PortBinding, PortProtocol, TaskId};
 use crate::env;
 use crate::env::net::TcpListener;
+use crate::testkit::stop_listening;
 use crate::transport::test_server;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -176,10 +177,9 @@ async fn repeats_first_probe_of_mesos_check_without_waiting_for_interval() {
 #[tokio::test]
 async fn passes_tcp_check_on_successful_connect() {
     assert_eq!(first_failure(HealthProtocol::Tcp, "").await, None);
-    let closed = {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        listener.local_addr().unwrap().port()
-    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let closed = listener.local_addr().unwrap().port();
+    stop_listening(listener);
     let probe =
         next_result(&mut start(a_check(HealthProtocol::MesosTcp), Some(closed), FakeMachine::new().driver()))
             .await;
@@ -191,7 +191,7 @@ async fn probes_more_often_until_first_success() {
     let check = HealthCheck { interval: Duration::from_secs(60), ..a_check(HealthProtocol::Tcp) };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    drop(listener);
+    stop_listening(listener);
     let mut inputs = start(check, Some(address.port()), FakeMachine::new().driver());
     let probe = next_result(&mut inputs).await;
     assert!(probe.is_early && probe.failure.is_some());

@@ -109,6 +109,7 @@ mod tests {
     use crate::agent::checks::health_tests::{a_context, a_network};
     use crate::env;
     use crate::env::net::TcpListener;
+    use crate::testkit::stop_listening;
 
     #[tokio::test]
     async fn detects_ports_that_do_not_accept_connections() {
@@ -123,7 +124,7 @@ mod tests {
         assert!(listens(&[open_port, closing_port], false).await);
         assert!(listens(&[open_port], true).await);
         assert!(!listens(&[open_port, closing_port], true).await);
-        drop(open);
+        stop_listening(open);
         assert!(!listens(&[open_port], false).await);
     }
 }

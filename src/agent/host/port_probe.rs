@@ -92,6 +92,7 @@ fn ports_in(table: &str, state: &str) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testkit::stop_listening;
 
     #[test]
     fn filters_sockets_by_state() {
@@ -139,7 +140,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         assert!(KernelPorts.in_use(&PortRanges::of([port])).contains(port));
-        drop(listener);
+        stop_listening(listener);
         assert_eq!(KernelPorts.in_use(&PortRanges::of([port])).count(), 0);
     }
 }

@@ -8,6 +8,7 @@ use http_body_util::BodyExt;
 use platformd::api::LEADER_WAIT;
 use platformd::api::serve;
 use platformd::store::Leadership;
+use platformd::testkit::stop_listening;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -197,7 +198,7 @@ async fn detects_proxying_loop() {
 #[tokio::test]
 async fn returns_502_when_leader_refuses_connection() {
     let (listener, address) = leader_socket().await;
-    drop(listener);
+    stop_listening(listener);
     let standby = standby_of(&address).await;
     let answer = ask(&standby.address, get("/v2/apps")).await;
     answer.expect(502, json!({"message": "Connection to leader refused."}));
@@ -344,7 +345,7 @@ async fn does_not_retry_partially_answered_read() {
 #[tokio::test]
 async fn retries_undelivered_requests_on_next_leader() {
     let (listener, address) = leader_socket().await;
-    drop(listener);
+    stop_listening(listener);
     let next = leader().await;
     let standby = standby_of(&address).await;
     let pending = platformd::env::spawn({

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 
 use platformd::api::wire::join::JoinToken;
+use platformd::testkit::stop_listening;
 
 use super::*;
 
@@ -13,7 +14,7 @@ fn init_writes_a_cluster_that_needs_credentials_and_changes_nothing_when_repeate
     let taken = TcpListener::bind(&machine.https).unwrap();
     machine.set_up(&["init"]).expect_error(4, "--https-port");
     assert_eq!(machine.files().len(), 0);
-    drop(taken);
+    stop_listening(taken);
 
     let output = machine.set_up(&["init"]).expect_success();
     assert!(output.contains("Recovery key") && output.contains("platformd.toml master"), "{output}");

@@ -1,5 +1,6 @@
 //! An instance of an app, as the proxy sees it.
 
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -9,6 +10,7 @@ use hyper::header::{CONNECTION, UPGRADE};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use platformd::testkit::stop_listening;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -20,6 +22,8 @@ pub struct Backend {
     pub port: u16,
     state: Arc<State>,
     server: JoinHandle<()>,
+    /// A copy of the socket on which `server` accepts.
+    socket: OwnedFd,
 }
 
 #[derive(Default)]
@@ -62,6 +66,7 @@ impl Backend {
     {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+        let socket = listener.as_fd().try_clone_to_owned().unwrap();
         let state = Arc::new(State { name: name.to_owned(), ..State::default() });
         let shared = Arc::clone(&state);
         let server = tokio::spawn(async move {
@@ -72,7 +77,7 @@ impl Backend {
                 connections.spawn(serve(stream, Arc::clone(&shared)));
             }
         });
-        Self { name: name.to_owned(), port, state, server }
+        Self { name: name.to_owned(), port, state, server, socket }
     }
 
     /// Requests or connections that have started.
@@ -84,10 +89,11 @@ impl Backend {
         self.state.released.notify_one();
     }
 
-    /// Closes the port and all connections at once, as SIGKILL does.
+    /// Closes the port and answers no further request, as after SIGKILL. The proxy may see the end of a connection later.
     pub async fn kill(self) {
         self.server.abort();
         let _ = self.server.await;
+        stop_listening(self.socket);
     }
 }
 

@@ -61,6 +61,7 @@ async fn retries_on_another_instance_if_one_refuses_connections() {
     let mut agent = proxy.connect_agent().await;
     let (a, gone) = (Backend::http("a").await, Backend::http("gone").await);
     let table = vec![routes(port, TrafficMode::Http, &[&a, &gone])];
+    let only_gone = vec![routes(port, TrafficMode::Http, &[&gone])];
     gone.kill().await;
     agent.apply(table).await;
     for _ in 0..10 {
@@ -68,6 +69,9 @@ async fn retries_on_another_instance_if_one_refuses_connections() {
         assert_eq!((status, body), (StatusCode::OK, "x".into()));
     }
     a.kill().await;
+    // The reason depends on whether the proxy has already seen the end of its idle connection to `a`.
+    assert_eq!(get(port, "/").await.0, StatusCode::BAD_GATEWAY);
+    agent.apply(only_gone).await;
     let (status, reason) = get(port, "/").await;
     assert_eq!(status, StatusCode::BAD_GATEWAY);
     assert!(reason.contains("/web") && reason.contains("refused"), "{reason}");
