@@ -1,5 +1,6 @@
 //! Stored data of a release opens whole.
 
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value};
 
 use super::cluster::RecordedCluster;
@@ -32,10 +33,24 @@ fn compare(path: &str, recorded: &Value, found: Option<&Value>, differences: &mu
                 compare(&format!("{path}[{at}]"), item, found.get(at), differences);
             }
         }
+        (Value::String(recorded), Some(Value::String(found))) if path.ends_with(".nextRunAt") => {
+            if !is_next_daily_run(recorded, found) {
+                differences.push(format!("{path}: was {recorded}, is {found}, not the next such time"));
+            }
+        }
         (_, Some(found)) if recorded == found => {}
         (_, Some(found)) => differences.push(format!("{path}: was {recorded}, is {found}")),
         (_, None) => differences.push(format!("{path}: was {recorded}, is missing")),
     }
+}
+
+/// The recorded schedules run daily, so their next run has the recorded time of day, and a date that moves with the clock.
+fn is_next_daily_run(recorded: &str, found: &str) -> bool {
+    let time_of_day = |text: &str| text.split_once('T').map(|(_, time)| time.to_owned());
+    let remaining = found.parse::<Timestamp>().unwrap().duration_since(Timestamp::now());
+    // That time may have passed since the master answered.
+    let next_day = SignedDuration::from_mins(-1)..=SignedDuration::from_hours(24);
+    time_of_day(recorded) == time_of_day(found) && next_day.contains(&remaining)
 }
 
 /// The master accepts the agent's identity token, and the agent reads its task records. The processes of the recording are
