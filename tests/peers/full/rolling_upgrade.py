@@ -21,7 +21,7 @@ API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
-LEVEL = 4
+LEVEL = 5
 # Needs level 1: agents of 0.1.0 do not know this parameter.
 NEW_FEATURE = {
     "instances": 0,
