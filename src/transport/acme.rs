@@ -14,6 +14,7 @@ use instant_acme::{
     NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 
+use super::certificate::signing_request;
 use super::{HandshakeProblem, HttpsConnector, PemCertificate, send_http};
 use crate::env::net::TcpStream;
 
@@ -102,7 +103,8 @@ pub struct AcmeOrder {
 impl AcmeOrder {
     /// Lets the server validate the challenge, and gets a certificate with a new key.
     pub async fn complete(mut self) -> Result<PemCertificate, AcmeError> {
-        let (chain, key) = finish(&mut self.order).await.map_err(|error| self.http.describe(error))?;
+        let (request, key) = signing_request(&self.host).map_err(AcmeError::new)?;
+        let chain = finish(&mut self.order, &request).await.map_err(|error| self.http.describe(error))?;
         let unusable =
             |why: &str| AcmeError::new(format!("the ACME server sent an unusable certificate: {why}"));
         let certificate =
@@ -130,8 +132,8 @@ async fn pending_challenge(order: &mut Order, is_served: bool) -> Result<Option<
     Ok(Some((challenge.token.clone(), challenge.key_authorization().as_str().to_owned())))
 }
 
-/// Returns chain and key.
-async fn finish(order: &mut Order) -> Result<(String, String), Error> {
+/// Returns the chain.
+async fn finish(order: &mut Order, signing_request: &[u8]) -> Result<String, Error> {
     pending_challenge(order, true).await?;
     if order.poll_ready(&POLLING).await? == OrderStatus::Invalid {
         let mut authorizations = order.authorizations();
@@ -140,8 +142,8 @@ async fn finish(order: &mut Order) -> Result<(String, String), Error> {
         let problem = authorization.refresh().await?.challenges.iter().find_map(|it| it.error.clone());
         return Err(problem.map_or(Error::Str("the reason for a failed validation"), Error::Api));
     }
-    let key = order.finalize().await?;
-    Ok((order.poll_certificate(&POLLING).await?, key))
+    order.finalize_csr(signing_request).await?;
+    order.poll_certificate(&POLLING).await
 }
 
 #[derive(Clone)]

@@ -100,6 +100,13 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
+/// A request for a certificate with a new key: the request in DER, and the key in PEM.
+pub(super) fn signing_request(host: &str) -> Result<(Vec<u8>, String), CertificateError> {
+    let (key, mut params) = (generate_key()?, CertificateParams::new([host.to_owned()])?);
+    params.distinguished_name = DistinguishedName::new();
+    Ok((params.serialize_request(&key)?.der().to_vec(), key.serialize_pem()))
+}
+
 fn subject(name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);

@@ -86,9 +86,10 @@ wait_for 60 "a leader" "$platformd" ps
 get() { # get HOST_NUMBER
     curl -fsS --max-time 30 --cacert "$dir/root.pem" --resolve "$name:$https:127.0.0.$1" "https://$name:$https/"
 }
-serial() { # serial HOST_NUMBER
-    openssl s_client -connect "127.0.0.$1:$https" -servername "$name" </dev/null 2>/dev/null | openssl x509 -noout -serial
+show() { # show HOST_NUMBER FLAG_OF_OPENSSL_X509
+    openssl s_client -connect "127.0.0.$1:$https" -servername "$name" </dev/null 2>/dev/null | openssl x509 -noout "$2"
 }
+serial() { show "$1" -serial; }
 all_serve() { [ "$(serial 1) $(serial 2) $(serial 3)" = "$1 $1 $1" ]; }
 # The pauses keep the load low.
 has_other_than() { sleep 0.4 && [ "$(serial 1)" != "$1" ]; }
@@ -96,6 +97,7 @@ reports() { sleep 0.4 && "$platformd" cert list | grep -F "$1"; }
 
 for n in 1 2 3; do wait_for 90 "a trusted certificate on host $n" get "$n"; done
 first=$(serial 1)
+[[ $(show 1 -text) == *"NIST CURVE: P-256"* ]] || fail "expected a key on P-256, whose handshakes are the cheapest"
 redirect=$(curl -sS -o /dev/null -w '%{redirect_url}' --resolve "$name:$http:127.0.0.2" "http://$name:$http/cart")
 [[ $redirect == "https://$name"*/cart ]] || fail "HTTP is not redirected: $redirect"
 echo "curl trusts the certificate on three hosts; it was validated through one that runs no instance"
