@@ -12,6 +12,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::TrySendError;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use tokio::time::Instant;
 
 use super::client::ClientConnection;
 use super::failure::Failure;
@@ -56,6 +57,7 @@ pub async fn forward(
     service: &Service,
     is_grpc: bool,
     mut request: Request<RequestBody>,
+    started_at: Instant,
 ) -> Result<Exchange, Failure> {
     let mut tried: Vec<Arc<Upstream>> = Vec::new();
     // The instance that closed the connection gets the request again only if no other one accepts it. It may just
@@ -69,10 +71,12 @@ pub async fn forward(
     for attempt in 0..ATTEMPTS_MAX {
         let chosen = service.begin_request(&tried).or_else(|| last_resort.take()?.begin());
         let Some(upstream) = chosen else { break };
+        let mut now = started_at;
         if attempt > 0 {
             service.counts.count_retry();
+            now = Instant::now();
         }
-        let idle = if is_grpc { None } else { upstream.take_idle(worker) };
+        let idle = if is_grpc { None } else { upstream.take_idle(worker, now) };
         let mut sender = match idle {
             Some(sender) => Sender::Http1(sender),
             // Boxed, because this large future would otherwise be copied with every request.

@@ -57,7 +57,7 @@ pub async fn respond(
         }
         let started_at = Instant::now();
         let request = request.map(|body| upload::request_body(body, client));
-        let exchange = forward(client, service, is_grpc, request).await;
+        let exchange = forward(client, service, is_grpc, request, started_at).await;
         let response = exchange.and_then(|exchange| {
             service.response_times.record(started_at.elapsed());
             pass_on(exchange, upgrade, client, service)
@@ -96,15 +96,17 @@ fn prepare(request: &mut Request<Incoming>, client: &ClientConnection) -> Result
     if hosts > 1 || hosts == 0 && needs_host {
         return Err(Reply::error(StatusCode::BAD_REQUEST, "expected one Host header"));
     }
+    let mut has_host = hosts == 1;
     // The host in an absolute URI, or in `:authority`, replaces the `Host` header. Source: RFC 9112, section 3.2.2.
     if let Some(authority) = request.uri().authority()
         && let Ok(host) = HeaderValue::from_str(authority.as_str())
     {
         request.headers_mut().insert(header::HOST, host);
+        has_host = true;
         let target = request.uri().path_and_query().cloned();
         *request.uri_mut() = target.map_or_else(Uri::default, Uri::from);
     }
-    if request.headers().contains_key(header::HOST) {
+    if has_host {
         *request.version_mut() = Version::HTTP_11;
     }
     if is_http2 {

@@ -128,10 +128,10 @@ impl Upstream {
     }
 
     /// Takes a connection that is ready for a request.
-    pub fn take_idle(&self, worker: usize) -> Option<RequestSender> {
+    pub fn take_idle(&self, worker: usize, now: Instant) -> Option<RequestSender> {
         let mut idle = lock(self.idle.get(worker)?);
         while let Some(connection) = idle.pop() {
-            if connection.since.elapsed() > IDLE_TIME_MAX {
+            if now.duration_since(connection.since) > IDLE_TIME_MAX {
                 idle.clear(); // The others have been idle for longer.
             } else if connection.sender.is_ready() {
                 return Some(connection.sender);
