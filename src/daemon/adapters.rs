@@ -178,7 +178,7 @@ pub(super) fn master_urls(raft: &RaftHandle) -> MasterUrls {
     let url = |raft::Member { node, at, .. }: raft::Member| {
         Master { node, http: at.http, https: at.https, cluster: at.cluster_address }.url()
     };
-    Arc::new(move || membership.members().into_iter().map(url).collect())
+    MasterUrls::new(move || membership.members().into_iter().map(url).collect())
 }
 
 pub(super) struct FrameworkAgents {

@@ -16,6 +16,7 @@ use super::joined_agents::JoinedAgents;
 use crate::api::ForwardedConnection;
 use crate::dispatcher::Dispatcher;
 use crate::env::net::{TcpListener, TcpStream, peek_byte};
+use crate::env::wakeup::when_woken;
 use crate::env::{self, open_files};
 use crate::raft::RaftHandle;
 use crate::transport::{Connection, DIAL_TIMEOUT, Purpose, Security};
@@ -150,8 +151,9 @@ impl ClusterServer {
             }
         };
         tokio::select! {
+            biased;
             () = serving => {}
-            () = self.shutdown.cancelled() => {}
+            () = when_woken(self.shutdown.cancelled()) => {}
         }
     }
 

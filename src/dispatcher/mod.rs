@@ -63,7 +63,7 @@ pub struct Dispatcher {
     pulls: Arc<Pulls>,
     measurements: Arc<Measurements>,
     masters: MasterAddresses,
-    master_urls: OnceLock<MasterUrls>,
+    master_urls: OnceLock<Arc<MasterUrls>>,
     keyring: Keyring,
     catalog: Arc<SharedCatalog>,
     /// Index of the latest change of the catalog.
@@ -131,7 +131,7 @@ impl Dispatcher {
 
     /// Tasks get them in a variable. Call it once, before agents connect.
     pub fn set_master_urls(&self, urls: MasterUrls) {
-        self.master_urls.get_or_init(|| urls);
+        self.master_urls.get_or_init(|| Arc::new(urls));
     }
 
     /// Serves one connection of an agent until it is closed or `shutdown` is cancelled.

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::event::{ClosedBy, SessionEvent, check_sent, event_of, next_change};
+use self::event::{ClosedBy, SessionEvent, check_sent, event_of, next_change, next_interruption};
 use super::admission::{AdmittedSession, admit_session};
 use super::assignments::{
     SentAssignments, UnneededTasks, changed_assignments, changed_assignments_of, split_into_messages,
@@ -28,6 +28,7 @@ use super::sessions::{ChangedInstances, SessionEntry};
 use super::volumes::AgentVolumes;
 use super::{Dispatcher, Proxies, Pulls, fence};
 use crate::domain::{AgentId, Incarnation, Level, UpdateId};
+use crate::env::wakeup::when_woken;
 use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, Register};
 use crate::state::Command;
 use crate::store::{Leadership, ProposeError, StateStore, View};
@@ -127,7 +128,7 @@ struct Session {
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
     sent_routes: Option<SentRoutes>,
-    master_urls: Option<super::MasterUrls>,
+    master_urls: Option<Arc<super::MasterUrls>>,
     sent_catalog: SentCatalog,
     proxies: Arc<Proxies>,
     pulls: Arc<Pulls>,
@@ -163,9 +164,9 @@ impl Session {
     async fn run_loop(&mut self, messages: VecDeque<FromAgent>, shutdown: &CancellationToken) -> ClosedBy {
         // These futures are reused until they complete: the loop runs for each heartbeat, ten thousand times a second.
         let (replaced, changes) = (Arc::clone(&self.entry.replaced), Arc::clone(&self.entry.changes));
-        let (mut shut_down, mut replaced) = (pin!(shutdown.cancelled()), pin!(replaced.notified()));
+        let interruption = |leadership| when_woken(next_interruption(shutdown, &replaced, leadership));
+        let mut interrupted = pin!(interruption(self.store.leadership()));
         let mut changed = pin!(changes.wait());
-        let mut leadership = pin!(next_change(self.store.leadership()));
         let mut routes = pin!(next_change(self.published_routes.clone()));
         let mut catalog = pin!(next_change(self.sent_catalog.changes()));
         let mut silence = pin!(sleep_until(self.last_contact + SILENCE_MAX));
@@ -180,16 +181,10 @@ impl Session {
             let can_receive = self.pending.len() < PENDING_MAX;
             let event = tokio::select! {
                 biased;
-                () = &mut shut_down => SessionEvent::Shutdown,
-                () = &mut replaced => SessionEvent::Replaced,
-                changed = &mut leadership => match changed {
-                    Some(changes) => {
-                        let current = changes.borrow().clone();
-                        leadership.set(next_change(changes));
-                        SessionEvent::LeadershipChanged(current)
-                    }
-                    None => SessionEvent::Shutdown,
-                },
+                (event, leadership) = &mut interrupted => {
+                    interrupted.set(interruption(leadership));
+                    event
+                }
                 (updates, outcome) = next_recorded(&mut in_flight) => SessionEvent::Recorded(updates, outcome),
                 message = self.connection.receive::<FromAgent>(), if can_receive => event_of(message),
                 () = &mut changed, if !self.is_suspended => {
@@ -306,7 +301,7 @@ impl Session {
         is_complete: bool,
     ) -> Result<(), ClosedBy> {
         super::secrets::add_values(&self.keyring, view, &mut assignments);
-        super::task_env::add_cluster_variables(view, self.master_urls.as_ref(), &mut assignments);
+        super::task_env::add_cluster_variables(view, self.master_urls.as_deref(), &mut assignments);
         if assignments.is_empty() && !is_complete {
             return Ok(());
         }

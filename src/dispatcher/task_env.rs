@@ -1,6 +1,7 @@
 //! Environment variables of a task, as Marathon sets them.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use crate::domain::{Port, RunSpec, Scalar, TaskLaunch};
 use crate::protocol::Assignment;
@@ -40,8 +41,23 @@ pub(super) fn environment(
     env
 }
 
-/// Lists the base URLs of the masters' API.
-pub type MasterUrls = std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+/// The base URLs of the masters' API. Listed once per log index, since thousands of sessions may launch tasks of one entry.
+pub struct MasterUrls {
+    list: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    latest: Mutex<Option<(u64, String)>>,
+}
+
+impl MasterUrls {
+    pub fn new(list: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Self {
+        Self { list: Box::new(list), latest: Mutex::default() }
+    }
+
+    fn joined(&self, index: u64) -> String {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.take_if(|(listed_at, _)| *listed_at != index);
+        latest.get_or_insert_with(|| (index, (self.list)().join(","))).1.clone()
+    }
+}
 
 /// Tells tasks where they run, unless their definitions set these variables.
 pub(super) fn add_cluster_variables(
@@ -49,7 +65,7 @@ pub(super) fn add_cluster_variables(
     urls: Option<&MasterUrls>,
     assignments: &mut [Assignment],
 ) {
-    let urls = std::cell::LazyCell::new(|| urls.map(|urls| urls().join(",")));
+    let urls = std::cell::LazyCell::new(|| urls.map(|urls| urls.joined(state.index)));
     let add = |launch: &mut TaskLaunch| {
         let datacenter = ("PLATFORMD_DATACENTER", Some(state.datacenters.name().to_string()));
         for (name, value) in [datacenter, ("PLATFORMD_MASTER_URLS", Option::clone(&urls))] {

@@ -15,6 +15,7 @@ pub mod private_file;
 pub mod process;
 pub mod tasks;
 pub mod text;
+pub mod wakeup;
 
 pub use client_socket::{ClientSocket, IdleTimer};
 pub use clock::{Clock, ManualClock, SystemClock};

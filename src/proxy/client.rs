@@ -20,9 +20,9 @@ use super::activity::{Activity, Monitored, StallDetector};
 use super::ingress::IngressConnection;
 use super::listener::PortFrontend;
 use super::slots::Slot;
-use super::wakeup::Wakeup;
 use super::workers::Shared;
 use super::{http, upload};
+use crate::env::wakeup::Wakeup;
 use crate::transport::{AcceptedStream, Io};
 
 /// Time for a header of the PROXY protocol, and for the TLS handshake or else the first bytes.

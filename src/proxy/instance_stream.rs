@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::tcp_info::TcpInfo;
-use super::wakeup::Wakeup;
+use crate::env::wakeup::Wakeup;
 
 /// An idle connection fails 11 s after the last packet of the host.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(5);

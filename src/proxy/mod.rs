@@ -38,7 +38,6 @@ mod tunnel;
 mod udp;
 mod upload;
 mod upstream;
-mod wakeup;
 mod workers;
 
 use std::future::{Future, pending};

@@ -4,15 +4,13 @@
 //! most. So idle or slow clients harm only the app that they have asked for.
 
 use std::collections::{BTreeMap, HashMap};
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 
 use super::lock;
-use super::wakeup::Wakeup;
+use crate::env::wakeup::when_woken;
 
 /// Takes the place of the service port until a connection has sent a request for an app.
 const UNROUTED: u16 = 0;
@@ -108,11 +106,7 @@ impl Slot {
 
     /// Completes when the connection has to be closed.
     pub fn evicted(&self) -> impl Future<Output = ()> + use<> {
-        let token = self.evicted.clone();
-        async move {
-            let (mut cancelled, mut wakeup) = (pin!(token.cancelled()), Wakeup::default());
-            poll_fn(|cx| wakeup.poll(cx, |cx| cancelled.as_mut().poll(cx))).await;
-        }
+        when_woken(self.evicted.clone().cancelled_owned())
     }
 }
 

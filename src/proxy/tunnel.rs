@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::activity::{Activity, Monitored, StallDetector};
 use super::service::Service;
-use super::wakeup::Wakeup;
+use crate::env::wakeup::Wakeup;
 
 /// Buffer size per direction.
 const BUFFER_BYTES: usize = 16 << 10;

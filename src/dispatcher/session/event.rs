@@ -2,7 +2,8 @@
 
 use std::io;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::dispatcher::recorder::Outcome;
 use crate::domain::UpdateId;
@@ -44,6 +45,24 @@ pub(super) fn check_sent<T>(outcome: Result<io::Result<()>, T>) -> Result<(), Cl
 pub(super) async fn next_change<T>(mut changes: watch::Receiver<T>) -> Option<watch::Receiver<T>> {
     changes.changed().await.ok()?;
     Some(changes)
+}
+
+/// Waits for one of the rare events that may end a session. Gives `leadership` back for the next call.
+pub(super) async fn next_interruption(
+    shutdown: &CancellationToken,
+    replaced: &Notify,
+    mut leadership: watch::Receiver<Leadership>,
+) -> (SessionEvent, watch::Receiver<Leadership>) {
+    let event = tokio::select! {
+        biased;
+        () = shutdown.cancelled() => SessionEvent::Shutdown,
+        () = replaced.notified() => SessionEvent::Replaced,
+        changed = leadership.changed() => match changed {
+            Ok(()) => SessionEvent::LeadershipChanged(leadership.borrow().clone()),
+            Err(_) => SessionEvent::Shutdown,
+        },
+    };
+    (event, leadership)
 }
 
 pub(super) fn event_of(message: io::Result<Option<FromAgent>>) -> SessionEvent {

@@ -1,8 +1,10 @@
 //! Skips polls of futures that cannot have made progress.
 //!
-//! The task of a connection is woken several times per request. Polling its timer and its cancellation token each time
+//! The task of a connection is woken several times per request or message. Polling its timer and its cancellation token each time
 //! would cost locks and atomic operations, although these rarely fire.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -36,4 +38,10 @@ impl Wakeup {
         self.0 = result.is_pending().then_some(signal);
         result
     }
+}
+
+/// Polls `future` once, and then only after it has used its waker.
+pub async fn when_woken<F: Future>(future: F) -> F::Output {
+    let (mut future, mut wakeup) = (pin!(future), Wakeup::default());
+    poll_fn(|cx| wakeup.poll(cx, |cx| future.as_mut().poll(cx))).await
 }
