@@ -12,6 +12,7 @@ mod pem_certificate;
 mod secret;
 mod security;
 mod sni;
+mod unvectored;
 mod unverified_tls;
 
 use std::io;
@@ -24,6 +25,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+use self::unvectored::Unvectored;
 
 pub use acme::{AcmeClient, AcmeError, AcmeOrder};
 pub use agent_key::{AgentKeyFile, MasterList, random_text};
@@ -110,11 +113,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 #[derive(Clone, Copy, Debug)]
 pub struct MasterPeer;
 
-type Frames = Framed<Box<dyn Io>, LengthDelimitedCodec>;
+type Frames = Framed<Unvectored, LengthDelimitedCodec>;
 
 pub struct Connection {
     frames: Frames,
     agent_key: Option<PublicKey>,
+    /// Whether a large message has been queued since the last flush.
+    has_large_buffer: bool,
 }
 
 pub struct ConnectionSender(SplitSink<Frames, Bytes>);
@@ -157,7 +162,8 @@ impl Connection {
 
     fn new(io: Box<dyn Io>, purpose: Purpose) -> Self {
         let codec = LengthDelimitedCodec::builder().max_frame_length(purpose.frame_bytes_max()).new_codec();
-        Self { frames: Framed::with_capacity(io, codec, purpose.buffer_bytes()), agent_key: None }
+        let frames = Framed::with_capacity(Unvectored(io), codec, purpose.buffer_bytes());
+        Self { frames, agent_key: None, has_large_buffer: false }
     }
 
     /// The key that the peer has proven, if it is an agent with a key of its own.
@@ -171,12 +177,18 @@ impl Connection {
 
     /// Queues a message until the next [`Connection::flush`] or [`Connection::send`].
     pub async fn feed<T: Serialize>(&mut self, message: &T) -> io::Result<()> {
-        self.frames.feed(encode(message)?).await
+        let bytes = encode(message)?;
+        self.has_large_buffer |= bytes.len() > self.frames.backpressure_boundary();
+        self.frames.feed(bytes).await
     }
 
-    /// Sends queued messages.
+    /// Sends queued messages. Frees the memory of large ones, which a leader would otherwise keep for each agent.
     pub async fn flush(&mut self) -> io::Result<()> {
-        SinkExt::<Bytes>::flush(&mut self.frames).await
+        SinkExt::<Bytes>::flush(&mut self.frames).await?;
+        if std::mem::take(&mut self.has_large_buffer) {
+            *self.frames.write_buffer_mut() = BytesMut::new();
+        }
+        Ok(())
     }
 
     /// Closes the sending direction.
@@ -191,7 +203,7 @@ impl Connection {
 
     /// The stream below a connection that has not carried a message yet.
     pub fn into_stream(self) -> Box<dyn Io> {
-        self.frames.into_inner()
+        self.frames.into_inner().0
     }
 
     /// Splits the connection for use by two tasks.
@@ -247,4 +259,21 @@ fn decode_next<T: DeserializeOwned>(frame: Option<io::Result<BytesMut>>) -> io::
 
 fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn frees_the_buffer_of_a_large_message() {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let (mut near, mut far) = (Connection::local(near), Connection::local(far));
+        for message in ["x".repeat(100_000), "small".to_owned()] {
+            near.feed(&message).await.unwrap();
+            near.flush().await.unwrap();
+            assert_eq!(far.receive::<String>().await.unwrap(), Some(message));
+            assert!(!near.frames.write_buffer_mut().try_reclaim(10_000));
+        }
+    }
 }
