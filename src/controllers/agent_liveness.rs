@@ -27,6 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// state may change hundreds of times per second.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// In large clusters, that minimum is this long for each agent, up to [`CHECK_INTERVAL`].
+const INTERVAL_PER_AGENT: Duration = Duration::from_micros(50);
+
 /// A check that runs this much later than planned counts as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
@@ -155,13 +158,15 @@ impl AgentLiveness {
             self.check_state = CheckState::starting(now);
         }
         let connection_changes = *self.connections.changes().borrow();
+        let (view, timestamp) = self.store.snapshot();
+        let agents = u32::try_from(view.agents.len()).unwrap_or(u32::MAX);
+        let interval = INTERVAL_PER_AGENT.saturating_mul(agents).clamp(MIN_CHECK_INTERVAL, CHECK_INTERVAL);
         let is_recent = |(at, last_changes): (Instant, u64)| {
-            last_changes == connection_changes && now.duration_since(at) < MIN_CHECK_INTERVAL
+            last_changes == connection_changes && now.duration_since(at) < interval
         };
         if self.last_check.is_some_and(is_recent) && self.check_state.next_check.is_some() {
             return Ok(self.check_state.next_check);
         }
-        let (view, timestamp) = self.store.snapshot();
         let checked = self.check_agents(&view, now, timestamp);
         if !checked.commands.is_empty() {
             LeaderStats::add(&self.stats.agents_lost, checked.lost);

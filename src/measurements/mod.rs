@@ -80,7 +80,9 @@ impl Measurements {
     pub fn update_watches(&self, state: &ClusterState, autoscaled: &BTreeSet<AppId>, now: Instant) {
         let earlier_errors = |app: &AppId| lock(&self.series).errors(app).cloned().unwrap_or_default();
         let watched = lock(&self.watched).update(state, autoscaled, now, earlier_errors);
-        self.change_plan(|plan| MeasurementPlan { interval: plan.interval, watched });
+        // The interval grows with the cluster at once. It shrinks only once per step, since each change goes to all agents.
+        let needed = report_interval(state.agents.len(), state.instances.len());
+        self.change_plan(|plan| MeasurementPlan { interval: plan.interval.max(needed), watched });
     }
 
     /// Adds a point to the history of each app, and drops what is outdated. Call it once per [`STEP`].

@@ -315,6 +315,12 @@ fn keeps_an_hour_of_even_points() {
 fn asks_for_rarer_reports_in_large_clusters() {
     let mut it = Measured::new();
     it.cluster.record((0..4_100).map(|at| an_agent(&format!("b{at}")).register()).collect());
-    it.measurements.end_step(&it.cluster.state, it.now);
-    assert_eq!(it.measurements.plan().borrow().interval, 30 * SECOND);
+    let interval = |it: &Measured| it.measurements.plan().borrow().interval;
+    it.measurements.update_watches(&it.cluster.state, &BTreeSet::new(), it.now);
+    assert_eq!(interval(&it), 30 * SECOND, "before the step ends");
+    let small = Measured::new().cluster.state;
+    it.measurements.update_watches(&small, &BTreeSet::new(), it.now);
+    assert_eq!(interval(&it), 30 * SECOND);
+    it.measurements.end_step(&small, it.now);
+    assert_eq!(interval(&it), 10 * SECOND);
 }
