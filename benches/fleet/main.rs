@@ -29,6 +29,10 @@ use probe::Probe;
 use serde_json::json;
 use simulated_agents::SimulatedAgentsProcess;
 
+/// That of real agents. The simulated ones share the cores with the masters.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Largest app. More instances are split into several apps.
 const APP_INSTANCES_MAX: usize = 100_000;
 
@@ -60,7 +64,7 @@ fn usage() -> ! {
          --cpus X (0.01; per instance)  --agent-cpus X (64; per agent)\n\
          --starting (agents report TASK_STARTING first)  --restart (restart the masters at the end)\n\
          --web-ui (measure the overview; needs chromium, chromedriver and python3)\n\
-         --deadline SECONDS (600)  --hold SECONDS (0; stay idle after each round)"
+         --deadline SECONDS (600)  --hold SECONDS (0; then measure the idle leader again)"
     );
     std::process::exit(64)
 }
@@ -169,7 +173,7 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
     let leader = cluster.leader().expect("a leader");
     let pids: Vec<u32> = cluster.masters.iter().map(|master| master.0.id()).collect();
     let empty_kib = memory_kib(pids[leader], "VmRSS");
-    let mut figures = idle(&cluster, leader, flags);
+    let mut figures = BTreeMap::from([("idle leader, % of a core", idle_share(pids[leader]))]);
 
     let probe = Probe::start(cluster.http[leader].clone());
     let cpu: Vec<f64> = pids.iter().map(|pid| cpu_us(*pid)).collect();
@@ -244,12 +248,12 @@ fn round(flags: &Flags, at: usize) -> BTreeMap<&'static str, f64> {
     figures.insert("small read under load, p50 ms", latencies.read_p50);
     figures.insert("small read under load, p99 ms", latencies.read_p99);
     figures.insert("small requests that failed", latencies.failed as f64);
+    if flags.hold > 0 {
+        std::thread::sleep(Duration::from_secs(flags.hold));
+        figures.insert("idle leader with tasks, % of a core", idle_share(pids[leader]));
+    }
     for (name, value) in &figures {
         println!("  {name:<44} {value:>10.1}");
-    }
-    if flags.hold > 0 {
-        let _ = idle(&cluster, leader, flags);
-        std::thread::sleep(Duration::from_secs(flags.hold));
     }
     simulated_agents.check(&cluster.http[leader], total);
     if flags.web_ui {
@@ -269,15 +273,11 @@ fn measure_overview(http: &str) {
     assert!(status.success(), "{script}: {status}");
 }
 
-/// Measures the leader while agents only send heartbeats and report usage.
-fn idle(cluster: &Cluster, leader: usize, flags: &Flags) -> BTreeMap<&'static str, f64> {
-    let pid = cluster.masters[leader].0.id();
-    let before = cpu_us(pid);
-    let pause = Duration::from_secs(3);
+/// Percent of a core that the leader uses while agents only send heartbeats and report usage.
+fn idle_share(pid: u32) -> f64 {
+    let (before, pause) = (cpu_us(pid), Duration::from_secs(3));
     std::thread::sleep(pause);
-    let share = (cpu_us(pid) - before) / pause.as_micros() as f64 * 100.0;
-    println!("  idle leader with {} agents: {share:.1} % of a core", flags.agents);
-    [("idle leader, % of a core", share)].into()
+    (cpu_us(pid) - before) / pause.as_micros() as f64 * 100.0
 }
 
 fn restart(cluster: &mut Cluster, simulated_agents: &mut SimulatedAgentsProcess, total: u64, flags: &Flags) {

@@ -20,6 +20,8 @@ pub struct Case {
     pub mode: TrafficMode,
     /// Host names that the proxy serves over HTTPS. With 0, requests go to a service port.
     pub names: usize,
+    /// The connections ask for names among so many of the first.
+    pub requested_names: usize,
 }
 
 pub struct Load {
@@ -34,7 +36,7 @@ pub fn run(case: Case, port: u16, duration: Duration) -> Load {
         let until = Instant::now() + duration;
         let mut clients = JoinSet::new();
         for client in 0..CONNECTIONS {
-            let host = (case.names > 0).then(|| tls::host_name(client * case.names / CONNECTIONS));
+            let host = (case.names > 0).then(|| tls::host_name(client * case.requested_names / CONNECTIONS));
             clients.spawn(send_requests(case, host, port, until));
         }
         let latencies = clients.join_all().await.concat();

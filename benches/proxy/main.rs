@@ -42,16 +42,28 @@ const SECONDS: u64 = 3;
 /// Host names are spread over apps with this many each.
 const NAMES_PER_APP: usize = 100;
 
-const SMALL: Case =
-    Case { name: "small responses", body_bytes: 100, keep_alive: true, mode: TrafficMode::Http, names: 0 };
-const CASES: [Case; 7] = [
+const SMALL: Case = Case {
+    name: "small responses",
+    body_bytes: 100,
+    keep_alive: true,
+    mode: TrafficMode::Http,
+    names: 0,
+    requested_names: 1,
+};
+const CASES: [Case; 8] = [
     SMALL,
     Case { name: "new connection per request", keep_alive: false, ..SMALL },
     Case { name: "64 KiB responses", body_bytes: 64 << 10, ..SMALL },
     Case { name: "TCP mode", mode: TrafficMode::Tcp, ..SMALL },
     Case { name: "HTTPS", names: 1, ..SMALL },
     Case { name: "HTTPS, full handshake per request", names: 1, keep_alive: false, ..SMALL },
-    Case { name: "HTTPS, 10,000 host names", names: 10_000, ..SMALL },
+    Case {
+        name: "HTTPS, 10,000 host names, one app",
+        names: 10_000,
+        requested_names: NAMES_PER_APP,
+        ..SMALL
+    },
+    Case { name: "HTTPS, 10,000 host names, 64 apps", names: 10_000, requested_names: 10_000, ..SMALL },
 ];
 
 /// What all proxies of a run have in common.
@@ -122,7 +134,7 @@ fn main() {
             }));
             if case.names > 1 {
                 other = "one name";
-                let case = Case { names: 1, ..case };
+                let case = Case { names: 1, requested_names: 1, ..case };
                 theirs.push(measure(case, seconds, |port| start_platformd(own, &setup, port, case).0));
             } else if let Some(binary) = previous {
                 other = "previous";

@@ -17,8 +17,9 @@ pub fn host_name(number: usize) -> String {
 /// ECDSA with P-256, for all host names.
 pub fn certificate() -> HostCertificate {
     let names = vec!["*.bench.test".to_owned()];
-    let created = rcgen::generate_simple_self_signed(names.clone()).unwrap();
-    let (chain, key) = (created.cert.pem(), created.signing_key.serialize_pem());
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let created = rcgen::CertificateParams::new(names.clone()).unwrap().self_signed(&key).unwrap();
+    let (chain, key) = (created.pem(), key.serialize_pem());
     HostCertificate { id: "bench".to_owned(), names, chain, key, redirects: false }
 }
 
