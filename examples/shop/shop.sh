@@ -21,7 +21,7 @@ has() { command -v "$@" >/dev/null; }
 
 prepare() {
     local missing=()
-    has platformd || [ "$1" = test ] || missing+=("platformd: cargo build --release, and add target/release to PATH")
+    has platformd || [ "$1" = test ] || missing+=("platformd: cargo build, and add target/debug to PATH")
     has javac || missing+=("Java 17 or later: apt install default-jdk-headless")
     [ -f "$jdbc" ] || missing+=("PostgreSQL's JDBC driver: apt install libpostgresql-jdbc-java, or set JDBC_JAR")
     has dotnet || missing+=("the SDK of .NET 8: conda install -c conda-forge dotnet=8, in an activated environment")

@@ -308,7 +308,7 @@ fn run_shell(dir: &Path, api: &str, commands: &str) {
 
 #[test]
 fn readme_first_session_works() {
-    assert_eq!(commands_below("Run a cluster", README), "cargo run --release -- dev examples/hello.json\n");
+    assert_eq!(commands_below("Run a cluster", README), "cargo run -- dev examples/hello.json\n");
     assert_eq!(commands_below("Run all tests:", README), ".ci/test\n");
     let dir = tempfile::tempdir().unwrap();
     let hello = hello_app(dir.path());
