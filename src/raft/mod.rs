@@ -41,8 +41,6 @@ mod types;
 mod wal;
 mod way_back;
 
-#[cfg(all(test, feature = "sim"))]
-mod sim_tests;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 

@@ -162,7 +162,7 @@ const ONLY_IN_ENV: &[(&str, &str)] = &[
 /// Third-party crates that only some modules may use.
 const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
     ("openraft", &["src/raft/", "src/env/"]),
-    ("turmoil", &["src/env/", "src/agent/driver/fake.rs", "src/raft/sim_tests.rs"]),
+    ("turmoil", &["src/env/", "src/agent/driver/fake.rs"]),
     ("bollard", &["src/agent/driver/"]),
     ("axum", &["src/api/", "src/agent/routes", "src/daemon", "src/testkit/"]),
     ("hickory_proto", &["src/dns/"]),

@@ -18,12 +18,13 @@ mod linearizability;
 mod locks;
 mod nights;
 mod oracle;
+mod raft_log;
 mod recovery;
 mod register;
 mod simulation;
 
-use std::collections::VecDeque;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Instant;
 
 use tracing_subscriber::fmt::format::Writer;
@@ -81,52 +82,49 @@ fn log_with_simulated_time() {
     tracing_subscriber::fmt().with_timer(time).with_env_filter(filter).with_writer(std::io::stderr).init();
 }
 
-struct Running {
-    seed: u64,
-    child: Child,
-}
-
-fn spawn(seed: u64, mutant: Option<&str>) -> Running {
+/// Runs a seed in a process of its own. Returns whether it passed, and its output.
+fn run_in_child(seed: u64, mutant: Option<&str>) -> (u64, bool, String) {
     let program = std::env::current_exe().expect("path of this program");
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]);
     if let Some(mutant) = mutant {
         command.args(["--mutant", mutant]);
     }
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("spawn a seed");
-    Running { seed, child }
-}
-
-/// Waits for a seed. Returns whether it passed, and its output.
-fn finish(running: Running) -> (u64, bool, String) {
-    let output = running.child.wait_with_output().expect("a seed ends");
+    let output = command.output().expect("run a seed");
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if output.status.success() {
-        return (running.seed, true, text);
+        return (seed, true, text);
     }
     let errors = String::from_utf8_lossy(&output.stderr);
     let panic: Vec<&str> = errors.lines().filter(|line| !line.trim().is_empty()).take(4).collect();
-    (running.seed, false, format!("{text} {}", panic.join(" | ")))
+    (seed, false, format!("{text} {}", panic.join(" | ")))
+}
+
+/// Runs a seed on each core, and the next as soon as any has ended. Returns one result for each of `seeds`.
+fn run_on_all_cores(seeds: Vec<u64>, mutant: Option<&str>) -> impl Iterator<Item = (u64, bool, String)> {
+    let count = seeds.len();
+    let todo = Arc::new(Mutex::new(seeds.into_iter()));
+    let (results, finished) = mpsc::channel();
+    for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
+        let (todo, results, mutant) = (Arc::clone(&todo), results.clone(), mutant.map(str::to_owned));
+        std::thread::spawn(move || {
+            let next = || todo.lock().expect("no panic under the lock").next();
+            while let Some(seed) = next() {
+                results.send(run_in_child(seed, mutant.as_deref())).expect("results are read");
+            }
+        });
+    }
+    (0..count).map(move |_| finished.recv().expect("every seed has a result"))
 }
 
 fn run_many(options: &Options) -> ExitCode {
     let began = Instant::now();
     let mutant = options.mutant.as_deref();
-    let workers = std::thread::available_parallelism().map_or(2, usize::from);
-    let mut todo: VecDeque<u64> = options.seeds.clone().collect();
-    let repeated: Vec<u64> = options.seeds.clone().take(usize::try_from(REPEATED).unwrap_or(0)).collect();
-    todo.extend(&repeated);
-    let mut running = VecDeque::new();
+    let repeated = options.seeds.clone().take(usize::try_from(REPEATED).unwrap_or(0));
+    let todo: Vec<u64> = options.seeds.clone().chain(repeated).collect();
     let mut seen: std::collections::BTreeMap<u64, String> = std::collections::BTreeMap::new();
     let (mut passed, mut failed, mut same) = (0u64, 0u64, 0u64);
-    while !todo.is_empty() || !running.is_empty() {
-        while running.len() < workers
-            && let Some(seed) = todo.pop_front()
-        {
-            running.push_back(spawn(seed, mutant));
-        }
-        let Some(next) = running.pop_front() else { continue };
-        let (seed, is_good, text) = finish(next);
+    for (seed, is_good, text) in run_on_all_cores(todo, mutant) {
         match seen.get(&seed) {
             Some(first) if *first == text => same += 1,
             // Panic messages contain a thread id, so they differ. The first failure was already printed.

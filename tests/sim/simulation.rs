@@ -30,6 +30,7 @@ use crate::linearizability::History;
 use crate::locks::{self, Lock};
 use crate::nights;
 use crate::oracle::Oracle;
+use crate::raft_log;
 use crate::recovery;
 use crate::register::{self, Register};
 
@@ -107,9 +108,11 @@ pub fn run(seed: u64) -> Result<String, String> {
         frameworks::run(seed, oracle)
             .map(|tasks| format!("{summary}; frameworks: {tasks} tasks, {}", oracle.summary()))
     })?;
-    with_oracle(|oracle| {
+    let summary = with_oracle(|oracle| {
         recovery::run(seed, oracle).map(|()| format!("{summary}; recovery: {}", oracle.summary()))
-    })
+    })?;
+    // Its faults are the same for all seeds, so a few suffice.
+    Ok(if seed % 10 == 1 { format!("{summary}; log: {} writes", raft_log::run(seed)) } else { summary })
 }
 
 fn with_oracle(run: impl FnOnce(&Oracle) -> Result<String, String>) -> Result<String, String> {

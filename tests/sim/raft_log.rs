@@ -1,6 +1,4 @@
-//! Crashes three masters in turn, on simulated disks that lose all unsynced data.
-//!
-//! `tests/sim` tests whole clusters.
+//! N1: three Raft nodes without agents crash in turn, on simulated disks that lose all unsynced data.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,18 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
+use platformd::domain::AgentId;
+use platformd::env::net::TcpListener;
+use platformd::env::{SystemClock, spawn};
+use platformd::raft::{RaftHandle, RaftSettings, start};
+use platformd::state::Command;
+use platformd::store::{StateStore, View};
+use platformd::testkit::an_agent;
+use platformd::transport::Security;
 use turmoil::Sim;
 
-use super::{RaftHandle, RaftSettings, start};
-use crate::domain::AgentId;
-use crate::env::net::TcpListener;
-use crate::env::{SystemClock, spawn};
-use crate::state::Command;
-use crate::store::{StateStore, View};
-use crate::testkit::an_agent;
-use crate::transport::Security;
+use crate::simulation::SeededRng;
 
 #[derive(Default)]
 struct Observed {
@@ -76,7 +73,8 @@ fn run_for(sim: &mut Sim<'_>, millis: u64) {
     }
 }
 
-fn run(seed: u64) {
+/// Returns the number of acknowledged writes. Panics if a node has lost one.
+pub fn run(seed: u64) -> usize {
     let observed = Arc::new(Observed::default());
     let mut builder = turmoil::Builder::new();
     builder
@@ -93,7 +91,7 @@ fn run(seed: u64) {
         sim.host(format!("m{host}"), move || {
             let boot = boots.fetch_add(1, Ordering::Relaxed);
             let rng_seed = seed * 1000 + host * 100 + boot;
-            DeterministicRng::<TokioRuntime>::scope(rng_seed, run_master(host, Arc::clone(&observed)))
+            SeededRng::scope(rng_seed, run_master(host, Arc::clone(&observed)))
         });
     }
     run_for(&mut sim, 2500);
@@ -113,9 +111,5 @@ fn run(seed: u64) {
             assert!(view.agents.contains(&AgentId::new(name.as_str())), "m{host} lost {name}, seed {seed}");
         }
     }
-}
-
-#[test]
-fn keeps_acknowledged_writes_across_master_crashes() {
-    run(1);
+    acknowledged.len()
 }
