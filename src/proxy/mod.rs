@@ -212,7 +212,8 @@ async fn serve(
     // Another proxy can start now.
     control.abort();
     name_control.abort();
-    if control::is_same_socket(socket, socket_id) {
+    // A successor may be binding these paths right now, and replaces whatever is left.
+    if successor.is_none() && control::is_same_socket(socket, socket_id) {
         for socket in [socket, &handover::socket_path(socket), &resolver_socket(socket)] {
             let _may_be_gone = std::fs::remove_file(socket);
         }

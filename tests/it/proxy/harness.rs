@@ -60,8 +60,9 @@ impl Proxy {
             std::mem::replace(&mut self.process, Process::start(&arguments(&self.socket, &self.flags)));
         let pid = self.process.pid().as_raw_nonzero().get();
         until("the next proxy takes over", async || {
-            let stream = UnixStream::connect(&self.socket).await.unwrap();
-            stream.peer_cred().unwrap().pid() == Some(pid)
+            // A previous proxy without clients may end before the next one listens.
+            let stream = UnixStream::connect(&self.socket).await;
+            stream.is_ok_and(|stream| stream.peer_cred().unwrap().pid() == Some(pid))
         })
         .await;
         previous
