@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::test_api::{Response, TestApi, master};
+use crate::spawned::free_addresses;
 
 /// A api that listens on its own port until it is dropped.
 pub struct Served {
@@ -78,9 +79,9 @@ fn post(uri: &str, body: &Value) -> Request<Body> {
 
 /// A socket on which a test acts as the leader.
 async fn leader_socket() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (listener, address)
+    // Leased, so that no other test answers on it once it is closed.
+    let address = free_addresses(1).remove(0);
+    (TcpListener::bind(&address).await.unwrap(), address)
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::proxy::leader;
 use super::test_api::TestApi;
+use crate::spawned::{eventually, free_addresses};
 use platformd::api::serve;
 
 async fn read_answer(stream: &mut TcpStream) -> String {
@@ -25,7 +26,7 @@ async fn read_answer(stream: &mut TcpStream) -> String {
 
 #[tokio::test]
 async fn closes_idle_connections_on_shutdown() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(&free_addresses(1)[0]).await.unwrap();
     let address = listener.local_addr().unwrap();
     let api = TestApi::default();
     let stop = CancellationToken::new();
@@ -40,7 +41,8 @@ async fn closes_idle_connections_on_shutdown() {
     serving.await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(2));
     assert_eq!(read_answer(&mut stream).await, "");
-    assert!(TcpStream::connect(address).await.is_err());
+    // A child that another test is starting has a copy of the socket for a moment.
+    eventually("the port is closed", || std::net::TcpStream::connect(address).err());
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
 
+use super::harness::free_port;
+
 /// An HTTP or TCP server.
 pub struct Backend {
     pub name: String,
@@ -64,8 +66,9 @@ impl Backend {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        // Leased, so that no other test answers on it after `kill`.
+        let port = free_port();
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let socket = listener.as_fd().try_clone_to_owned().unwrap();
         let state = Arc::new(State { name: name.to_owned(), ..State::default() });
         let shared = Arc::clone(&state);

@@ -267,13 +267,18 @@ async fn closes_idle_connections_of_the_app_that_has_too_many() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hands_over_ports_certificates_and_challenges() {
-    let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
+    // Leased, so that no other test gets the one that is closed below.
+    let [http, https] = ["http", "https"].map(|it| format!("--ingress-{it}=127.0.0.1:{}", free_port()));
+    let mut door = FrontDoor::of(Proxy::start_with(&[&http, &https])).await;
+    let web = Backend::http("web").await;
     door.agent.apply(vec![exposed(routes(free_port(), TrafficMode::Http, &[&web]), &["shop.test"])]).await;
     door.serve(&certificate("shop", &["shop.test"])).await;
     door.agent.change(Vec::new(), challenge("t")).await;
     let mut open = send(door.http, "GET /wait HTTP/1.1\r\nHost: shop.test\r\n\r\n").await;
     until("the request arrives", async || web.requests() == 1).await;
 
+    // A proxy that may choose any ports keeps those of the previous one.
+    door.proxy.flags = FREE_PORTS.map(str::to_owned).into();
     let mut previous = door.proxy.replace().await;
     assert_eq!(door.curl("https://shop.test/", &[]).await, "web");
     assert_eq!(door.curl("http://any.test/.well-known/acme-challenge/t", &[]).await, "t.key");
