@@ -168,6 +168,15 @@ impl RunningAgent {
         let _ = self.running.await;
     }
 
+    async fn wait_until_registered(&self) {
+        let welcomed = async {
+            while !self.view.is_registered() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(TIMEOUT, welcomed).await.unwrap();
+    }
+
     async fn wait_until_all_removed(&self) {
         self.wait_for_tasks("all tasks are removed", <[_]>::is_empty).await;
     }
@@ -377,6 +386,8 @@ async fn keeps_tasks_on_shutdown_unless_configured_otherwise() {
     let setup = Setup { stop_tasks_on_shutdown: true, ..DEFAULT_SETUP };
     let agent = an_agent(dir.path(), vec![master.address()], &machine, &setup);
     let mut session = master.welcome().await;
+    // An agent without a leader leaves the removal to its next start.
+    agent.wait_until_registered().await;
     let ending = env::spawn(agent.shut_down());
     let killed = session.wait_for_status("a", TaskState::Killed).await;
     master.acknowledge(&mut session, &killed).await;
@@ -433,12 +444,7 @@ async fn retries_refused_registration_with_backoff() {
     let (mut connection, repeated) = master.accept().await;
     let fence = master.fence();
     connection.send(&FromMaster::Welcome { protocol: 1, fence, heartbeat_millis: 5000 }).await.unwrap();
-    let welcomed = async {
-        while !agent.view.is_registered() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(TIMEOUT, welcomed).await.unwrap();
+    agent.wait_until_registered().await;
     drop(connection);
     let (_connection, after) = master.accept().await;
     assert_eq!([first.was_refused, repeated.was_refused, after.was_refused], [false, true, false]);
