@@ -16,7 +16,7 @@ use platformd::testkit::an_agent;
 use platformd::transport::Security;
 use turmoil::Sim;
 
-use crate::simulation::SeededRng;
+use crate::simulation::{self, SeededRng};
 
 #[derive(Default)]
 struct Observed {
@@ -76,16 +76,7 @@ fn run_for(sim: &mut Sim<'_>, millis: u64) {
 /// Returns the number of acknowledged writes. Panics if a node has lost one.
 pub fn run(seed: u64) -> usize {
     let observed = Arc::new(Observed::default());
-    let mut builder = turmoil::Builder::new();
-    builder
-        .rng_seed(seed)
-        .simulation_duration(Duration::from_secs(600))
-        .tick_duration(Duration::from_millis(1))
-        .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(4))
-        .tcp_capacity(65_536);
-    builder.fs().sync_probability(0.0);
-    let mut sim = builder.build();
+    let mut sim = simulation::build(seed);
     for host in 1..=3 {
         let (observed, boots) = (Arc::clone(&observed), AtomicU64::new(0));
         sim.host(format!("m{host}"), move || {
