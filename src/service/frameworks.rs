@@ -142,6 +142,8 @@ impl Frameworks {
 
     /// Ends an earlier stream of the same framework.
     pub async fn subscribe(self: &Arc<Self>, registration: Registration) -> Result<EventStream, CallError> {
+        // A master without its quorum may have been replaced, and would report the tasks of its successor as lost.
+        self.store.consistent_snapshot().await.map_err(|_| CallError::NotLeading)?;
         let (framework, name) = (registration.id.clone(), registration.info.name.clone());
         Self::wait_for(self.with_manager(|manager, _| manager.register(registration))??).await?;
         let handle = Arc::new(StreamHandle { id: random_uuid().to_string(), ..StreamHandle::default() });

@@ -272,6 +272,7 @@ impl Framework {
             }
             // If it has run all the same, it runs twice.
             "TASK_LOST" | "TASK_DROPPED" | "TASK_UNKNOWN" if !is_recorded => {
+                self.oracle.note(&format!("{} has lost task {id}: {}", self.id, status["message"]));
                 let was_open = self.tasks.open.remove(&id);
                 self.tasks.dropped.extend(was_open.then_some(id));
             }

@@ -84,7 +84,8 @@ impl Manager {
                 None if !row.belongs_to(&access, info.principal.as_deref()) => {
                     return Err(CallError::Refused(FrameworkRefusal::OtherPrincipal.to_string()));
                 }
-                None if *row.info == info
+                None if self.has_recorded
+                    && *row.info == info
                     && row.suppressed == suppressed
                     && row.disconnected_at.is_none() =>
                 {
@@ -200,6 +201,7 @@ impl Manager {
         applied: &Applied,
         now: Timestamp,
     ) {
+        self.has_recorded = true;
         let mut refusals = applied.refusals.iter().peekable();
         for (position, mut proposal) in entry.into_iter().enumerate() {
             let own = std::iter::from_fn(|| refusals.next_if(|(at, _)| *at == position));

@@ -39,6 +39,8 @@ pub(super) struct Manager {
     pub(super) instance_order: u64,
     /// When the caller runs it next, unless there is earlier work.
     pub(super) runs_at: Timestamp,
+    /// Until one of its own entries is applied, the log may have launches that it does not know of.
+    pub(super) has_recorded: bool,
     /// What the tasks and executors use, by owner and role.
     usage: BTreeMap<AppId, BTreeMap<String, Resources>>,
     /// The offers of each framework since the last line in the log.
@@ -60,6 +62,7 @@ impl Manager {
             holds: Vec::new(),
             instance_order: 0,
             runs_at: now,
+            has_recorded: false,
             usage: BTreeMap::new(),
             unlogged_offers: BTreeMap::new(),
             logged_at: now,

@@ -215,6 +215,34 @@ async fn keeps_streams_and_takes_calls_while_the_leader_briefly_misses_its_quoru
 }
 
 #[tokio::test(start_paused = true)]
+async fn opens_no_stream_while_the_leader_misses_its_quorum() {
+    let cluster = Cluster::with_one_agent().await;
+    drop(cluster.subscribe("f").await);
+    cluster.api.store.leadership.send_modify(|it| it.is_leader = false);
+    *cluster.api.store.quorum_is_lost.lock().unwrap() = true;
+    cluster.wait(1).await;
+    let info = json!({"id": {"value": "f"}, "name": "f", "user": "nobody"});
+    let call =
+        json!({"type": "SUBSCRIBE", "framework_id": {"value": "f"}, "subscribe": {"framework_info": info}});
+    let answer = tokio::time::timeout(Duration::from_secs(1), cluster.api.post(PATH, call)).await;
+    answer.expect("a stream was opened").expect_status(503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_the_first_subscription_after_the_quorum_has_returned() {
+    let cluster = Cluster::with_one_agent().await;
+    let _ended = cluster.subscribe("f").await;
+    let set_leader = |is_leader| cluster.api.store.leadership.send_modify(|it| it.is_leader = is_leader);
+    set_leader(false);
+    cluster.wait(6).await;
+    set_leader(true);
+    cluster.wait(1).await;
+    let index = cluster.api.state().index;
+    let _framework = cluster.subscribe("f").await;
+    assert_eq!(cluster.api.state().index, index + 1, "a launch from before may not be applied yet");
+}
+
+#[tokio::test(start_paused = true)]
 async fn keeps_a_framework_that_subscribes_at_its_deadline() {
     for millis in 59_990..60_010 {
         let cluster = Cluster::with_one_agent().await;
