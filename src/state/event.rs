@@ -280,6 +280,11 @@ impl Event {
 }
 
 impl InstanceChange {
+    /// Whether it reports the end of a task that has run.
+    pub(super) fn ends_run(&self) -> bool {
+        matches!(self, Self::State { state, not_started: false, .. } if state.is_terminal())
+    }
+
     /// Whether it reports that an instance does not work.
     pub fn is_problem(&self) -> bool {
         match self {

@@ -9,8 +9,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::event::AppEventKind;
 use super::{Event, Table};
-use crate::domain::Timestamp;
+use crate::domain::{AgentId, AppId, TaskId, Timestamp};
 
 /// Limit for changes by users, deployments and problems. This many events take a few MiB.
 pub const NOTABLE_EVENTS_MAX: usize = 10_000;
@@ -145,6 +146,25 @@ impl History {
             notable: self.notable.after(cursor).peekable(),
             routine: self.routine.after(cursor).peekable(),
         }
+    }
+
+    /// The task of this app that ran and ended last, for whatever reason. Ignores a deleted app of the same name.
+    pub fn last_ended_task(&self, app: &AppId) -> Option<&TaskId> {
+        self.after(EventId::default()).fold(None, |latest, past| match past.event {
+            Event::App(event) if event.app == *app && event.change == AppEventKind::Created => None,
+            Event::Instance(event) if event.app == *app && event.change.ends_run() => {
+                event.task.as_ref().map(|task| &task.id)
+            }
+            _ => latest,
+        })
+    }
+
+    /// The agent on which a task was placed.
+    pub fn agent_of_task(&self, task: &TaskId) -> Option<&AgentId> {
+        self.after(EventId::default()).find_map(|past| match past.event {
+            Event::Instance(event) => event.task.as_ref().filter(|it| it.id == *task).map(|it| &it.agent),
+            _ => None,
+        })
     }
 
     /// Like [`History::after`], without routine events.

@@ -221,7 +221,15 @@ fn is_replaced(state: &ClusterState, task: &TaskId) -> bool {
     latest.is_some_and(|latest| latest.attempt > attempt)
 }
 
-/// Sends a GET request about a task to its agent. If the state no longer contains the task, asks all agents: one of them
+/// Like [`task_agent`], but also for a removed task that the history of events still names.
+fn past_task_agent(state: &ClusterState, task: &TaskId) -> Option<Arc<AgentInfo>> {
+    task_agent(state, task).or_else(|| {
+        let agent = state.history.agent_of_task(&task.without_container())?;
+        state.agents.get(agent).map(|agent| Arc::clone(&agent.info))
+    })
+}
+
+/// Sends a GET request about a task to its agent. If this master has forgotten the task, asks all agents: one of them
 /// may still have its output.
 pub(super) async fn get_task_resource(
     context: &Context,
@@ -233,7 +241,9 @@ pub(super) async fn get_task_resource(
         None if !is_replaced(state, task) => None,
         agent => Some(agent),
     };
-    if let Some(agent) = wait_for(context, find).await?.flatten() {
+    let known = past_task_agent(&*context.read(/* stale */ true).await?, task);
+    let agent = if known.is_some() { known } else { wait_for(context, find).await?.flatten() };
+    if let Some(agent) = agent {
         return request(context, &agent, Method::GET, path, client_headers, None).await;
     }
     let view = context.read(/* stale */ true).await?;

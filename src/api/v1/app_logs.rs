@@ -88,13 +88,15 @@ fn select_tasks(
     }
     let problem = if is_previous { "no task has ended" } else { "no instance is running" };
     let missing = || ApiError::missing(format!("App '{app}' has no output: {problem}"));
-    let task = last_ended_task(state, app).ok_or_else(missing)?;
+    let (failed, latest) = (|| last_failed_task(state, app), || state.history.last_ended_task(app));
+    let task = if is_previous { failed().or_else(latest) } else { latest().or_else(failed) };
+    let task = task.ok_or_else(missing)?;
     let note = format!("no instance of {app} is running; this is the output of the last task that ended");
     Ok((vec![task.clone()], (!is_previous).then_some(note)))
 }
 
 /// The latest task that was not stopped by platformd, but failed or ended without an error.
-fn last_ended_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a TaskId> {
+fn last_failed_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a TaskId> {
     let failed = state.apps.get(app)?.last_failure.as_ref();
     // `latest_failure` also covers tasks that ended without an error, but not tasks of earlier app definitions.
     let ended = state.latest_failure(app).filter(|ended| failed.is_none_or(|failed| failed.at <= ended.at));

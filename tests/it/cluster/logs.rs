@@ -43,6 +43,34 @@ fn finds_output_of_earlier_attempts() {
 }
 
 #[test]
+fn shows_output_of_stopped_app() {
+    let cluster = Cluster::start(1, 1, "process");
+    let api = &cluster.http[0];
+    let output = |query: &str| get(api, &format!("/v1/apps/web/logs{query}")).unwrap();
+    let run_and_stop = |word: &str| {
+        apply(api, "/web", &app(&format!("echo {word}; exec sleep 1000"), 1));
+        cluster.running("/web", 1);
+        eventually("it prints", || (output("").body == format!("{word}\n")).then_some(()));
+        apply(api, "/web", &json!({"instances": 0}));
+        eventually("it is stopped", || (get(api, "/v2/deployments")?.json() == json!([])).then_some(()));
+    };
+    run_and_stop("first");
+    assert_eq!([output("").body, output("?previous=true").body], ["first\n", "first\n"]);
+
+    apply(api, "/web", &app("echo crash; exit 3", 1));
+    eventually("it fails", || (output("?previous=true").body == "crash\n").then_some(()));
+    let forced = crate::spawned::put(api, "/web?force=true", &json!({"instances": 0})).unwrap();
+    assert_eq!(forced.status, 200, "{forced:?}");
+    run_and_stop("second");
+    assert_eq!([output("").body, output("?previous=true").body], ["second\n", "crash\n"]);
+
+    assert_eq!(crate::spawned::http(api, "DELETE", "/v2/apps/web", &[], "").unwrap().status, 200);
+    eventually("it is deleted", || (get(api, "/v2/deployments")?.json() == json!([])).then_some(()));
+    apply(api, "/web", &app("true", 0));
+    assert_eq!(output("").status, 404, "the output of the deleted app is not this app's");
+}
+
+#[test]
 fn merges_output_of_instances_by_time() {
     let cluster = Cluster::start(1, 2, "process");
     let numbers = "for n in 1 2 3; do echo $n; sleep 0.3; done; exec sleep 1000";
