@@ -25,6 +25,9 @@ pub struct AppSummary {
     /// Their tasks, if the request names the app.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_listening_tasks: Vec<String>,
+    /// Service ports that accept only the cluster's own hosts and containers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub private_ports: Vec<u16>,
 }
 
 /// The first variant that applies.

@@ -28,7 +28,10 @@ pub enum CertificateError {
     NoCertificate,
     #[error("no usable private key found; expected PEM with an unencrypted RSA, ECDSA or Ed25519 key")]
     NoKey,
-    #[error("the key does not belong to the first certificate; put the server's certificate first")]
+    #[error(
+        "the key does not belong to the first certificate; use the key that the certificate was requested with, and in a \
+         chain put the server's certificate first"
+    )]
     Mismatch,
     #[error("cannot create a certificate: {0}")]
     Create(#[from] rcgen::Error),

@@ -4,13 +4,16 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::changes::accepted;
+use super::cluster::{now, print};
+use super::ps::format_instances;
 use crate::api_types::error::ErrorCode;
-use crate::cli::apps::parse_name;
+use crate::cli::apps::{find_with_summary, parse_name};
 use crate::cli::args::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
 use crate::cli::client::http::{MasterClient, send_change};
 use crate::cli::client::json::Json;
 use crate::cli::follow::{ChangeKind, follow};
-use crate::cli::{ExitError, FollowFlags, RunFlags, exit_code};
+use crate::cli::output::screen::Screen;
+use crate::cli::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code};
 use crate::domain::AppId;
 
 pub(crate) async fn run(
@@ -29,7 +32,8 @@ pub(crate) async fn run(
     if follow_flags.detach {
         return Ok(());
     }
-    super::ps::ps(master, Some(id.as_str()), crate::cli::OutputFormat::Table).await
+    let app = find_with_summary(master, &id).await?;
+    print(&format_instances(&app, now(), OutputFormat::Table, &Screen::stdout()))
 }
 
 /// The definition of an app with an image, a command, or both.

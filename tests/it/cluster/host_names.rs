@@ -56,7 +56,7 @@ fn answers_all_requests_by_name_during_upgrade_and_change_of_settings() {
     };
     let (is_running, output) = run("shop");
     let url = format!("/shop is served at http://shop.example.com:{}", ingress.rsplit(':').next().unwrap());
-    assert!(is_running && output.contains(&url), "{output}");
+    assert!(is_running && output.matches(&url).count() == 1, "{output}");
     for command in [["ps"].as_slice(), &["status"], &["status", "shop"]] {
         assert!(cli(&api, command).1.contains(&url), "{command:?}");
     }
@@ -80,6 +80,9 @@ fn answers_all_requests_by_name_during_upgrade_and_change_of_settings() {
         let (is_updated, output) = cli(&api, &["update", "shop", "--env", "GREETING=welcome", "--private"]);
         assert!(is_updated, "{output}");
         wait_for_answer(&ingress, "shop.example.com", "welcome from /shop");
+        let apps = cli(&api, &["ps"]).1;
+        let marked: Vec<_> = apps.lines().filter(|line| line.contains(" (private)")).collect();
+        assert!(matches!(marked[..], [line] if line.starts_with("/shop ")), "{apps}");
 
         assert!(curl(&ingress, "old.example.com").ends_with("404"), "it is left to marathon-lb");
         assert_eq!(cluster.agents[0].take().unwrap().stop(Signal::TERM), Some(0));
