@@ -156,7 +156,8 @@ pub fn binary() -> PathBuf {
 /// `XDG_CONFIG_HOME` for the binary. It cannot exist, so tests neither read nor change the developer's logins.
 pub const NO_CONFIG_HOME: &str = "/dev/null/config";
 
-/// The binary with these arguments, and without `PLATFORMD_*` variables and stored logins.
+/// The binary with these arguments, and without the developer's `PLATFORMD_*` variables and stored logins. In tests it
+/// serves DNS only with `--dns`, because they would share the default port. Benchmarks keep the default.
 pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
     let mut command = Command::new(binary());
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -164,6 +165,9 @@ pub fn platformd<S: AsRef<OsStr>>(args: &[S]) -> Command {
         command.env_remove(name);
     }
     command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
+    if env!("CARGO_CRATE_NAME") == "it" {
+        command.env("PLATFORMD_DNS", "off");
+    }
     command
 }
 
@@ -202,10 +206,12 @@ impl Process {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{shell_command}; exec \"$0\" \"$@\"")]).arg(binary.get_program());
         command.args(binary.get_args()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        for (name, _) in binary.get_envs() {
-            command.env_remove(name);
+        for (name, value) in binary.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
         }
-        command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
         Self::spawn(command)
     }
 
