@@ -35,14 +35,12 @@ fn master_serves_others_while_idle_clients_exceed_open_files() {
         get(&http, "/metrics").unwrap().body.contains("process_max_fds 256"),
         "the soft limit was raised"
     );
-    let began = Instant::now();
+    // They end by themselves after a minute, which is longer than `put` waits.
     let idle: Vec<TcpStream> = (0..600).map(|_| TcpStream::connect(&http).unwrap()).collect();
     for n in 0..5 {
         let created = put(&http, &format!("/a{n}"), &json!({"cmd": "true", "instances": 0})).unwrap();
         assert_eq!(created.status, 201, "{created:?}");
     }
-    // Idle connections end by themselves after a minute.
-    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     drop(idle);
     assert_eq!(master.stop(Signal::TERM), Some(0));
 }

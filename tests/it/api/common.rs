@@ -233,7 +233,7 @@ async fn info_and_leader_endpoints_report_same_master() {
     api.get("/v2/plugins").await.expect(200, json!({"plugins": []}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delete_leader_steps_down_after_short_delay() {
     let api = TestApi::default();
     api.delete("/v2/leader").await.expect(200, json!({"message": "Leadership abdicated", "details": []}));

@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::clock::without_time_passing;
 use super::test_api::{Response, TestApi, master};
 use crate::spawned::free_addresses;
 
@@ -217,10 +219,9 @@ async fn returns_502_without_retrying_write_when_leader_dies() {
         // There must be no second connection.
         tokio::time::timeout(Duration::from_millis(300), listener.accept()).await.is_err()
     });
-    let began = tokio::time::Instant::now();
-    let answer = ask(&standby.address, post("/v2/apps", &json!({"id": "/a"}))).await.expect_status(502);
+    let asking = ask(&standby.address, post("/v2/apps", &json!({"id": "/a"})));
+    let answer = without_time_passing(asking).await.expect_status(502);
     assert!(answer.text.contains("may or may not have happened"), "{}", answer.text);
-    assert!(began.elapsed() < Duration::from_secs(1));
     assert!(fake_leader.await.unwrap());
 }
 
@@ -308,14 +309,31 @@ async fn retries_read_rejected_by_former_leader() {
     }
 }
 
+/// The response to a request that the standby must hold for [`LEADER_WAIT`] from now on, and not for twice as long.
+async fn after_leader_wait(pending: JoinHandle<Response>) -> Response {
+    without_time_passing(async {
+        let began = Instant::now();
+        // Steps, because the standby starts its timer only when it has noticed what happened to the leader.
+        while !pending.is_finished() && began.elapsed() < 2 * LEADER_WAIT {
+            tokio::time::advance(Duration::from_millis(10)).await;
+        }
+        let answer = pending.await.unwrap();
+        assert!(began.elapsed() >= LEADER_WAIT, "{:?}", began.elapsed());
+        answer
+    })
+    .await
+}
+
 #[tokio::test]
 async fn times_out_interrupted_read_without_new_leader() {
-    let (address, _fake_leader) = failing_leader("").await;
+    let (listener, address) = leader_socket().await;
     let standby = standby_of(&address).await;
-    let began = tokio::time::Instant::now();
-    let answer = ask(&standby.address, get("/v2/apps")).await.expect_status(502);
+    let pending = platformd::env::spawn(async move { ask(&standby.address, get("/v2/apps")).await });
+    let (mut stream, _) = listener.accept().await.unwrap();
+    assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+    stream.shutdown().await.unwrap();
+    let answer = after_leader_wait(pending).await.expect_status(502);
     assert!(answer.text.contains("no new leader was elected"), "{}", answer.text);
-    assert!(began.elapsed() >= LEADER_WAIT && began.elapsed() < 2 * LEADER_WAIT);
 }
 
 #[tokio::test]
@@ -388,10 +406,8 @@ async fn abandons_silent_leader_when_no_leader_remains() {
         let (_silent, _) = listener.accept().await.unwrap();
         let no_leader = Leadership { term: 1, is_leader: false, leader: None };
         let before = standby.api.store.leadership.send_replace(no_leader);
-        let began = tokio::time::Instant::now();
-        let answer = pending.await.unwrap().expect_status(502);
+        let answer = after_leader_wait(pending).await.expect_status(502);
         assert!(answer.text.contains("stopped responding"), "{}", answer.text);
-        assert!(began.elapsed() >= LEADER_WAIT && began.elapsed() < 2 * LEADER_WAIT);
         standby.api.store.leadership.send_replace(before);
     }
 }
@@ -477,7 +493,7 @@ async fn answers_waiting_request_after_becoming_leader() {
     assert_eq!(answer.header("x-marathon-via"), "");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn returns_502_when_no_leader_appears() {
     let leadership = Leadership { term: 1, is_leader: false, leader: None };
     let api = TestApi::with(master(2, "127.0.0.1:8080"), leadership);

@@ -1,11 +1,10 @@
 //! The HTTP server: keep-alive, large bodies and shutdown.
 
-use std::time::Duration;
-
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+use super::clock::without_time_passing;
 use super::proxy::leader;
 use super::test_api::TestApi;
 use crate::spawned::{eventually, free_addresses};
@@ -36,10 +35,8 @@ async fn closes_idle_connections_on_shutdown() {
         stream.write_all(b"GET /ping HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
         assert!(read_answer(&mut stream).await.starts_with("HTTP/1.1 200 OK"));
     }
-    let began = tokio::time::Instant::now();
     stop.cancel();
-    serving.await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(2));
+    without_time_passing(serving).await.unwrap();
     assert_eq!(read_answer(&mut stream).await, "");
     // A child that another test is starting has a copy of the socket for a moment.
     eventually("the port is closed", || std::net::TcpStream::connect(address).err());

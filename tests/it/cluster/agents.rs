@@ -124,10 +124,9 @@ fn warns_quickly_about_unresponsive_master_address() {
     let args = ["agent", "--data-dir", data_dir, "--http", "127.0.0.1:0", "--masters", &masters];
     let agent = Process::start(&[args.as_slice(), &["--runtime", "process"]].concat());
     let _connection = silent.accept().unwrap();
-    let began = std::time::Instant::now();
-    eventually("the agent logs a warning", || agent.text().contains("no leader found").then_some(()));
-    // Earlier than the registration times out.
-    assert!(began.elapsed() < std::time::Duration::from_secs(4), "{:?}", began.elapsed());
+    agent.wait_for_text("no leader found");
+    // After the registration has timed out, that would be the last error.
+    assert!(agent.text().contains(r#"last_error="no response""#), "{}", agent.text());
 }
 
 /// A small file system for the data directory of an agent. Kills the tasks in it before it is unmounted.

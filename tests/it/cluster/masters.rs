@@ -112,15 +112,16 @@ fn standby_reports_missing_leader_quickly() {
     };
     others().for_each(|master| master.signal(Signal::STOP));
     let standby = &cluster.http[standby];
-    let started = Instant::now();
-    // Forwarded to the frozen leader.
+    // Forwarded to the frozen leader. `get` would give up before the standby's timeout for responses.
     assert_eq!(get(standby, "/v2/apps").unwrap().status, 502);
-    assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
     let ready = get(standby, "/ready").unwrap();
     assert!(ready.status == 503 && ready.body.contains("leader"), "{}", ready.body);
-    let started = Instant::now();
-    assert_eq!(get(standby, "/v2/apps").unwrap().status, 502);
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    // Not forwarded. `api::proxy` checks how long the standby waits in both cases.
+    let refused = get(standby, "/v2/apps").unwrap();
+    assert!(
+        refused.status == 502 && refused.body.contains("Could not determine the current leader"),
+        "{refused:?}"
+    );
     others().for_each(|master| master.signal(Signal::CONT));
     eventually("the cluster has recovered", || {
         (get(standby, "/ready")?.status == 200 && get(standby, "/v2/apps")?.status == 200).then_some(())

@@ -484,7 +484,7 @@ async fn adopts_container_that_runs_despite_failed_start() {
     clean_up(&driver, &handle).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reports_hanging_or_absent_docker_as_unavailable() {
     let dir = tempfile::tempdir().unwrap();
     let agent = AgentId::new("agent");
@@ -496,7 +496,7 @@ async fn reports_hanging_or_absent_docker_as_unavailable() {
         "{absent:?}"
     );
     let _never_answers = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-    let started_at = Instant::now();
+    let started_at = tokio::time::Instant::now();
     let hanging = DockerDriver::connect(&path, settings(&agent, dir.path().join("tasks"))).await;
     assert!(matches!(hanging, Err(DriverError::Unavailable { .. })), "{hanging:?}");
     assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
