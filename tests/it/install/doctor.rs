@@ -58,7 +58,7 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
 
     let master = machine.start_master();
     let agent = ["--config", file.to_str().unwrap(), "agent", "--runtime", "process", "--proxy", "off"];
-    let _agent = Process::start_after("ulimit -n 900", &agent);
+    let _agent = Process::start_after("unset PLATFORMD_DNS; ulimit -n 900", &agent);
     wait_for_ready(&machine.agent, 200);
     let running = [
         ("ok ports", machine.https.as_str()),
