@@ -74,6 +74,14 @@ pub(super) struct AppWithSummary {
     pub(super) summary: AppSummary,
 }
 
+impl AppWithSummary {
+    /// The service ports, such as `10001 (private)`.
+    pub(super) fn ports(&self) -> impl Iterator<Item = String> {
+        let remark = |port: &u16| if self.summary.private_ports.contains(port) { " (private)" } else { "" };
+        self.app.ports.iter().map(move |port| format!("{port}{}", remark(port)))
+    }
+}
+
 pub(super) async fn find_with_summary(
     master: &MasterClient,
     id: &AppId,
@@ -129,6 +137,11 @@ pub(super) async fn no_app(master: &MasterClient, app: &AppId) -> Option<ExitErr
     (!members.is_empty()).then(|| ExitError::new(exit_code::FAILED, text))
 }
 
+/// Whether `name` has the form in which `ps` shows instances.
+pub(super) fn is_short_id(name: &str) -> bool {
+    name.len() == SHORT_ID_CHARS && name.chars().all(|c| c.is_ascii_hexdigit())
+}
+
 /// The error for an app that does not exist.
 pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
     if let Some(error) = no_app(master, app).await {
@@ -138,7 +151,7 @@ pub(super) async fn not_found(master: &MasterClient, app: &AppId) -> ExitError {
     let names: Vec<&str> = ids.iter().map(String::as_str).collect();
     let advice = match closest(app.as_str(), &names) {
         Some(name) => format!("did you mean {name}?"),
-        None if job.len() == SHORT_ID_CHARS && job.chars().all(|c| c.is_ascii_hexdigit()) => {
+        None if is_short_id(&job) => {
             format!("if this is an instance, 'platformd restart {job}' replaces it")
         }
         None => "'platformd ps' lists all apps".to_owned(),

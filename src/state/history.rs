@@ -3,6 +3,7 @@
 //! Readers keep an [`EventId`] as their cursor, on any master: the same log gives the same events and ids. Snapshots contain
 //! the notable events only. A master that starts from a snapshot does not have the earlier routine events.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::iter::Peekable;
 use std::str::FromStr;
@@ -148,15 +149,29 @@ impl History {
         }
     }
 
-    /// The task of this app that ran and ended last, for whatever reason. Ignores a deleted app of the same name.
-    pub fn last_ended_task(&self, app: &AppId) -> Option<&TaskId> {
-        self.after(EventId::default()).fold(None, |latest, past| match past.event {
-            Event::App(event) if event.app == *app && event.change == AppEventKind::Created => None,
-            Event::Instance(event) if event.app == *app && event.change.ends_run() => {
-                event.task.as_ref().map(|task| &task.id)
+    /// The tasks of this app that ran and ended last, for whatever reason: those since the change of the app that preceded
+    /// the latest end, with one task per instance, latest first. Ignores a deleted app of the same name.
+    pub fn last_ended_tasks(&self, app: &AppId) -> Vec<&TaskId> {
+        let (mut ended, mut has_changed) = (Vec::new(), false);
+        for past in self.after(EventId::default()) {
+            match past.event {
+                Event::App(event) if event.app == *app => {
+                    has_changed = true;
+                    if event.change == AppEventKind::Created {
+                        ended.clear();
+                    }
+                }
+                Event::Instance(event) if event.app == *app && event.change.ends_run() => {
+                    if std::mem::take(&mut has_changed) {
+                        ended.clear();
+                    }
+                    ended.extend(event.task.as_ref().map(|task| (&event.instance, &task.id)));
+                }
+                _ => {}
             }
-            _ => latest,
-        })
+        }
+        let mut seen = BTreeSet::new();
+        ended.into_iter().rev().filter(|(instance, _)| seen.insert(*instance)).map(|(_, task)| task).collect()
     }
 
     /// The agent on which a task was placed.

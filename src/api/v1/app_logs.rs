@@ -46,7 +46,7 @@ pub(in crate::api) async fn stream(
     let missing = || ApiError::missing_app(&app);
     agent_client::wait_for(&context, find).await?.ok_or_else(missing)?;
 
-    let (tasks, note) = select_tasks(&*context.read(/* stale */ true).await?, &app, &query)?;
+    let (tasks, notes) = select_tasks(&*context.read(/* stale */ true).await?, &app, &query)?;
     let has_prefix = tasks.len() > 1;
     let follower = Follower {
         shown: tasks.iter().cloned().collect(),
@@ -68,31 +68,44 @@ pub(in crate::api) async fn stream(
     }
     let parts = if query.flag("follow", false) { follower.follow(outputs) } else { merge(outputs) };
     let mut response = logs::continuing(parts, permit);
-    write_request::warn(&mut response, note.as_slice());
+    write_request::warn(&mut response, &notes);
     Ok(response)
 }
 
-/// Selects the tasks whose output is shown. The note explains if this is not the output that was requested.
+/// Selects the tasks whose output is shown. The notes explain if this is not the output that was requested.
 fn select_tasks(
     state: &ClusterState,
     app: &AppId,
     query: &Query,
-) -> Result<(Vec<TaskId>, Option<String>), ApiError> {
-    let (is_previous, is_followed) = (query.flag("previous", false), query.flag("follow", false));
-    let mut running = started_tasks(state, app, false);
-    if !is_previous && (is_followed || !running.is_empty()) {
-        let count = running.len();
-        running.truncate(INSTANCES_MAX);
-        let note = format!("this is the output of {INSTANCES_MAX} of {count} instances");
-        return Ok((running, (count > INSTANCES_MAX).then_some(note)));
+) -> Result<(Vec<TaskId>, Vec<String>), ApiError> {
+    let missing = |problem: &str| ApiError::missing(format!("App '{app}' has {problem}"));
+    let failed = last_failed_task(state, app);
+    if query.flag("previous", false) {
+        let task = failed.or_else(|| state.history.last_ended_tasks(app).first().copied());
+        return Ok((
+            vec![task.ok_or_else(|| missing("no previous task: none has ended"))?.clone()],
+            Vec::new(),
+        ));
     }
-    let problem = if is_previous { "no task has ended" } else { "no instance is running" };
-    let missing = || ApiError::missing(format!("App '{app}' has no output: {problem}"));
-    let (failed, latest) = (|| last_failed_task(state, app), || state.history.last_ended_task(app));
-    let task = if is_previous { failed().or_else(latest) } else { latest().or_else(failed) };
-    let task = task.ok_or_else(missing)?;
-    let note = format!("no instance of {app} is running; this is the output of the last task that ended");
-    Ok((vec![task.clone()], (!is_previous).then_some(note)))
+    let mut tasks = started_tasks(state, app, false);
+    let mut notes = Vec::new();
+    if tasks.is_empty() && query.flag("follow", false) {
+        notes.push(format!("no instance of {app} is running; waiting for one"));
+    } else if tasks.is_empty() {
+        tasks.extend(state.history.last_ended_tasks(app).into_iter().cloned());
+        if tasks.is_empty() {
+            tasks.push(failed.ok_or_else(|| missing("no output: no instance is running"))?.clone());
+        }
+        let which = if tasks.len() == 1 { "task" } else { "tasks" };
+        notes.push(format!(
+            "no instance of {app} is running; this is the output of the last {which} that ended"
+        ));
+    }
+    if tasks.len() > INSTANCES_MAX {
+        notes.push(format!("this is the output of {INSTANCES_MAX} of {} instances", tasks.len()));
+        tasks.truncate(INSTANCES_MAX);
+    }
+    Ok((tasks, notes))
 }
 
 /// The latest task that was not stopped by platformd, but failed or ended without an error.

@@ -1,7 +1,7 @@
 //! `platformd logs`: output of an app's instances.
 
 use super::cluster::{now, print_bytes, print_note};
-use crate::cli::apps::{api_path, not_found, parse_name};
+use crate::cli::apps::{api_path, is_short_id, not_found, parse_name};
 use crate::cli::client::http::{MasterClient, ResponseStream, encode_segment, get, get_optional, get_stream};
 use crate::cli::client::json::Json;
 use crate::cli::client::marathon::{Tasks, short_id};
@@ -44,6 +44,13 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
     let mut named = ids.filter(|id| *id == name || short_id(id) == name);
     match (named.next(), app) {
         (Some(task), _) => Ok(Source::Task(task.to_owned())),
+        (None, _) if is_short_id(name) => {
+            let text = format!(
+                "there is no app or instance {name}; 'platformd ps APP' lists instances, and 'platformd logs APP' also has the \
+                 output of a stopped app"
+            );
+            Err(ExitError::new(exit_code::FAILED, text))
+        }
         (None, Ok(app)) => Err(not_found(master, &app).await),
         (None, Err(error)) => Err(error),
     }

@@ -32,10 +32,7 @@ const APP_COLUMNS: &[Column<AppWithSummary>] = &[
     }),
     column("STATUS", Width::Status, |it, _| it.summary.status.as_str().to_owned()),
     column("UPDATED", Width::Full, |it, now| age(&it.app.version, now)),
-    column("PORT", Width::Full, |AppWithSummary { app, summary }, _| {
-        let remark = |port: &u16| if summary.private_ports.contains(port) { " (private)" } else { "" };
-        join(app.ports.iter().map(|port| format!("{port}{}", remark(port))), ",")
-    }),
+    column("PORT", Width::Full, |it, _| join(it.ports(), ",")),
     column("IMAGE OR COMMAND", Width::Shrinks, |it, _| it.app.image_or_command()),
     column("CPU", Width::WideOnly, |it, _| it.app.cpus.to_string()),
     column("MEM", Width::WideOnly, |it, _| it.app.mem.to_string()),

@@ -274,7 +274,7 @@ fn format_app(
         format!("Status:       {}", screen.color_status(summary.status.as_str())),
         format!("Resources:    {} CPUs, {} MiB for each instance", app.cpus, app.mem),
     ]);
-    lines.extend((!app.ports.is_empty()).then(|| format!("Ports:        {}", join(&app.ports, ", "))));
+    lines.extend((!app.ports.is_empty()).then(|| format!("Ports:        {}", join(found.ports(), ", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
     let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
         let command = truncate(&definition.decode_or_default::<App>().image_or_command(), COMMAND_WIDTH);

@@ -83,6 +83,7 @@ fn answers_all_requests_by_name_during_upgrade_and_change_of_settings() {
         let apps = cli(&api, &["ps"]).1;
         let marked: Vec<_> = apps.lines().filter(|line| line.contains(" (private)")).collect();
         assert!(matches!(marked[..], [line] if line.starts_with("/shop ")), "{apps}");
+        assert!(cli(&api, &["status", "shop"]).1.contains(" (private)\n"));
 
         assert!(curl(&ingress, "old.example.com").ends_with("404"), "it is left to marathon-lb");
         assert_eq!(cluster.agents[0].take().unwrap().stop(Signal::TERM), Some(0));

@@ -71,6 +71,28 @@ fn shows_output_of_stopped_app() {
 }
 
 #[test]
+fn shows_output_of_all_stopped_instances() {
+    let cluster = Cluster::start(1, 2, "process");
+    let api = &cluster.http[0];
+    let lines = || Some(get(api, "/v1/apps/web/logs")?.body.lines().map(str::to_owned).collect::<Vec<_>>());
+    apply(api, "/web", &app("echo $MESOS_TASK_ID; exec sleep 1000", 2));
+    cluster.running("/web", 2);
+    let mut before = eventually("both print", || lines().filter(|lines| lines.len() == 2));
+    apply(api, "/web", &json!({"instances": 0}));
+    eventually("it is stopped", || (get(api, "/v2/deployments")?.json() == json!([])).then_some(()));
+    let mut after = lines().unwrap();
+    before.sort();
+    after.sort();
+    assert_eq!(after, before);
+
+    let follower = crate::spawned::Process::start(&["logs", "-f", "web", "--url", &format!("http://{api}")]);
+    follower.wait_for_text("no instance of /web is running; waiting for one");
+    let gone = platformd(&["logs", &before[0][..8], "--url", &format!("http://{api}")]).output().unwrap();
+    let error = String::from_utf8(gone.stderr).unwrap();
+    assert!(error.contains("'platformd logs APP' also has the output"), "{error}");
+}
+
+#[test]
 fn merges_output_of_instances_by_time() {
     let cluster = Cluster::start(1, 2, "process");
     let numbers = "for n in 1 2 3; do echo $n; sleep 0.3; done; exec sleep 1000";
