@@ -175,6 +175,11 @@ impl Dispatcher {
             if std::mem::replace(&mut was_locked, is_locked) && !is_locked {
                 self.sessions.end_all(); // Agents then get the assignments that were omitted.
             }
+            // As on a standby. A session that opens later begins with a state that is at least as new.
+            if self.sessions.is_empty() {
+                previous = current;
+                continue;
+            }
             if previous.is_braked_after_restore() && !current.is_braked_after_restore() {
                 self.sessions.end_all();
             }

@@ -149,6 +149,11 @@ impl Sessions {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether no agent has ever connected here.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
     pub fn connection_status(&self, agent: &AgentId) -> ConnectionStatus {
         self.lock().get(agent).map_or(ConnectionStatus::Never, |entry| entry.status.get())
     }

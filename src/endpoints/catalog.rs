@@ -72,8 +72,14 @@ impl Catalog {
         self.update_datacenters(new);
         let mut changed_agents = Vec::new();
         for change in new.agents.changes_since(&old.agents) {
-            let (before, after) = (change.before.map(|row| node(row)), change.after.map(|row| node(row)));
             // Most changes are about resources.
+            if let Some((before, after)) = change.before.zip(change.after)
+                && Arc::ptr_eq(&before.info, &after.info)
+                && before.availability == after.availability
+            {
+                continue;
+            }
+            let (before, after) = (change.before.map(|row| node(row)), change.after.map(|row| node(row)));
             if before != after {
                 changed_agents.push(change.key);
                 self.set_node(change.key, after);

@@ -61,10 +61,15 @@ impl InstanceChanges<'_> {
     pub(super) fn apply(&self, state: &ClusterState, app: &mut CatalogApp) -> bool {
         let mut has_changed = false;
         let mut versions: BTreeMap<SpecVersion, Option<VersionPorts>> = BTreeMap::new();
+        // Adjacent instances are often on the same agent.
+        let mut last: Option<(&AgentId, Option<IpAddr>)> = None;
         for (row, task) in &self.updated {
+            last.take_if(|(agent, _)| **agent != task.agent);
+            let look_up = || (&task.agent, state.agents.get(&task.agent).and_then(|row| agent_address(row)));
+            let (_, agent_address) = *last.get_or_insert_with(look_up);
             let ports = || Some(VersionPorts::of(&state.app_version_of(row)?.spec, &row.app));
             has_changed |= match versions.entry(row.version).or_insert_with(ports) {
-                Some(ports) => app.insert(&ports.names, ports.endpoint(state, row, task)),
+                Some(ports) => app.insert(&ports.names, ports.endpoint(state, row, task, agent_address)),
                 None => app.remove(&task.id),
             };
         }
@@ -120,7 +125,13 @@ impl VersionPorts {
         Self { names, sources: spec.ports().map(source).collect(), has_own_address }
     }
 
-    fn endpoint(&self, state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> InstanceEndpoint {
+    fn endpoint(
+        &self,
+        state: &ClusterState,
+        row: &InstanceRow,
+        task: &TaskRow,
+        agent_address: Option<IpAddr>,
+    ) -> InstanceEndpoint {
         let own_address = task.status.ip_addresses.first().filter(|_| self.has_own_address);
         let own_address: Option<IpAddr> = own_address.and_then(|address| address.parse().ok());
         let port = |source: &PortSource| match source {
@@ -137,7 +148,7 @@ impl VersionPorts {
         InstanceEndpoint {
             task: task.id.clone(),
             agent: task.agent.clone(),
-            address: own_address.or_else(|| state.agents.get(&task.agent).and_then(|row| agent_address(row))),
+            address: own_address.or(agent_address),
             ports: self.sources.iter().map(port).collect(),
             status,
         }
