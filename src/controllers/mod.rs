@@ -18,6 +18,7 @@ mod leader_store;
 mod level;
 mod manager;
 mod measuring;
+mod pending_burst;
 mod run_controller;
 mod scheduling;
 mod sessions;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::agent_eligibility::IneligibleAgentsCache;
 use super::leader_store::instant_of;
+use super::pending_burst::PendingBurst;
 use super::{AgentEligibility, Controller, ControllerError, LeaderStats, LeaderStore};
 use crate::domain::{AgentId, Strategy, Timestamp};
 use crate::env::blocking;
@@ -37,6 +38,7 @@ pub(super) struct Scheduling {
     stats: Arc<LeaderStats>,
     metrics: SchedulingMetrics,
     placement_index: PlacementIndex,
+    burst: PendingBurst,
 }
 
 impl Scheduling {
@@ -57,6 +59,7 @@ impl Scheduling {
             stats,
             metrics,
             placement_index: PlacementIndex::new(strategy),
+            burst: PendingBurst::default(),
         }
     }
 
@@ -64,6 +67,11 @@ impl Scheduling {
         let (view, now) = self.store.snapshot();
         let started_at = Instant::now();
         self.placement_index.update(&view);
+        let max = placements_per_cycle(view.agents.len());
+        let delay = self.burst.delay(self.placement_index.pending(), max, started_at);
+        if delay.is_some() {
+            return Ok(delay);
+        }
         if !self.placement_index.has_pending() {
             LeaderStats::set(&self.stats.pending, 0);
             return Ok(None);
@@ -72,7 +80,8 @@ impl Scheduling {
             if std::mem::take(&mut self.needs_offered) { OfferHold::Exclusive } else { OfferHold::Recent };
         let avoided = self.offered.at_least(hold);
         let has_avoided = !avoided.is_empty();
-        let report = self.decide(&view, avoided, now).await;
+        let report = self.decide(&view, max, avoided, now).await;
+        self.burst.record_cycle(report.left);
         self.needs_offered = has_avoided && hold == OfferHold::Recent && !report.blocked.is_empty();
         self.metrics.cycle(report.placements.len(), started_at.elapsed());
         LeaderStats::set(&self.stats.pending, report.left);
@@ -84,8 +93,13 @@ impl Scheduling {
         Ok([next_check_at, recheck_at, self.needs_offered.then_some(started_at)].into_iter().flatten().min())
     }
 
-    async fn decide(&mut self, view: &View, mut avoided: BTreeSet<AgentId>, now: Timestamp) -> CycleReport {
-        let max = placements_per_cycle(view.agents.len());
+    async fn decide(
+        &mut self,
+        view: &View,
+        max: usize,
+        mut avoided: BTreeSet<AgentId>,
+        now: Timestamp,
+    ) -> CycleReport {
         let mut ineligible = self.ineligible.agents(&self.eligibility, view);
         if !avoided.is_empty() {
             avoided.extend(ineligible.iter().cloned());
