@@ -1,5 +1,6 @@
 //! All controllers together, with an in-memory store, simulated agents and a manual clock.
 
+mod bursts;
 mod drains;
 mod level;
 
