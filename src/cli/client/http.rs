@@ -37,6 +37,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::MAX;
 /// Takes a POST request, but changes nothing.
 pub(crate) const PROGRESS_PATH: &str = "/v1/progress";
 
+const OLDER_MASTER_ADVICE: &str = "; the masters may be older than this command; upgrade them";
+
 pub(crate) struct Response {
     pub(crate) status: StatusCode,
     pub(crate) code: ErrorCode,
@@ -70,11 +72,21 @@ impl Response {
                 Err(ExitError::new(exit_code::FAILED, error_message(&self.body)))
             }
             status => {
-                let text =
-                    format!("master {} responded with {status}: {}", master.url, error_message(&self.body));
+                let advice = if self.lacks_route() { OLDER_MASTER_ADVICE } else { "" };
+                let message = error_message(&self.body);
+                let text = format!("master {} responded with {status}: {message}{advice}", master.url);
                 Err(ExitError::new(exit_code::FAILED, text))
             }
         }
+    }
+
+    fn lacks_route(&self) -> bool {
+        // `a0f98b4` sends no codes.
+        let is_unknown_to_old_master =
+            self.status == StatusCode::NOT_FOUND && error_message(&self.body) == "URI not found";
+        self.code == ErrorCode::UnknownRoute
+            || self.status == StatusCode::METHOD_NOT_ALLOWED
+            || is_unknown_to_old_master
     }
 
     /// The body of a successful response.
@@ -422,6 +434,19 @@ mod tests {
             assert_eq!(error.code, exit_code::FAILED);
             assert!(error.message.contains(url), "{error}");
         }
+    }
+
+    #[test]
+    fn suspects_older_master_only_if_route_is_missing() {
+        let master = MasterClient::new("127.0.0.1:1".to_owned(), None, None).unwrap();
+        let has_advice = |status, message: &str| {
+            let body = serde_json::json!({"message": message}).to_string();
+            let error = Response::new(status, &HeaderMap::new(), body.as_bytes()).check(&master).unwrap_err();
+            error.message.contains("may be older")
+        };
+        assert!(has_advice(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
+        assert!(has_advice(StatusCode::NOT_FOUND, "URI not found"));
+        assert!(!has_advice(StatusCode::NOT_FOUND, "App '/web' does not exist"));
     }
 
     #[test]
