@@ -208,7 +208,7 @@ fn processes(api: &str) {
     show("POST to TASK_RUNNING, process", times.collect());
 }
 
-/// Resident memory in MiB and share of a core over [`IDLE`].
+/// Resident and private memory in MiB, and share of a core over [`IDLE`].
 fn idle(what: &str, pid: u32) {
     let ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("stat");
@@ -220,9 +220,12 @@ fn idle(what: &str, pid: u32) {
     // The kernel counts in hundredths of a second.
     let share = (ticks() - before) / 100.0 / IDLE.as_secs_f64() * 100.0;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("status");
-    let line = status.lines().find(|line| line.starts_with("VmRSS")).expect("VmRSS");
-    let kib: f64 = line.split_whitespace().nth(1).expect("a number").parse().expect("a number");
-    println!("{what:<44} {:.1} MiB resident, {share:.2} % of a core", kib / 1024.0);
+    let mib = |field: &str| {
+        let line = status.lines().find(|line| line.starts_with(field)).expect(field);
+        line.split_whitespace().nth(1).expect("a number").parse::<f64>().expect("a number") / 1024.0
+    };
+    let (resident, private) = (mib("VmRSS"), mib("RssAnon"));
+    println!("{what:<44} {resident:.1} MiB resident, {private:.1} MiB private, {share:.2} % of a core");
 }
 
 fn main() {
