@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use super::level::Release;
 use super::records::{Blob, EntryRecord, LogIdRecord, SnapshotMetaRecord, VoteRecord};
-use super::types::{MasterNode, TypeConfig};
+use super::types::{MasterNode, TypeConfig, Vote};
 use crate::domain::ClusterId;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -149,22 +149,22 @@ pub(crate) enum AppendReply {
     HigherVote(VoteRecord),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendReply {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(upto) => Self::Done(upto.map(Into::into)),
-            Err(StreamAppendError::Conflict(at)) => Self::Conflict(at.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id, .. }) => Self::Conflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendReply> for StreamAppendResult<TypeConfig> {
+impl From<AppendReply> for AppendResult<TypeConfig> {
     fn from(reply: AppendReply) -> Self {
         match reply {
             AppendReply::Done(upto) => Ok(upto.map(Into::into)),
-            AppendReply::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            AppendReply::Conflict(at) => Err(AppendError::Conflict { log_id: at.into(), hint: None }),
+            AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }
@@ -182,16 +182,19 @@ impl From<VoteRequest<TypeConfig>> for VoteRequestRecord {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteRequestRecord> for VoteRequest<TypeConfig> {
-    fn from(request: VoteRequestRecord) -> Self {
-        let VoteRequestRecord { vote, last, leadership_transfer } = request;
-        let mut request = Self::new(vote.into(), last.map(Into::into));
-        request.leadership_transfer = leadership_transfer;
+impl VoteRequestRecord {
+    /// The request for a master whose vote is `own`. The message does not name the leader that hands over: a term has
+    /// one leader, and its successor asks for the next term.
+    pub(crate) fn received_with(self, own: Vote) -> VoteRequest<TypeConfig> {
+        let Self { vote, last, leadership_transfer } = self;
+        let is_next_term = own.leader_id().term.checked_add(1) == Some(vote.term);
+        let mut request = VoteRequest::new(vote.into(), last.map(Into::into));
+        request.leadership_transfer_from = (leadership_transfer && is_next_term).then_some(own);
         request
     }
 }
@@ -212,7 +215,7 @@ impl From<VoteResponse<TypeConfig>> for VoteReply {
 
 impl From<VoteReply> for VoteResponse<TypeConfig> {
     fn from(reply: VoteReply) -> Self {
-        Self::new(super::types::Vote::from(reply.vote), reply.last.map(Into::into), reply.granted)
+        Self::new(Vote::from(reply.vote), reply.last.map(Into::into), reply.granted)
     }
 }
 
@@ -277,5 +280,25 @@ impl From<LeaderTransferReply> for Result<(), TransferLeaderError<TypeConfig>> {
                 actual: actual.map(Into::into),
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_overrides_only_the_lease_of_the_leader_that_hands_over() {
+        let leader_of = |term| Vote::from(VoteRecord { term, node: 1, committed: true });
+        let authority = |leadership_transfer, own| {
+            let vote = VoteRecord { term: 5, node: 2, committed: false };
+            VoteRequestRecord { vote, last: None, leadership_transfer }
+                .received_with(own)
+                .leadership_transfer_from
+        };
+        assert_eq!(authority(true, leader_of(4)), Some(leader_of(4)));
+        assert_eq!(authority(false, leader_of(4)), None);
+        assert_eq!(authority(true, leader_of(3)), None);
+        assert_eq!(authority(true, leader_of(5)), None);
     }
 }

@@ -14,8 +14,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use sync_wrapper::SyncWrapper;
 use tokio::time::{Instant, timeout};
@@ -27,14 +27,11 @@ use super::types::{MasterNode, TypeConfig, Vote};
 use super::{pipeline, snapshot_transfer};
 use crate::transport::{Connection, Purpose, Security};
 
-/// A connection with a request that has been unanswered for this long is replaced.
-const UNANSWERED_MAX: Duration = Duration::from_millis(500);
-
 /// Time without a reply after which an outage of a master is logged.
 const OUTAGE_LOG_DELAY: Duration = Duration::from_secs(1);
 
 type RpcError = RPCError<TypeConfig>;
-type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+type Responses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
 
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory {
@@ -86,8 +83,6 @@ struct Session {
     connection: SyncWrapper<Connection>,
     /// Number of the latest request.
     number: u64,
-    /// When the first unanswered request was sent.
-    unanswered_since: Option<Instant>,
 }
 
 pub(crate) struct Client {
@@ -106,7 +101,7 @@ struct Outage {
 }
 
 impl Outage {
-    /// Call it before each heartbeat. The outage cannot be detected afterwards, because openraft cancels slow calls.
+    /// Call it before each heartbeat.
     fn on_request(&mut self, peer: &Peer) {
         let since = *self.since.get_or_insert_with(Instant::now);
         if !self.is_logged && since.elapsed() >= OUTAGE_LOG_DELAY {
@@ -144,7 +139,7 @@ fn unexpected(reply: &Reply) -> io::Error {
 }
 
 impl Client {
-    /// Sends a request and waits for its reply. Cancel-safe: the next call skips a late reply.
+    /// Sends a request and waits for its reply. `limit` is needed: openraft sends no further heartbeat until then.
     async fn call(&mut self, request: Request, limit: Duration) -> Result<Reply, RpcError> {
         let outcome = timeout(limit, self.exchange(request)).await.unwrap_or_else(|_| Err(timed_out()));
         outcome.map_err(|error| {
@@ -157,13 +152,11 @@ impl Client {
         let to = Some(self.peer.target);
         let session = self.connected().await?;
         session.number += 1;
-        session.unanswered_since.get_or_insert_with(Instant::now);
         let number = session.number;
         session.connection.get_mut().send(&RequestEnvelope { number, to, request }).await?;
         loop {
             let envelope: Option<ReplyEnvelope> = session.connection.get_mut().receive().await?;
             let envelope = envelope.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-            session.unanswered_since = None;
             if envelope.number == number {
                 return Ok(envelope.reply);
             }
@@ -171,13 +164,9 @@ impl Client {
     }
 
     async fn connected(&mut self) -> io::Result<&mut Session> {
-        let is_stalled = |session: &Session| {
-            session.unanswered_since.is_some_and(|since| since.elapsed() > UNANSWERED_MAX)
-        };
-        if self.session.as_ref().is_none_or(is_stalled) {
-            self.session = None;
+        if self.session.is_none() {
             let connection = SyncWrapper::new(self.peer.connect().await?);
-            self.session = Some(Session { connection, number: 0, unanswered_since: None });
+            self.session = Some(Session { connection, number: 0 });
         }
         self.session.as_mut().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))
     }
@@ -201,7 +190,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         if let Some(outage) = &mut self.outage {
             outage.on_request(&self.peer);
         }
@@ -210,7 +199,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             outage.on_reply(&self.peer);
         }
         match reply {
-            Reply::Append(reply) => Ok(StreamAppendResult::from(reply).into()),
+            Reply::Append(reply) => Ok(reply.into()),
             other => Err(unreachable(&unexpected(&other))),
         }
     }

@@ -9,7 +9,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -24,7 +24,7 @@ use crate::transport::{ConnectionReceiver, ConnectionSender};
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 type RpcError = RPCError<TypeConfig>;
-type Item = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type Item = Result<AppendResult<TypeConfig>, RpcError>;
 
 #[derive(Default)]
 struct Progress {
@@ -121,7 +121,7 @@ async fn next(acks: Option<Acknowledgements>) -> Option<(Item, Option<Acknowledg
     let mut acks = acks?;
     match acks.receive().await {
         Ok(Some(reply)) => {
-            let result = StreamAppendResult::from(reply);
+            let result = AppendResult::from(reply);
             let rest = result.is_ok().then_some(acks);
             Some((Ok(result), rest))
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use openraft::alias::SnapshotOf;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::timeout;
 
 use super::address_book::AddressBook;
@@ -71,10 +72,12 @@ impl Server {
                 Reply::Append(result.into())
             }
             Request::Vote(request) => {
-                Reply::Vote(raft.vote(request.into()).await.map_err(io::Error::other)?.into())
+                let request = request.received_with(raft.server_metrics().borrow_watched().vote);
+                Reply::Vote(raft.vote(request).await.map_err(io::Error::other)?.into())
             }
             Request::PreVote(request) => {
-                Reply::Vote(raft.pre_vote(request.into()).await.map_err(io::Error::other)?.into())
+                let request = request.received_with(raft.server_metrics().borrow_watched().vote);
+                Reply::Vote(raft.pre_vote(request).await.map_err(io::Error::other)?.into())
             }
             Request::TransferLeader(request) => {
                 let outcome = raft.handle_transfer_leader(request.into()).await.map_err(io::Error::other)?;
@@ -88,8 +91,8 @@ impl Server {
     }
 
     /// Ignores requests from a leader whose term has ended.
-    fn record_leader_contact(&self, result: &StreamAppendResult<TypeConfig>) {
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+    fn record_leader_contact(&self, result: &AppendResult<TypeConfig>) {
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             self.leader_contact.record();
         }
     }

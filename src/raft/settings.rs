@@ -102,17 +102,15 @@ impl RaftSettings {
             election_timeout_min: self.timing.election_min_ms,
             election_timeout_max: self.timing.election_max_ms,
             enable_pre_vote: Some(true),
-            // A leader sends entries to followers before they are on its own disk. If it crashed then and
-            // continued its old term, it could assign the same term and index to a different entry, and
-            // the logs would diverge. A new election prevents that.
+            // A leader that restarts would call an election at once, without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             max_payload_entries: 1024,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.trailing_log_entries,
-            // A follower that needs purged entries gets a snapshot.
+            // How far a new member may lag when it counts as having caught up.
             replication_lag_threshold: self.trailing_log_entries.max(1),
             purge_batch_size: self.trailing_log_entries.clamp(1, 4096),
-            backoff: "50ms 100ms ...500ms".into(),
+            backoff: Some("50ms 100ms ...500ms".into()),
             // Enough for a snapshot of a million tasks over a 1 Gbit/s link.
             install_snapshot_timeout: 60_000,
             ..Config::default()
