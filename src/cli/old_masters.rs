@@ -4,13 +4,16 @@ pub(super) mod deploy;
 
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
 use super::ExitError;
 use super::apps::api_path;
+use super::args::host_flags::HostFlags;
 use super::client::http::{MasterClient, get_optional};
 use super::client::marathon::{App, OneApp};
 use super::commands::cluster::now;
+use super::commands::deploy::needs_upgrade;
 use super::commands::images::Images;
 use crate::api_types::apps::{AppStatus, AppSummary};
 use crate::api_types::deployments::Deployment;
@@ -23,6 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The tag after which the next request waits for [`POLL_INTERVAL`].
 const POLLED: &str = "polled";
+
+/// Such a leader would store the labels of ports and ignore them, which leaves a private port open.
+pub(super) async fn check_host_flags(master: &MasterClient, flags: &HostFlags) -> Result<(), ExitError> {
+    if flags.adds_labels() && get_optional::<IgnoredAny>(master, "/v1/apps").await?.is_none() {
+        return Err(needs_upgrade(master, "--host and --private"));
+    }
+    Ok(())
+}
 
 /// An element of `GET /v1/apps`, as the command line of that release derives it.
 pub(super) fn summary(app: &App) -> AppSummary {

@@ -26,6 +26,11 @@ fn parse_host(text: &str) -> Result<String, String> {
 }
 
 impl HostFlags {
+    /// Whether they ask for a host name or a private port.
+    pub(crate) fn adds_labels(&self) -> bool {
+        self.private == Some(true) || self.host.iter().any(|host| !host.is_empty())
+    }
+
     /// Sets the labels in the definition of an app, whose ports are final.
     pub(crate) fn apply(&self, app: &mut Value) -> Result<(), ExitError> {
         if *self == Self::default() {

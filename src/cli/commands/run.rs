@@ -13,7 +13,7 @@ use crate::cli::client::http::{MasterClient, send_change};
 use crate::cli::client::json::Json;
 use crate::cli::follow::{ChangeKind, follow};
 use crate::cli::output::screen::Screen;
-use crate::cli::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code};
+use crate::cli::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, old_masters};
 use crate::domain::AppId;
 
 pub(crate) async fn run(
@@ -22,6 +22,7 @@ pub(crate) async fn run(
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
     let (id, definition) = app_from_flags(flags)?;
+    old_masters::check_host_flags(master, &flags.hosts).await?;
     let response = send_change(master, Method::POST, "/v2/apps", Some(Json::of(&definition))).await?;
     if response.status == StatusCode::CONFLICT && response.code != ErrorCode::HostInUse {
         let text = format!("app {id} exists; change it with 'platformd update {id}', or pass another --name");

@@ -296,7 +296,8 @@ async fn send_patiently(
 }
 
 fn decode<T: DeserializeOwned>(master: &MasterClient, response: Response) -> Result<T, ExitError> {
-    let text = format!("master {} stores no secrets; check --url, or upgrade the masters", master.url);
+    let text =
+        format!("master {} or its leader stores no secrets; check --url, or upgrade the masters", master.url);
     response.into_optional(master)?.ok_or_else(|| ExitError::new(exit_code::FAILED, text))
 }
 

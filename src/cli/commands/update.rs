@@ -9,7 +9,7 @@ use crate::cli::client::http::MasterClient;
 use crate::cli::client::json::Json;
 use crate::cli::definitions::{definition, replace};
 use crate::cli::follow::follow;
-use crate::cli::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code};
+use crate::cli::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, old_masters};
 
 pub(crate) async fn update(
     master: &MasterClient,
@@ -26,6 +26,7 @@ pub(crate) async fn update(
     let app = apps::find(master, &id).await?;
     let mut definition: Value = definition(master, &id, &app.version).await?.decode(master)?;
     change(&mut definition, flags)?;
+    old_masters::check_host_flags(master, &flags.hosts).await?;
     let locks: Vec<String> = app.deployments.iter().map(|it| it.id.clone()).collect();
     let force = force || is_stuck(master, &locks, std::slice::from_ref(&id)).await;
     let change = replace(master, &id, &app, &Json::of(&definition), force, None).await?;

@@ -7,10 +7,12 @@ use crate::api::wire::definitions::{Decoder, full_json};
 use crate::cli::client::http::{MasterClient, send_change};
 use crate::cli::client::json::Json;
 use crate::cli::commands::changes::accepted;
+use crate::cli::commands::deploy::needs_upgrade;
 use crate::cli::definitions::{instances_now, put_pod};
 use crate::cli::documents::{Documents, Scope, print_warnings};
 use crate::cli::follow::{Change, ChangeKind};
 use crate::cli::{ExitError, exit_code};
+use crate::domain::AppId;
 use crate::service::Edit;
 
 /// Groups, apps and each pod are separate requests here, and the number of instances is read before it is written.
@@ -23,6 +25,13 @@ pub(in crate::cli) async fn deploy(
     print_warnings(&documents.describe_warnings(&warnings, Scope::DEFINITIONS))?;
     let definitions = definitions
         .map_err(|error| documents.refusal(exit_code::USAGE, &error.body(), Scope::DEFINITIONS))?;
+    let has_new_labels = |(_, edit): &(AppId, Edit)| match edit {
+        Edit::Redefine { spec, .. } | Edit::Put(spec) => spec.has_private_port() || spec.has_ingress_labels(),
+        _ => false,
+    };
+    if definitions.apps.iter().any(has_new_labels) {
+        return Err(needs_upgrade(master, "host names, private ports and the modes grpc and udp"));
+    }
     for group in definitions.groups {
         let settings = json!({ "dependencies": group.dependencies, "enforceRole": group.enforce_role });
         let path = format!("/v2/groups{}?force={force}", group.id);

@@ -309,3 +309,30 @@ async fn commands_tell_a_group_from_a_missing_app() {
         .expect(2, &["--max is 2; expected 5 to"]);
     master.run("ps sho", "").await.expect(1, &["app /sho not found"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_private_ports_and_host_names_that_an_old_leader_would_ignore() {
+    for is_old in [true, false] {
+        let master = Master::start().await;
+        master.traffic.lock().unwrap().is_old = is_old;
+        master.api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::LATEST });
+        master.run("run --detach --name open --port 0 -- sleep 1", "").await.expect(0, &[]);
+        master.api.settle();
+        master.run("update open --detach --private=false --mem 64", "").await.expect(0, &[]);
+        master.api.settle();
+        let file = "id: /file\ncmd: x\nportDefinitions: [{port: 0}]\nlabels: {PLATFORMD_0_PRIVATE: 'true'}";
+        for (line, input) in [
+            ("run --detach --name private --port 0 --private -- sleep 1", ""),
+            ("update open --detach --host shop.example.com", ""),
+            ("deploy --detach -", file),
+        ] {
+            let ended = master.run(line, input).await;
+            if is_old {
+                ended.expect(1, &["upgrade the masters"])
+            } else {
+                ended.expect(0, &[])
+            };
+        }
+        assert_eq!(master.ids().len(), if is_old { 1 } else { 3 });
+    }
+}

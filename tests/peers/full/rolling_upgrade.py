@@ -113,6 +113,10 @@ class Load(threading.Thread):
 
 
 def upgrade_masters():
+    command = [NEW, "update", "web", "--private", "--url", f"127.0.0.1:{API[0]}"]
+    refusal = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
+    assert refusal.returncode == 1 and "upgrade the masters" in refusal.stderr, refusal
+    print("a private port is refused while the leader would leave it open")
     replace_master(0, NEW)
     replace_master(0, OLD)
     print("an upgraded master can go back while another is old")
