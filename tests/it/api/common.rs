@@ -157,16 +157,20 @@ async fn accepts_example_apps_of_guides() {
     let pages = [
         include_str!("../../../docs/guides/apps.md"),
         include_str!("../../../docs/guides/health-checks.md"),
+        include_str!("../../../docs/guides/images.md"),
         include_str!("../../../docs/guides/secrets.md"),
+        include_str!("../../../docs/guides/volumes.md"),
     ];
     let blocks = pages.iter().flat_map(|page| page.split("```json\n").skip(1));
-    let apps: Vec<&str> =
-        blocks.filter_map(|rest| rest.split("```").next()).filter(|it| it.contains("\"cmd\"")).collect();
+    let is_app = |block: &&str| block.contains("\"cmd\"") || block.contains("\"image\"");
+    let apps: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).filter(is_app).collect();
     assert!(apps.len() >= pages.len());
     for app in apps {
         let api = TestApi::default();
         api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::ACCESS });
-        api.send_text("PUT", "/v1/secrets/shop/db-password", &[], "value").await.expect_status(201);
+        for secret in ["/v1/secrets/shop/db-password", "/v1/secrets/shop/registry"] {
+            api.send_text("PUT", secret, &[], "value").await.expect_status(201);
+        }
         let created = api.post("/v2/apps", serde_json::from_str(app).unwrap()).await;
         assert_eq!(created.expect_status(201).header("warning"), "", "{app}");
     }
