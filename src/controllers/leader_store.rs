@@ -44,11 +44,13 @@ pub struct LeaderStore {
     consecutive_noops: Arc<AtomicU32>,
     /// Total time that proposals took, in microseconds.
     proposing: Arc<AtomicU64>,
+    proposed_entries: Arc<AtomicU64>,
 }
 
 impl LeaderStore {
     pub(super) fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, term: u64) -> Self {
-        Self { store, clock, term, consecutive_noops: Arc::default(), proposing: Arc::default() }
+        let (consecutive_noops, proposing, proposed_entries) = Default::default();
+        Self { store, clock, term, consecutive_noops, proposing, proposed_entries }
     }
 
     /// Returns a handle that shares its counters with this one.
@@ -59,6 +61,7 @@ impl LeaderStore {
             term: self.term,
             consecutive_noops: Arc::clone(&self.consecutive_noops),
             proposing: Arc::clone(&self.proposing),
+            proposed_entries: Arc::clone(&self.proposed_entries),
         }
     }
 
@@ -87,6 +90,7 @@ impl LeaderStore {
         let mut results = Vec::new();
         for entry in entries(commands) {
             let names: Vec<&'static str> = entry.iter().map(Command::name).collect();
+            self.proposed_entries.fetch_add(1, Ordering::Relaxed);
             let began = Instant::now();
             let proposed = self.store.propose(entry, Some(self.term)).await;
             let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -113,6 +117,10 @@ impl LeaderStore {
 
     pub(super) fn time_proposing(&self) -> Duration {
         Duration::from_micros(self.proposing.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn proposed_entries(&self) -> u64 {
+        self.proposed_entries.load(Ordering::Relaxed)
     }
 
     pub(super) fn consecutive_noops(&self) -> u32 {

@@ -23,6 +23,27 @@ const THROTTLE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause after a pass. It bounds how long a change waits to be processed.
 const THROTTLE_MAX: Duration = Duration::from_secs(2);
 
+/// Most log entries concern few controllers. One that finds nothing to do in many passes in quick succession runs only once
+/// per interval, until it proposes something or the entries become rare again.
+const IDLE_PASS_INTERVAL: Duration = Duration::from_millis(10);
+const IDLE_PASSES_AT_ONCE_MAX: u32 = 20;
+
+#[derive(Default)]
+struct IdlePasses {
+    /// When the latest passes would have ended if each had taken an interval.
+    paced_until: Option<Instant>,
+}
+
+impl IdlePasses {
+    /// Returns the pause before the next pass.
+    fn record(&mut self, is_idle: bool, now: Instant) -> Duration {
+        let until = self.paced_until.map_or(now, |until| until.max(now)) + IDLE_PASS_INTERVAL;
+        self.paced_until = is_idle.then_some(until);
+        let ahead = self.paced_until.map_or(Duration::ZERO, |until| until - now);
+        ahead.saturating_sub(IDLE_PASS_INTERVAL * IDLE_PASSES_AT_ONCE_MAX)
+    }
+}
+
 enum Wake {
     Ended,
     Reconcile,
@@ -38,6 +59,7 @@ pub(super) async fn run_controller(
 ) {
     let mut applied = store.applied_index();
     let mut failures = 0;
+    let mut idle_passes = IdlePasses::default();
     loop {
         applied.borrow_and_update();
         wake.borrow_and_update();
@@ -48,6 +70,7 @@ pub(super) async fn run_controller(
             }
         }
         let (started_at, time_proposing_before) = (Instant::now(), store.time_proposing());
+        let entries_before = store.proposed_entries();
         let result = tokio::select! {
             biased;
             () = ended.cancelled() => return,
@@ -72,6 +95,10 @@ pub(super) async fn run_controller(
             return;
         }
         if controller.scans_everything() && throttle(compute_time, &ended).await {
+            return;
+        }
+        let pause = idle_passes.record(store.proposed_entries() == entries_before, Instant::now());
+        if !pause.is_zero() && tokio::time::timeout(pause, ended.cancelled()).await.is_ok() {
             return;
         }
         match next_wake(&mut applied, &mut wake, next_check_at, &ended).await {
@@ -112,4 +139,26 @@ async fn back_off(retries: u32, ended: &CancellationToken) -> bool {
 async fn throttle(compute_time: Duration, ended: &CancellationToken) -> bool {
     let throttle = compute_time.saturating_mul(THROTTLE_FACTOR).min(THROTTLE_MAX);
     throttle >= THROTTLE_MIN && tokio::time::timeout(throttle, ended.cancelled()).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_only_after_many_idle_passes_in_quick_succession() {
+        let (mut passes, mut now) = (IdlePasses::default(), Instant::now());
+        for _ in 0..IDLE_PASSES_AT_ONCE_MAX {
+            assert_eq!(passes.record(true, now), Duration::ZERO);
+        }
+        for _ in 0..100 {
+            assert_eq!(passes.record(true, now), IDLE_PASS_INTERVAL);
+            now += IDLE_PASS_INTERVAL;
+        }
+        assert_eq!(passes.record(false, now), Duration::ZERO, "it has work again");
+        for _ in 0..100 {
+            assert_eq!(passes.record(true, now), Duration::ZERO);
+            now += IDLE_PASS_INTERVAL;
+        }
+    }
 }
