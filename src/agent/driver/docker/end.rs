@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerState};
-use tokio::time::sleep;
+use bollard::query_parameters::EventsOptionsBuilder;
+use futures_util::StreamExt as _;
+use tokio::time::{sleep, timeout};
 
 use super::{
     CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, has_ended, has_run,
@@ -15,6 +17,8 @@ use crate::domain::{Exit, Timestamp};
 const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);
 /// Exit status after KILL, which is the signal that the kernel sends for lack of memory.
 const KILLED: i64 = 128 + 9;
+/// How long before the end of a container the engine may have sent KILL.
+const KILL_EVENT_SECONDS_MAX: i64 = 2;
 const INIT_HINT: &str = r#"; if the image must run as process 1, add {"key": "init", "value": "false"} to container.docker.parameters"#;
 
 impl DockerDriver {
@@ -62,7 +66,7 @@ impl DockerDriver {
     async fn describe_end(&self, handle: &TaskHandle, found: ContainerInfo) -> Ended {
         let mut state = found.inspect.state.unwrap_or_default();
         if state.exit_code == Some(KILLED) && state.oom_killed != Some(true) {
-            sleep(OOM_EVENT_DELAY).await;
+            let _no_other_cause = timeout(OOM_EVENT_DELAY, self.killed_by_engine(&found.id, &state)).await;
             if let Ok(ContainerInfo {
                 inspect: ContainerInspectResponse { state: Some(later), .. }, ..
             }) = self.find(handle).await
@@ -80,6 +84,24 @@ impl DockerDriver {
             ended.message.push_str(INIT_HINT);
         }
         ended
+    }
+
+    /// Completes only if the engine has sent KILL itself, as after a grace period or for `docker kill`.
+    async fn killed_by_engine(&self, id: &str, state: &ContainerState) {
+        let ended_at = state.finished_at.as_deref().and_then(Timestamp::parse);
+        if let Some((docker, ended_at)) = self.engine.docker().ok().zip(ended_at) {
+            let since = (ended_at.as_millis() / 1000 - KILL_EVENT_SECONDS_MAX).to_string();
+            let filters = [("container", vec![id]), ("event", vec!["kill"])].into();
+            let options = EventsOptionsBuilder::default().since(&since).filters(&filters).build();
+            let mut events = docker.events(Some(options));
+            while let Some(Ok(event)) = events.next().await {
+                let attributes = event.actor.and_then(|actor| actor.attributes).unwrap_or_default();
+                if attributes.get("signal").is_some_and(|signal| signal == "9") {
+                    return;
+                }
+            }
+        }
+        std::future::pending().await
     }
 }
 
