@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-use super::edits::{InstancesToKill, earlier_deployment, idempotent_result, plan};
+use super::edits::{InstancesToKill, earlier_deployment, idempotent_result, plan, requested_spec};
 use super::groups::{Edits, GroupEdit};
 use super::{
     DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions, authorization,
@@ -37,11 +37,24 @@ const PLANNING_MAX: Duration = Duration::from_millis(20);
 /// Maximum number of times that a request is planned again because its plan became outdated before it was recorded.
 const PLAN_ATTEMPTS_MAX: u32 = 8;
 
+/// Changes of larger apps are planned on another thread.
+const SMALL_INSTANCES_MAX: usize = 100;
+
 pub(super) enum Change {
     Apps(Vec<(AppId, Edit)>),
     Group(GroupEdit),
     Definitions(Definitions),
     Undo(Edits),
+}
+
+impl Change {
+    /// Whether planning it takes about as long as waking another thread.
+    fn is_small(&self, state: &ClusterState) -> bool {
+        let Self::Apps(apps) = self else { return false };
+        let [(app, edit)] = apps.as_slice() else { return false };
+        requested_spec(edit).is_some_and(|spec| spec.patterns().next().is_none())
+            && state.app_instances(app).nth(SMALL_INSTANCES_MAX).is_none()
+    }
 }
 
 pub(super) struct ChangeRequest {
@@ -118,8 +131,10 @@ impl ChangeQueue {
         let waiting = std::mem::take(&mut *self.waiting());
         let (view, now) = (self.store.snapshot(), Timestamp::from_millis(self.clock.now_millis()));
         let service_ports = self.service_ports;
+        let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| it.change.change.is_small(&view));
+        let plan = move || plan_entry(&view, now, service_ports, waiting);
         let PlannedEntry { commands, requests, mut rest } =
-            env::blocking(move || plan_entry(&view, now, service_ports, waiting)).await;
+            if is_quick { plan() } else { env::blocking(plan).await };
         let applied = if commands.is_empty() {
             Ok(Applied::default())
         } else {

@@ -225,7 +225,7 @@ fn invalid(app: &AppId, violations: Vec<Violation>, edits: &Edits) -> ServiceErr
 }
 
 /// The definition that the client sent, unless the edit uses a stored one.
-fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
+pub(super) fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
     match edit {
         Edit::Create(spec)
         | Edit::Put(spec)
