@@ -69,6 +69,10 @@ impl ApiState {
         self.store().leadership().borrow().clone()
     }
 
+    pub fn is_leader(&self) -> bool {
+        self.leadership_watch().borrow().is_leader
+    }
+
     pub fn leadership_watch(&self) -> watch::Receiver<Leadership> {
         self.store().leadership()
     }
@@ -76,21 +80,17 @@ impl ApiState {
     /// Registered agents that get no new tasks. Only the leader tracks their connections, so other masters
     /// return only draining agents.
     pub fn ineligible_agents(&self, state: &ClusterState) -> IneligibleAgents {
-        if self.leadership().is_leader {
-            self.availability.ineligible_agents(state)
-        } else {
-            draining_agents(state)
-        }
+        if self.is_leader() { self.availability.ineligible_agents(state) } else { draining_agents(state) }
     }
 
     /// Service ports on which the proxies of agents do not listen. `None` if this master is not the leader.
     pub fn closed_ports(&self) -> Option<Vec<(AgentId, ClosedPort)>> {
-        self.leadership().is_leader.then(|| self.availability.closed_ports())
+        self.is_leader().then(|| self.availability.closed_ports())
     }
 
     /// `None` if this master is not the leader.
     pub fn ingresses(&self, state: &ClusterState) -> Option<Ingresses> {
-        self.leadership().is_leader.then(|| self.availability.ingresses(state))
+        self.is_leader().then(|| self.availability.ingresses(state))
     }
 
     /// State that includes every acknowledged write, or with `stale` this master's copy. For a token with a scope it has

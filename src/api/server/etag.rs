@@ -4,9 +4,6 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use ring::digest::{Digest, SHA256, digest};
 
-/// Bytes of the digest that are part of the tag.
-const TAG_BYTES: usize = 16;
-
 /// Identifies some content. Weak, because it is the same with and without compression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ETag(HeaderValue);
@@ -17,14 +14,19 @@ impl ETag {
     }
 
     pub(crate) fn from_digest(digest: &Digest) -> Self {
-        let hex: String = digest.as_ref().iter().take(TAG_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        let start = digest.as_ref().first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes));
         // Hexadecimal digits are valid in headers.
-        Self(HeaderValue::try_from(format!("W/\"{hex}\"")).unwrap_or(HeaderValue::from_static("W/\"\"")))
+        Self(
+            HeaderValue::try_from(format!("W/\"{start:032x}\""))
+                .unwrap_or(HeaderValue::from_static("W/\"\"")),
+        )
     }
 
     /// Whether the client already has this content.
     pub(crate) fn is_known(&self, request: &HeaderMap) -> bool {
-        let opaque = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
+        fn opaque(tag: &str) -> &str {
+            tag.trim().trim_start_matches("W/")
+        }
         let own = self.0.to_str().map(opaque).unwrap_or_default();
         let values = request.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).map(opaque).any(|tag| tag == own || tag == "*")

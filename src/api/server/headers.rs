@@ -3,6 +3,7 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::api::context::Context;
+use crate::store::Master;
 
 /// Base URL of the leader.
 pub const LEADER: HeaderName = HeaderName::from_static("x-marathon-leader");
@@ -58,7 +59,7 @@ pub(crate) fn add_for_marathon(context: &Context, headers: &mut HeaderMap) {
     if headers.contains_key(LEADER) {
         return;
     }
-    let leader = context.leadership().leader.map(|leader| leader.url());
+    let leader = context.leadership_watch().borrow().leader.as_ref().map(Master::url);
     if let Some(value) = leader.and_then(|leader| HeaderValue::try_from(leader).ok()) {
         headers.insert(LEADER, value);
     }

@@ -110,7 +110,7 @@ pub(crate) async fn forward_unless_leader<Responding: Future<Output = Response>>
     if is_local(route, &request) {
         return locally(request).await;
     }
-    if !context.leadership().is_leader && has_forwarded(request.headers(), &context.local_master) {
+    if !context.is_leader() && has_forwarded(request.headers(), &context.local_master) {
         return bad_gateway("Detected proxying loop.").into_response();
     }
     respond(context, request, is_read, locally).await.unwrap_or_else(IntoResponse::into_response)
@@ -134,7 +134,7 @@ pub(crate) async fn latest_view(
     if injected_bugs::skips_read_check() {
         return Ok(context.store().snapshot());
     }
-    if context.leadership().is_leader {
+    if context.is_leader() {
         return Ok(context.store().consistent_snapshot().await?);
     }
     let index = context.blocking_queries.leader_index(leader_index(context, credentials)).await?;

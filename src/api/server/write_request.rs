@@ -195,7 +195,8 @@ pub fn deployment_response(status: StatusCode, body: &Value, started: &StartedDe
 
 /// Response to a change that is recorded at log index `index`.
 pub fn change_response(status: StatusCode, body: &Value, index: u64) -> Response {
-    let mut response = (status, [(header::CONTENT_TYPE, JSON)], body.to_string()).into_response();
+    let text = serde_json::to_vec(body).unwrap_or_default();
+    let mut response = (status, [(header::CONTENT_TYPE, JSON)], text).into_response();
     response.headers_mut().insert(INDEX, HeaderValue::from(index));
     response
 }

@@ -43,7 +43,7 @@ pub(in crate::api) fn export_problems(context: &Context) {
     // The context owns the registry.
     let weak = Arc::downgrade(context);
     context.metrics.add_source(Box::new(move |samples| {
-        let Some(context) = weak.upgrade().filter(|context| context.leadership().is_leader) else { return };
+        let Some(context) = weak.upgrade().filter(|context| context.is_leader()) else { return };
         let (status, left_out) = status(&context, &context.store().snapshot(), 0);
         let mut counts: BTreeMap<ProblemCode, u64> = ProblemCode::ALL.iter().map(|code| (*code, 0)).collect();
         for code in status.problems.iter().map(|problem| problem.code).chain(left_out) {

@@ -4,10 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::app_path::PathId;
-use super::apps::{find_app, visible_task_json, visible_tasks};
+use super::apps::{find_app, visible_task_json, visible_tasks, with_name};
 use super::tasks::{TasksToKill, kill, prefers_text, text_response};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
@@ -51,7 +51,7 @@ fn tasks_response(state: &ClusterState, apps: &[&AppVersion], headers: &HeaderMa
     let shown = apps.iter().flat_map(|app| visible_tasks(state, &app.app));
     let tasks: Vec<Value> =
         shown.map(|(row, task)| visible_task_json(state, row, task, TaskContext::default())).collect();
-    Json(json!({ "tasks": tasks })).into_response()
+    Json(with_name("tasks", tasks)).into_response()
 }
 
 /// `DELETE /v2/apps/{id}/tasks`

@@ -199,7 +199,12 @@ async fn encode_app(context: &Context, view: &View, app: &AppVersion, embeds: Em
 }
 
 fn one_app(state: &ClusterState, app: &AppVersion, embeds: EmbedOptions, now: Timestamp) -> String {
-    json!({ "app": app_info_json(state, app, embeds, now) }).to_string()
+    serde_json::to_string(&with_name("app", app_info_json(state, app, embeds, now))).unwrap_or_default()
+}
+
+/// `{"name": value}`. `json!` would copy the value.
+pub(super) fn with_name(name: &str, value: impl Into<Value>) -> Value {
+    Value::from_iter([(name, value)])
 }
 
 /// `GET /v2/apps/{group}/*`

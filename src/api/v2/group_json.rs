@@ -10,6 +10,9 @@ use crate::api::server::write_request::unknown_value;
 use crate::domain::group::{enclosing_groups, is_in_group};
 use crate::domain::{AppId, GroupSettings, SpecVersion};
 
+/// Enough for the JSON of most groups, without their content.
+const GROUP_BYTES: usize = 512;
+
 /// What a response contains besides the group's id, dependencies and version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GroupEmbeds {
@@ -63,8 +66,12 @@ impl<'a> GroupTree<'a> {
         groups: impl Iterator<Item = (&'a String, &'a GroupSettings)>,
     ) -> Self {
         let mut tree = Self::default();
-        for (app, text) in apps {
-            tree.parent_of(app.as_str(), id).apps.push(text);
+        let mut apps = apps.peekable();
+        while let Some((app, text)) = apps.next() {
+            let parent = app.parent();
+            let siblings = std::iter::from_fn(|| apps.next_if(|(next, _)| next.parent() == parent));
+            let texts = std::iter::once(text).chain(siblings.map(|(_, text)| text));
+            tree.parent_of(app.as_str(), id).apps.extend(texts);
         }
         for (group, settings) in groups {
             let own = if group == id {
@@ -91,7 +98,20 @@ impl<'a> GroupTree<'a> {
         groups.fold(self, |group, id| group.groups.entry(id).or_default())
     }
 
-    pub(super) fn write(&self, id: &str, version: SpecVersion, embeds: GroupEmbeds, text: &mut Vec<u8>) {
+    pub(super) fn json(&self, id: &str, version: SpecVersion, embeds: GroupEmbeds) -> Vec<u8> {
+        let mut text = Vec::with_capacity(self.estimated_size(embeds));
+        self.write(id, version, embeds, &mut text);
+        text
+    }
+
+    /// Rather too much, since a buffer of megabytes is slow to grow.
+    fn estimated_size(&self, embeds: GroupEmbeds) -> usize {
+        let texts = self.apps.iter().filter(|_| embeds.apps).chain(&self.pods).map(|text| text.len() + 1);
+        let groups = self.groups.values().filter(|_| embeds.groups).map(|group| group.estimated_size(embeds));
+        GROUP_BYTES + texts.chain(groups).sum::<usize>()
+    }
+
+    fn write(&self, id: &str, version: SpecVersion, embeds: GroupEmbeds, text: &mut Vec<u8>) {
         text.extend_from_slice(format!("{{\"id\":\"{id}\",\"apps\":[").as_bytes());
         for (at, app) in self.apps.iter().enumerate().filter(|_| embeds.apps) {
             text.extend_from_slice(if at == 0 { b"" } else { b"," });

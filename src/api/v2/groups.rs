@@ -47,9 +47,8 @@ pub(super) async fn show(
         let mut other_content = [&embeds.key()[..], id.as_bytes(), version.to_string().as_bytes()].concat();
         pods.iter().for_each(|(_, text)| other_content.extend_from_slice(text.as_bytes()));
         Ok(list.etag(&other_content).respond(&headers, || {
-            let mut text = Vec::with_capacity(if id == ROOT_GROUP { list.size() } else { 0 });
             let tree = GroupTree::new(id, list.apps_in_group(id), state.stored_groups(id));
-            tree.with_pods(id, &pods).write(id, version, embeds, &mut text);
+            let text = tree.with_pods(id, &pods).json(id, version, embeds);
             ([(header::CONTENT_TYPE, JSON)], text).into_response()
         }))
     })
@@ -126,10 +125,8 @@ fn group_json_at_version(
         Some((app.clone(), Value::Object(app_json(app, app_version)).to_string()))
     };
     let texts: Vec<(AppId, String)> = apps.iter().filter_map(text).collect();
-    let mut text = Vec::new();
     let apps = texts.iter().map(|(app, text)| (app, text.as_bytes()));
-    GroupTree::new(group, apps, groups.iter()).write(group, version, embeds, &mut text);
-    Some(text)
+    Some(GroupTree::new(group, apps, groups.iter()).json(group, version, embeds))
 }
 
 /// Decodes a body, whose id may be relative to the path.

@@ -35,7 +35,7 @@ pub(in crate::api) async fn step_down(
         let message = format!("'{name}' is not supported. Remove it to make the leader step down.");
         return Err(ApiError::new(StatusCode::BAD_REQUEST, message));
     }
-    if !context.leadership().is_leader {
+    if !context.is_leader() {
         return Err(no_leader());
     }
     let step_down = context.step_down.clone();

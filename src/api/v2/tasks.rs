@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::apps::{all_apps, visible_task_json, visible_tasks};
+use super::apps::{all_apps, visible_task_json, visible_tasks, with_name};
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::ops::accept_header;
@@ -95,7 +95,7 @@ fn all_tasks(state: &ClusterState, states: &[&str]) -> Response {
         .filter(|(_, task, _)| has_requested_state(task))
         .map(|(row, task, context)| visible_task_json(state, row, task, context))
         .collect();
-    Json(json!({ "tasks": tasks })).into_response()
+    Json(with_name("tasks", tasks)).into_response()
 }
 
 /// `POST /v2/tasks/delete`

@@ -20,7 +20,7 @@ pub(in crate::api::mesos) async fn snapshot(State(context): State<Context>) -> J
 
 /// A standby reports an empty cluster, as in Mesos, so that sums over all masters are right.
 pub(super) async fn measure(context: &Context) -> Metrics {
-    let is_leader = context.leadership().is_leader;
+    let is_leader = context.is_leader();
     let state = if is_leader { context.store().snapshot() } else { View::default() };
     let mut metrics = describe_state(context, state, move |cluster| of_cluster(&cluster, is_leader)).await;
     metrics.insert("master/uptime_secs".to_owned(), context.metrics.uptime().as_secs_f64());
