@@ -101,7 +101,7 @@ impl DockerDriver {
                 }
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 
