@@ -1,11 +1,12 @@
 //! Builds small Docker images for tests without a registry.
 //!
 //! An image contains some programs of the host, and `/probe` (`probe.c`) as its entrypoint. It has the user `app`, and
-//! its `/init` is the shell. Building needs `docker`, `cc` and `tar`.
+//! its `/init` is the shell. Building needs `docker`, `cc`, `tar` and `timeout`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 const PROBE: &str = include_str!("probe.c");
@@ -14,6 +15,13 @@ const PROGRAMS: [&str; 7] =
 const PASSWD: &str = "root:x:0:0::/:/bin/sh\napp:x:1002:1003::/:/bin/sh\n";
 /// Port of the HTTP server that the image runs by default.
 pub const PORT: u16 = 8080;
+/// Limit of one `docker` command, unless the variable of this name sets another.
+const DOCKER_SECONDS_MAX: &str = "120";
+/// Exit status of `timeout` if the time is up.
+const TIMED_OUT: i32 = 124;
+
+/// Set once a command has timed out. Later ones then fail at once, so that not every test waits in turn.
+static HAS_HUNG: AtomicBool = AtomicBool::new(false);
 
 /// Removes the image when dropped.
 #[derive(Debug)]
@@ -86,17 +94,20 @@ impl Drop for TestImage {
 /// Whether a Docker engine is available. Reports a missing one as `NOT RUN`.
 ///
 /// # Panics
-/// If there is none and `CI` is set.
+/// If it hangs, or if there is none and `CI` is set.
 pub fn has_docker() -> bool {
     static HAS_DOCKER: OnceLock<bool> = OnceLock::new();
-    *HAS_DOCKER.get_or_init(|| {
-        let has_docker = docker(&["version", "--format", "{{.Server.Version}}"]).is_ok();
-        if !has_docker {
+    let has_docker = *HAS_DOCKER.get_or_init(|| {
+        // An engine whose networking is deadlocked still answers `docker version`.
+        let has_docker = docker(&["info"]).is_ok();
+        if !has_docker && !HAS_HUNG.load(Ordering::Relaxed) {
             assert!(std::env::var_os("CI").is_none(), "no Docker engine, which CI requires");
             super::not_run("tests with Docker", "no Docker engine available");
         }
         has_docker
-    })
+    });
+    assert!(!HAS_HUNG.load(Ordering::Relaxed), "{}", describe_hang());
+    has_docker
 }
 
 /// The socket that the `docker` command uses. `DOCKER_HOST` lets the tests run with another engine, such as Podman.
@@ -114,10 +125,31 @@ pub fn is_podman() -> bool {
 /// Runs the `docker` command and returns its standard output.
 ///
 /// # Errors
-/// Its standard error.
+/// Its standard error, or that the engine hangs.
 pub fn docker(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("docker").args(arguments).output().map_err(|error| error.to_string())?;
+    run_docker(|command| command.args(arguments))
+}
+
+fn run_docker(prepare: impl FnOnce(&mut Command) -> &mut Command) -> Result<String, String> {
+    if HAS_HUNG.load(Ordering::Relaxed) {
+        return Err(describe_hang());
+    }
+    let mut command = Command::new("timeout");
+    command.args(["--foreground", &docker_seconds_max(), "docker"]);
+    let output = prepare(&mut command).output().map_err(|error| format!("timeout: {error}"))?;
+    if output.status.code() == Some(TIMED_OUT) {
+        HAS_HUNG.store(true, Ordering::Relaxed);
+        return Err(describe_hang());
+    }
     output_text(&output)
+}
+
+fn docker_seconds_max() -> String {
+    std::env::var("DOCKER_SECONDS_MAX").unwrap_or_else(|_| DOCKER_SECONDS_MAX.to_owned())
+}
+
+fn describe_hang() -> String {
+    format!("Docker did not answer within {} s; restart the engine", docker_seconds_max())
 }
 
 /// Removes all containers of an agent, including running ones.
@@ -186,8 +218,7 @@ fn import(root: &Path, name: &str) -> Result<(), String> {
     let archive = tar.stdout.take().ok_or("tar has no output")?;
     let serve = format!("CMD [\"serve\", \"{PORT}\"]");
     let changes = ["--change", "ENTRYPOINT [\"/probe\"]", "--change", &serve, "--change", "ENV PATH=/bin"];
-    let output = Command::new("docker").arg("import").args(changes).args(["-", name]).stdin(archive).output();
-    let imported = output_text(&output.map_err(|error| error.to_string())?);
+    let imported = run_docker(|command| command.arg("import").args(changes).args(["-", name]).stdin(archive));
     tar.wait().map_err(|error| error.to_string())?;
     imported.map(drop)
 }
@@ -195,15 +226,16 @@ fn import(root: &Path, name: &str) -> Result<(), String> {
 /// `docker import` does not know all instructions.
 fn extend(name: &str, instructions: &[&str]) -> Result<(), String> {
     let context = std::env::temp_dir().join(format!("{}-context", name.replace(':', "-")));
-    let build = || {
+    let write = || {
         std::fs::create_dir_all(&context)?;
-        std::fs::write(context.join("Dockerfile"), format!("FROM {name}\n{}\n", instructions.join("\n")))?;
-        let mut command = Command::new("docker");
-        command.args(["build", "--quiet", "--tag", name]).arg(&context).env("DOCKER_BUILDKIT", "0").output()
+        std::fs::write(context.join("Dockerfile"), format!("FROM {name}\n{}\n", instructions.join("\n")))
     };
-    let output = build().map_err(|error| error.to_string());
+    let arguments = ["build", "--quiet", "--tag", name];
+    let built = write().map_err(|error| error.to_string()).and_then(|()| {
+        run_docker(|command| command.args(arguments).arg(&context).env("DOCKER_BUILDKIT", "0"))
+    });
     let _ = std::fs::remove_dir_all(&context);
-    output_text(&output?).map(drop)
+    built.map(drop)
 }
 
 fn output_text(output: &Output) -> Result<String, String> {

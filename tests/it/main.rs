@@ -60,6 +60,8 @@ mod secrets;
 mod spawned;
 mod tidy;
 #[cfg(not(feature = "sim"))]
+mod time_limits;
+#[cfg(not(feature = "sim"))]
 mod tls;
 #[cfg(not(feature = "sim"))]
 mod volumes;
