@@ -42,7 +42,15 @@ fn ci_run(seconds_max: &str, docker_seconds_max: &str) -> Command {
 #[test]
 fn ci_run_reports_hung_docker() {
     let (output, _) = fail_with_hung_docker(ci_run("100", "1"));
-    assert_eq!(output, format!("error: {HUNG_MESSAGE}"));
+    assert!(output.contains(HUNG_MESSAGE) && !output.contains("stopped after"), "{output}");
+}
+
+#[test]
+fn ci_run_refuses_limits_that_are_not_seconds() {
+    for (run, docker, named) in [("5m", "1", "CI_SECONDS_MAX=5m"), ("100", "-1", "DOCKER_SECONDS_MAX=-1")] {
+        let (output, _) = fail_with_hung_docker(ci_run(run, docker));
+        assert!(output.starts_with(&format!("error: {named} is not a whole number")), "{output}");
+    }
 }
 
 #[test]
