@@ -56,19 +56,24 @@ impl DockerDriver {
         Ok(info)
     }
 
-    /// Returns [`CallError::NotFound`] if the engine does not have the image.
-    pub(super) async fn adapt(&self, body: &mut ContainerCreateBody) -> Result<(), CallError> {
+    /// Asks the engine for the settings of the image, unless they are given. Returns the user of the container, or
+    /// [`CallError::NotFound`] if the engine does not have the image.
+    pub(super) async fn adapt(
+        &self,
+        body: &mut ContainerCreateBody,
+        mut image: Option<ImageConfig>,
+    ) -> Result<String, CallError> {
         let name = body.image.as_deref().unwrap_or_default();
         // The name becomes a part of a URL. The engine rejects invalid names when the container is created.
         let is_plain = !name.contains("..")
             && !name.contains("//")
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-:/@".contains(&byte));
-        let mut image = None;
-        if is_plain {
+        if is_plain && image.is_none() {
             image = within(QUERY_TIMEOUT, self.engine.docker()?.inspect_image(name)).await?.config;
         }
-        adapt(body, &self.engine_info().await?, &image.unwrap_or_default());
-        Ok(())
+        let image = image.unwrap_or_default();
+        adapt(body, &self.engine_info().await?, &image);
+        Ok(body.user.clone().filter(|user| !user.is_empty()).or(image.user).unwrap_or_default())
     }
 }
 

@@ -31,7 +31,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::{ContainerInspectResponse, ContainerState, ContainerSummary};
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerSummary, ImageConfig,
+};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{RwLock, Semaphore};
@@ -44,7 +46,8 @@ pub(crate) use self::create::SANDBOX_INSIDE;
 pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, ExecResult, unavailable};
 use self::images::Images;
-use self::pull::PullRequest;
+use self::name_server::FirewallCheck;
+use self::pull::{ChosenImage, PullRequest};
 use super::command::RunningCommand;
 use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
@@ -121,6 +124,13 @@ pub struct DockerDriver {
     info: CachedInfo,
 }
 
+/// A container that has never run.
+struct CreatedContainer {
+    id: String,
+    /// `USER[:GROUP]`, or empty for root.
+    user: String,
+}
+
 impl DockerDriver {
     /// Returns within 3 s, even if the engine hangs.
     ///
@@ -189,37 +199,40 @@ impl DockerDriver {
         let mut body = create::create_request(launch, container, sandbox, &self.settings)?;
         let name = container_name(&launch.task);
         let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
-        let image = self.choose_image(&name, &request).await?;
+        let ChosenImage { name: image, config } = self.choose_image(&name, &request).await?;
         body.image = Some(image.clone());
         let firewall_check = name_server::configure(&self.engine, &self.settings, &mut body).await;
-        let mut created = self.create(&name, body.clone()).await;
+        let mut created = self.create(&name, body.clone(), config).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
             self.images.puller.pull(&image, &request).await?;
-            created = self.create(&name, body).await;
+            created = self.create(&name, body, None).await;
         }
-        let mut started = match created {
-            Ok(id) => self.start_new(&id, launch, container).await,
+        let id = match created {
+            Ok(created) => self.start_new(&created, launch, container).await.map(|()| created.id),
             Err(CallError::Conflict(_)) => self.resume_container(&name, launch, container).await,
             Err(error) => Err(error
                 .into_driver_error(format!("cannot create a container from image '{}'", container.image))),
         }?;
-        if let Some(check) = firewall_check {
-            check.start(&self.engine, &launch.task);
-        }
+        let ip_addresses = if container.host_network {
+            Vec::new()
+        } else {
+            self.addresses_after_start(&id, firewall_check).await
+        };
         let digest = ImageName::parse(&image).and_then(|name| name.digest).filter(|_| container.resolves_tag);
-        started.handle.image_digest = digest.map(str::to_owned);
-        Ok(started)
+        let handle = TaskHandle { image_digest: digest.map(str::to_owned), ..handle(&launch.task, &id) };
+        Ok(Started { handle, ip_addresses })
     }
 
-    /// The name of the image to run. A container that an earlier call has created keeps its image.
-    async fn choose_image(&self, name: &str, request: &PullRequest<'_>) -> Result<String, DriverError> {
+    /// A container that an earlier call has created keeps its image.
+    async fn choose_image(&self, name: &str, request: &PullRequest<'_>) -> Result<ChosenImage, DriverError> {
         let LaunchContainer { image, force_pull, resolves_tag, .. } = request.container;
         if !force_pull && !resolves_tag {
-            return Ok(image.clone());
+            return Ok(ChosenImage::named(image.clone()));
         }
         match self.engine.inspect(name).await {
             Ok(found) => {
-                Ok(found.inspect.config.and_then(|config| config.image).unwrap_or_else(|| image.clone()))
+                let own = found.inspect.config.and_then(|config| config.image);
+                Ok(ChosenImage::named(own.unwrap_or_else(|| image.clone())))
             }
             Err(CallError::NotFound(_)) => self.images.puller.resolve(request).await,
             Err(error) => Err(error.into_driver_error("cannot find the container")),
@@ -229,28 +242,29 @@ impl DockerDriver {
     async fn create(
         &self,
         name: &str,
-        mut body: bollard::models::ContainerCreateBody,
-    ) -> Result<String, CallError> {
-        self.adapt(&mut body).await?;
+        mut body: ContainerCreateBody,
+        image: Option<ImageConfig>,
+    ) -> Result<CreatedContainer, CallError> {
+        let user = self.adapt(&mut body, image).await?;
         let _permit = self.starts.acquire().await;
-        self.engine.create(name, body).await
+        Ok(CreatedContainer { id: self.engine.create(name, body).await?, user })
     }
 
     /// Starts a container that has never run. Removes it if that fails.
     async fn start_new(
         &self,
-        id: &str,
+        created: &CreatedContainer,
         launch: &TaskLaunch,
         container: &LaunchContainer,
-    ) -> Result<Started, DriverError> {
-        let task = &launch.task;
+    ) -> Result<(), DriverError> {
+        let (id, task) = (&created.id, &launch.task);
         let start = async {
-            self.share_files(id, launch).await?;
+            self.share_files(created, launch).await?;
             let _permit = self.starts.acquire().await;
             start::link_files_and_start(&self.engine, id, launch).await
         };
         let reason = match self.with_stable_paths(container, start).await {
-            Ok(()) => return self.started(id, task, container).await,
+            Ok(()) => return Ok(()),
             Err(CallError::NotFound(reason) | CallError::Conflict(reason) | CallError::Refused(reason)) => {
                 reason
             }
@@ -260,7 +274,7 @@ impl DockerDriver {
         match self.engine.inspect(id).await {
             Ok(found) if has_run(&found.inspect) => {
                 tracing::warn!(%task, reason, "container runs although the engine reported a failed start");
-                self.started(id, task, container).await
+                Ok(())
             }
             Ok(_) | Err(CallError::NotFound(_)) => {
                 let _best_effort = self.engine.remove(id, true).await;
@@ -272,13 +286,13 @@ impl DockerDriver {
         }
     }
 
-    /// Starts a container that an earlier call has created, unless it has already run.
+    /// Starts a container that an earlier call has created, unless it has already run. Returns its id.
     async fn resume_container(
         &self,
         name: &str,
         launch: &TaskLaunch,
         container: &LaunchContainer,
-    ) -> Result<Started, DriverError> {
+    ) -> Result<String, DriverError> {
         let found =
             self.engine.inspect(name).await.map_err(|error| {
                 error.into_driver_error_after_create(format!("cannot find container {name}"))
@@ -290,25 +304,22 @@ impl DockerDriver {
             )));
         }
         if has_run(&found.inspect) {
-            self.started(&found.id, &launch.task, container).await
-        } else {
-            self.start_new(&found.id, launch, container).await
+            return Ok(found.id);
         }
+        let user = found.inspect.config.and_then(|config| config.user).unwrap_or_default();
+        let created = CreatedContainer { id: found.id, user };
+        self.start_new(&created, launch, container).await.map(|()| created.id)
     }
 
-    async fn started(
-        &self,
-        id: &str,
-        task: &TaskId,
-        container: &LaunchContainer,
-    ) -> Result<Started, DriverError> {
-        let ip_addresses = if container.host_network {
-            Vec::new()
-        } else {
-            // Ignores errors: the container is running even if its address is unknown.
-            self.engine.inspect(id).await.map(|found| addresses(&found.inspect)).unwrap_or_default()
-        };
-        Ok(Started { handle: handle(task, id), ip_addresses })
+    /// Returns the addresses of a started container, and begins the check of its network.
+    async fn addresses_after_start(&self, id: &str, firewall_check: Option<FirewallCheck>) -> Vec<String> {
+        // The container is running even if its address is unknown.
+        let Ok(found) = self.engine.inspect(id).await else { return Vec::new() };
+        let addresses = addresses(&found.inspect);
+        if let Some(check) = firewall_check {
+            check.start(&self.engine, found);
+        }
+        addresses
     }
 
     /// Returns [`DriverError::Missing`] if the container does not exist or does not belong to this agent.

@@ -7,13 +7,12 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, IpamConfig, NetworkInspect};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, IpamConfig, NetworkInspect};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::engine::{CallError, Engine, QUERY_TIMEOUT, within};
-use super::{DockerSettings, container_name};
+use super::DockerSettings;
+use super::engine::{CallError, ContainerInfo, Engine, QUERY_TIMEOUT, within};
 use crate::agent::proxy::ResolverClient;
-use crate::domain::TaskId;
 use crate::env;
 use crate::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
 
@@ -65,16 +64,16 @@ pub(super) async fn configure(
 
 impl FirewallCheck {
     /// Runs in the background for a few seconds. The result applies to the containers that start later.
-    pub(super) fn start(self, engine: &Engine, task: &TaskId) {
-        env::spawn(self.run(engine.clone(), container_name(task)));
+    pub(super) fn start(self, engine: &Engine, container: ContainerInfo) {
+        env::spawn(self.run(engine.clone(), container));
     }
 
     /// `None` if there is no result: the container has ended, or the agent may not enter its network.
-    async fn run(self, engine: Engine, container: String) -> Option<()> {
-        let (path, gateway) = (namespace(&engine, &container).await?, self.network.gateway);
+    async fn run(self, engine: Engine, container: ContainerInfo) -> Option<()> {
+        let (path, gateway) = (namespace(container.inspect)?, self.network.gateway);
         let is_answered = env::blocking(move || probe(&path, gateway)).await.ok()?;
         if !is_answered {
-            namespace(&engine, &container).await?;
+            namespace(engine.inspect(&container.id).await.ok()?.inspect)?;
             self.resolver.warn_once(self.network, ResolverFailure::Blocked);
         }
         self.resolver.set_blocked(self.network, !is_answered);
@@ -83,9 +82,8 @@ impl FirewallCheck {
 }
 
 /// Path of the network namespace of a container. `None` unless it runs.
-async fn namespace(engine: &Engine, container: &str) -> Option<String> {
-    let found = engine.inspect(container).await.ok()?.inspect;
-    found.state?.running?.then_some(found.network_settings?.sandbox_key?)
+fn namespace(container: ContainerInspectResponse) -> Option<String> {
+    container.state?.running?.then_some(container.network_settings?.sandbox_key?)
 }
 
 /// Whether the resolver responds to packets from the network namespace with this path.

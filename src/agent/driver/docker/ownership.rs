@@ -9,7 +9,7 @@ use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use futures_util::StreamExt as _;
 
 use super::engine::{CHANGE_TIMEOUT, CallError, within};
-use super::{DockerDriver, archive};
+use super::{CreatedContainer, DockerDriver, archive};
 use crate::agent::driver::task_dir::{PRIVATE, SANDBOX, walk};
 use crate::domain::{LaunchVolume, TaskLaunch, VolumeSource};
 use crate::env;
@@ -26,10 +26,13 @@ struct Owner {
 
 impl DockerDriver {
     /// The container must not run yet, so that it cannot replace files with links meanwhile.
-    pub(super) async fn share_files(&self, id: &str, launch: &TaskLaunch) -> Result<(), CallError> {
-        let user = self.engine.inspect(id).await?.inspect.config.and_then(|config| config.user);
+    pub(super) async fn share_files(
+        &self,
+        CreatedContainer { id, user }: &CreatedContainer,
+        launch: &TaskLaunch,
+    ) -> Result<(), CallError> {
         let maps_users = self.engine_info().await?.maps_users;
-        let owner = if maps_users { None } else { self.find_owner(id, &user.unwrap_or_default()).await? };
+        let owner = if maps_users { None } else { self.find_owner(id, user).await? };
         if owner.is_some_and(|owner| owner.user == 0) {
             return Ok(());
         }

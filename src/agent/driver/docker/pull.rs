@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use bollard::models::ImageInspect;
+use bollard::models::{ImageConfig, ImageInspect};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::sync::Semaphore;
@@ -33,6 +33,19 @@ pub(super) struct PullRequest<'a> {
     pub(super) container: &'a LaunchContainer,
     pub(super) sandbox: &'a Path,
     pub(super) cancellation: &'a CancellationToken,
+}
+
+/// The image from which to create a container.
+pub(super) struct ChosenImage {
+    pub(super) name: String,
+    /// Its settings, if the engine has just told them.
+    pub(super) config: Option<ImageConfig>,
+}
+
+impl ChosenImage {
+    pub(super) fn named(name: String) -> Self {
+        Self { name, config: None }
+    }
 }
 
 pub(super) struct Puller {
@@ -93,26 +106,29 @@ impl Puller {
     /// Pulls what the tag names now, and returns the name from which to create the container. That name has a digest only
     /// if the registry has just confirmed it. Without `force_pull`, an image that was built on this host is not pulled,
     /// and a cached one is used if its registry fails.
-    pub(super) async fn resolve(&self, request: &PullRequest<'_>) -> Result<String, DriverError> {
+    pub(super) async fn resolve(&self, request: &PullRequest<'_>) -> Result<ChosenImage, DriverError> {
         let LaunchContainer { image, force_pull, .. } = request.container;
-        let Some(name) = ImageName::parse(image) else { return Ok(image.clone()) };
+        let unresolved = || ChosenImage::named(image.clone());
+        let Some(name) = ImageName::parse(image) else { return Ok(unresolved()) };
         let resolve = async {
             let cached = self.shared.engine.find_image(image).await.map_err(|error| match error {
                 CallError::NoResponse(reason) => unavailable(reason, true),
                 error => error.into_driver_error(format!("cannot inspect image '{image}'")),
             })?;
             if !force_pull && cached.as_ref().is_some_and(|cached| is_built_locally(cached, name)) {
-                return Ok(image.clone());
+                return Ok(ChosenImage { config: cached.and_then(|cached| cached.config), ..unresolved() });
             }
             match self.wait_for_pull(image, request, cached.is_some()).await {
-                Ok(digest) => Ok(digest.map_or_else(|| image.clone(), |digest| name.with_digest(&digest))),
+                Ok(digest) => {
+                    Ok(digest.map_or_else(unresolved, |digest| ChosenImage::named(name.with_digest(&digest))))
+                }
                 Err(error) if !force_pull && cached.is_some() && !error.has_begun => {
                     tracing::warn!(
                         image,
                         error = error.message,
                         "failed to resolve tag; using the cached image"
                     );
-                    Ok(image.clone())
+                    Ok(unresolved())
                 }
                 Err(error) => Err(error.into()),
             }
