@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, eventually, get, put};
 
 const INSTANCES: u64 = 20;
+const REPLACEMENTS_MAX: usize = 15;
 const APP: &str = "/fleet";
 const PORT: &str = "8080/tcp";
 const GRACE_SECONDS: i32 = 1;
@@ -69,7 +70,7 @@ pub fn run(image: &TestImage, command: &str, rounds: usize) {
     println!("\n| Start, and replacement of a task | Docker alone | platformd | Ratio |\n|---|---|---|---|");
     upgrade(1);
     let (mut theirs, mut killed, mut unhealthy) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..3 * rounds {
+    for _ in 0..REPLACEMENTS_MAX.min(3 * rounds) {
         let (started, took) = runtime.block_on(containers.start(1));
         runtime.block_on(containers.stop(started));
         theirs.push(took);

@@ -1,8 +1,8 @@
 //! Sends constant load through the traffic proxies of a real cluster while its apps are upgraded, scaled, moved and
 //! restarted, and while masters and agents fail. No request may fail.
 //!
-//! `cargo bench --bench upgrades -- [--quick] [--ingress] [--runtime process|docker] [--only NAME]`. Exits with an error if any
-//! request failed.
+//! `cargo bench --bench upgrades -- [--quick] [--ingress] [--runtime process|docker] [--only NAME] [--rounds N]`. Exits with an
+//! error if any request failed.
 
 #![allow(
     clippy::disallowed_methods,
@@ -94,7 +94,8 @@ fn main() {
             }
         }
         if let Some(image) = image.as_ref().filter(|_| !has_ingress && is_chosen("beside Docker")) {
-            beside_docker::run(image, &command, if has("--quick") { 1 } else { 5 });
+            let rounds = value("--rounds").map(|rounds| rounds.parse().expect("--rounds needs a number"));
+            beside_docker::run(image, &command, rounds.unwrap_or(if has("--quick") { 1 } else { 5 }).max(1));
         }
     }
     println!("\n{} requests {requests:?}, {failed} failed", requests.values().sum::<usize>());
