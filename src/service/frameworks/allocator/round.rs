@@ -211,6 +211,7 @@ impl<'a> Round<'a> {
                 starving_since,
                 candidate.shares,
                 *seen_at,
+                demand.map_or(0, |demand| demand.offers.len()),
             )
         });
         best.map(|(candidate, resources, ..)| (candidate, resources))

@@ -313,6 +313,20 @@ async fn offers_first_to_the_role_with_the_smallest_weighted_share() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn divides_free_agents_among_frameworks_with_equal_shares() {
+    let cluster = Cluster::with_one_agent().await;
+    let frameworks = [cluster.subscribe("a").await, cluster.subscribe("b").await];
+    for framework in &frameworks {
+        framework.decline(&framework.offer(), 60).await;
+    }
+    for name in ["h3", "h4", "h5", "h6"] {
+        cluster.api.agent(name);
+    }
+    settle().await;
+    assert_eq!(frameworks.map(|framework| framework.offers().len()), [2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn offers_a_reservation_to_its_role_and_rescinds_offers_of_a_silent_agent() {
     let cluster = Cluster::with_one_agent().await;
     cluster.api.record(an_agent("h9").reserve("db", 2.0, 64.0, None).register());
