@@ -83,13 +83,10 @@ fn connect(http: &str) -> BufReader<TcpStream> {
 
 /// Returns the id of the stream, if the response has one.
 fn read_head(connection: &mut BufReader<TcpStream>) -> String {
-    let mut lines = connection.lines().map(|line| line.expect("a response"));
-    let status = lines.next().unwrap_or_default();
-    assert!(status.starts_with("HTTP/1.1 20"), "{status}");
-    lines
-        .take_while(|line| !line.is_empty())
-        .filter_map(|line| Some(line.strip_prefix("mesos-stream-id: ")?.to_owned()))
-        .collect()
+    let mut head = String::with_capacity(512);
+    while connection.read_line(&mut head).expect("a response") > "\r\n".len() {}
+    assert!(head.starts_with("HTTP/1.1 20"), "{head}");
+    head.lines().filter_map(|line| line.strip_prefix("mesos-stream-id: ")).collect()
 }
 
 /// The events of the next chunk. `None` at the end of the stream.

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,10 +19,24 @@ fn duration_histogram() -> Histogram {
     Histogram::new(DURATION_BUCKETS)
 }
 
+/// Unlike [`Labels`], these need no allocation for each request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct RequestLabels {
+    method: &'static str,
+    route: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct ResponseLabels {
+    method: &'static str,
+    route: &'static str,
+    code: u16,
+}
+
 #[derive(Clone, Debug)]
 pub struct ApiMetrics {
-    pub(super) requests: Family<Labels, Counter>,
-    pub(super) durations: Family<Labels, Histogram>,
+    pub(super) requests: Family<ResponseLabels, Counter>,
+    pub(super) durations: Family<RequestLabels, Histogram>,
     pub(super) active: Gauge<i64, AtomicI64>,
 }
 
@@ -53,13 +68,11 @@ impl ApiMetrics {
     }
 
     /// Counts an answered request. `route` is the path template, `None` if no route matched.
-    pub fn answered(&self, method: &str, route: Option<&str>, code: u16, took: Duration) {
-        let method = METHODS.into_iter().find(|known| *known == method).unwrap_or("other").to_owned();
-        let route = route.unwrap_or("other").to_owned();
-        let mut labels = vec![("method", method), ("route", route)];
-        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
-        labels.push(("code", code.to_string()));
-        self.requests.get_or_create(&labels).inc();
+    pub fn answered(&self, method: &str, route: Option<&'static str>, code: u16, took: Duration) {
+        let method = METHODS.into_iter().find(|known| *known == method).unwrap_or("other");
+        let route = route.unwrap_or("other");
+        self.durations.get_or_create(&RequestLabels { method, route }).observe(took.as_secs_f64());
+        self.requests.get_or_create(&ResponseLabels { method, route, code }).inc();
     }
 }
 

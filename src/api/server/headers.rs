@@ -53,6 +53,7 @@ pub(crate) fn add_for_consul(headers: &mut HeaderMap) {
 
 /// Adds the headers of all other responses. Does not change those that the handler or the leader has set.
 pub(crate) fn add_for_marathon(context: &Context, headers: &mut HeaderMap) {
+    headers.reserve(FIXED.len() + 2);
     for (name, value) in FIXED {
         headers.entry(name).or_insert(value);
     }

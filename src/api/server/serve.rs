@@ -4,6 +4,7 @@
 //! does not run in the simulator.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::client_stream::{ClientStream, RequestBody};
 use super::connections::{Connection, Connections};
 use super::headers::VIA;
 use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
+use super::response_batch::ResponseBatch;
 use crate::api::access::allowed_hosts::AllowedHosts;
 use crate::api::error::ApiError;
 use crate::env::net::{TcpListener, peek_byte};
@@ -162,13 +164,13 @@ async fn serve_one(
         () = shutdown.cancelled() => return,
     };
     let Some((stream, channel)) = opened else { return };
-    let stopping = shutdown.clone();
+    let (stream, stopping) = (ResponseBatch::new(stream), shutdown.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
         channel.correct(request.headers_mut());
         request.extensions_mut().insert(Arc::clone(&socket));
-        respond(request, socket.peer, router.clone(), &hosts, &channel, Arc::clone(&connection))
+        respond(request, socket.peer, router.clone(), &hosts, &channel, Arc::clone(&connection), &stream)
     });
     let exchange = http1::Builder::new()
         .timer(IdleTimer(Arc::clone(&socket)))
@@ -176,7 +178,7 @@ async fn serve_one(
         .max_buf_size(HEAD_BYTES_MAX)
         // The `Date` header would contain the real time, which makes simulations irreproducible.
         .auto_date_header(!cfg!(feature = "sim"))
-        .serve_connection(TokioIo::new(stream), service)
+        .serve_connection(TokioIo::new(stream.clone()), service)
         .with_upgrades();
     let mut exchange = Box::pin(exchange);
     let mut is_ending = false;
@@ -184,7 +186,7 @@ async fn serve_one(
         tokio::select! {
             biased;
             // Errors are ignored, since clients may disconnect at any time.
-            _ = exchange.as_mut() => return,
+            () = poll_fn(|context| stream.poll_connection(exchange.as_mut(), context)) => return,
             () = connection.should_close() => {
                 if !connection.is_busy() {
                     return;
@@ -204,6 +206,7 @@ async fn respond(
     hosts: &AllowedHosts,
     channel: &Channel,
     connection: Arc<Connection>,
+    batch: &ResponseBatch,
 ) -> Result<Response, Infallible> {
     let Some(_handling) = connection.begin_request(is_reserved(&request)) else {
         let message = "This master handles too many requests. Nothing was changed; try again.";
@@ -220,7 +223,11 @@ async fn respond(
     let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&connection))));
     request.extensions_mut().insert(ConnectInfo(peer));
     request.extensions_mut().insert(connection);
-    router.oneshot(request).await
+    let response = router.oneshot(request).await?;
+    if response.status() == StatusCode::ACCEPTED {
+        batch.hold_next_write();
+    }
+    Ok(response)
 }
 
 /// Whether a request is handled even under overload: requests from other masters, and monitoring requests.

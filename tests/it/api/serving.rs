@@ -1,13 +1,17 @@
 //! The HTTP server: keep-alive, large bodies and shutdown.
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::without_time_passing;
 use super::proxy::leader;
 use super::test_api::TestApi;
-use crate::spawned::{eventually, free_addresses};
+use crate::spawned::{DEADLINE, eventually, free_addresses};
 use platformd::api::serve;
 
 async fn read_answer(stream: &mut TcpStream) -> String {
@@ -90,4 +94,59 @@ async fn returns_413_to_client_that_sends_whole_body_before_it_reads() {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+}
+
+/// Serves `POST /call` with 202, and never responds to `POST /blocked`.
+async fn connect_for_calls(stop: &CancellationToken) -> TcpStream {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let router = axum::Router::new()
+        .route("/call", post(async |_: String| StatusCode::ACCEPTED))
+        .route("/blocked", post(std::future::pending::<StatusCode>));
+    platformd::env::spawn(serve(listener, router, 16, stop.clone()));
+    TcpStream::connect(address).await.unwrap()
+}
+
+const CALL: &str = "POST /call HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{}";
+
+async fn expect_accepted(stream: impl AsyncRead + Unpin, count: usize) {
+    let mut lines = BufReader::new(stream).lines();
+    let read_all = async {
+        for _ in 0..count {
+            assert_eq!(lines.next_line().await.unwrap().unwrap(), "HTTP/1.1 202 Accepted");
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+        }
+    };
+    tokio::time::timeout(DEADLINE / 2, read_all).await.expect("a response is held back");
+}
+
+#[tokio::test]
+async fn responds_to_pipelined_calls_whatever_follows_them() {
+    let stop = CancellationToken::new();
+    let (blocked, last) =
+        (CALL.replace("/call", "/blocked"), "GET /missing HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+    for rest in ["", &blocked, &CALL[..20], &CALL[..CALL.len() - 1], "\u{1}\r\n\r\n", last] {
+        let mut stream = connect_for_calls(&stop).await;
+        stream.write_all((CALL.repeat(3) + rest).as_bytes()).await.unwrap();
+        expect_accepted(&mut stream, 3).await;
+    }
+    stop.cancel();
+}
+
+#[tokio::test]
+async fn responds_to_every_pipelined_call_of_a_client_that_reads_late() {
+    const CALLS_MAX: usize = 10_000_000;
+    let stop = CancellationToken::new();
+    let (reader, mut writer) = connect_for_calls(&stop).await.into_split();
+    // Until all buffers are full, and the server has stopped reading.
+    let (calls, mut sent) = (CALL.repeat(100), 0);
+    while let Ok(written) =
+        tokio::time::timeout(Duration::from_secs(1), writer.write(&calls.as_bytes()[sent % CALL.len()..]))
+            .await
+    {
+        sent += written.unwrap();
+        assert!(sent < CALLS_MAX * CALL.len(), "the server holds responses without a limit");
+    }
+    expect_accepted(reader, sent / CALL.len()).await;
+    stop.cancel();
 }
