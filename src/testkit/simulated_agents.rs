@@ -253,44 +253,44 @@ impl Agent {
         let mut last_contact = Instant::now();
         loop {
             tokio::select! {
-                            received = receiver.receive::<FromMaster>() => {
-                                let Some(message) = received? else { return Ok(None) };
-                                last_contact = Instant::now();
-                                match message {
-                                    FromMaster::Assign { fence, tasks, .. } => {
-                                        if self.accept_fence(&fence) {
-                                            for updates in self.assign(tasks, shared) {
-                                                self.send_updates(&mut sender, updates).await?;
-                                            }
-                                            ticks.reset();
-                                        }
-                                    }
-                                    FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
-                                    FromMaster::Redirect { leader } => return Ok(leader),
-                                    FromMaster::Measure(changes) => plan.apply(&changes),
-                                    FromMaster::Welcome { .. }
-                                    | FromMaster::ChangeVolumes { .. }
-                                    | FromMaster::HeartbeatAck { .. }
-                                    | FromMaster::Routes(_)
-                                    | FromMaster::Catalog(_)
-                                    | FromMaster::SendCatalog
-                                    | FromMaster::ExecutorMessage { .. }
-                                    | FromMaster::RemoveImages { .. }
-            | FromMaster::RemoveVolumes { .. }
-                                    | FromMaster::Refuse { .. } => {}
+                received = receiver.receive::<FromMaster>() => {
+                    let Some(message) = received? else { return Ok(None) };
+                    last_contact = Instant::now();
+                    match message {
+                        FromMaster::Assign { fence, tasks, .. } => {
+                            if self.accept_fence(&fence) {
+                                for updates in self.assign(tasks, shared) {
+                                    self.send_updates(&mut sender, updates).await?;
                                 }
-                            }
-                            _ = ticks.tick() => {
-                                seq += 1;
-                                let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
-                                sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
-                                self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
-                                let is_due = (seq + report_offset).is_multiple_of(plan.interval.as_secs());
-                                if is_due && protocol >= protocol_version(Level::MEASUREMENTS) {
-                                    sender.send(&FromAgent::Measured(self.usage(plan.interval))).await?;
-                                }
+                                ticks.reset();
                             }
                         }
+                        FromMaster::Acknowledge { updates, .. } => self.acknowledge(&updates, shared),
+                        FromMaster::Redirect { leader } => return Ok(leader),
+                        FromMaster::Measure(changes) => plan.apply(&changes),
+                        FromMaster::Welcome { .. }
+                        | FromMaster::ChangeVolumes { .. }
+                        | FromMaster::HeartbeatAck { .. }
+                        | FromMaster::Routes(_)
+                        | FromMaster::Catalog(_)
+                        | FromMaster::SendCatalog
+                        | FromMaster::ExecutorMessage { .. }
+                        | FromMaster::RemoveImages { .. }
+                        | FromMaster::RemoveVolumes { .. }
+                        | FromMaster::Refuse { .. } => {}
+                    }
+                }
+                _ = ticks.tick() => {
+                    seq += 1;
+                    let quiet = can_skip_heartbeat_ack(last_contact.elapsed(), heartbeat_interval);
+                    sender.send(&FromAgent::Heartbeat { seq, quiet }).await?;
+                    self.send_updates(&mut sender, self.unacknowledged(RESEND_AFTER)).await?;
+                    let is_due = (seq + report_offset).is_multiple_of(plan.interval.as_secs());
+                    if is_due && protocol >= protocol_version(Level::MEASUREMENTS) {
+                        sender.send(&FromAgent::Measured(self.usage(plan.interval))).await?;
+                    }
+                }
+            }
         }
     }
 
