@@ -3,6 +3,7 @@
 //! Fields named `encoded` hold one of Mesos' protobuf messages as it was received. Only `api` and the agent read them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -68,13 +69,16 @@ pub struct TaskDefinition {
     pub id: String,
     pub name: String,
     /// The custom executor that runs it. `None` if the agent does.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub executor_id: Option<String>,
     pub resources: Resources,
     /// Host ports, in the order of the ports of the definition. `resources` has all of them.
     pub ports: Vec<u16>,
-    /// Has no command if an executor runs the task.
-    pub version: AppVersion,
+    /// Has no command if an executor runs the task. Tasks of one launch share it if they can.
+    #[serde(serialize_with = "super::sparse_spec::serialize")]
+    pub version: Arc<AppVersion>,
     /// The task fails if it has not ended this long after its launch.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_time_max: Option<Duration>,
     pub encoded: FileContent,
 }
@@ -87,6 +91,7 @@ pub struct ExecutorDefinition {
     pub resources: Resources,
     /// As [`TaskDefinition::ports`].
     pub ports: Vec<u16>,
+    #[serde(serialize_with = "super::sparse_spec::serialize")]
     pub version: AppVersion,
     pub encoded: FileContent,
 }

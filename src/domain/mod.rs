@@ -48,6 +48,7 @@ pub mod run_spec;
 pub mod schedule;
 pub mod secret;
 pub mod service_name;
+mod sparse_spec;
 pub mod stored_volume;
 pub mod task;
 pub mod time;

@@ -1,5 +1,7 @@
 //! Chooses between JSON and protobuf as Mesos does, and frames the events of a stream (RecordIO).
 
+use std::io::Write as _;
+
 use super::schema::{DecodeError, Input, Message};
 use super::{Json, protobuf};
 
@@ -102,18 +104,32 @@ impl Encoding {
     /// Equal messages have equal bytes.
     pub fn encode(self, message: &dyn Message) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
+        self.append(message, &mut out);
+        out
+    }
+
+    fn append(self, message: &dyn Message, out: &mut Vec<u8>) {
         match self {
             // Writing to memory cannot fail, and all keys are strings.
-            Self::Json => serde_json::to_writer(&mut out, &Json(message)).unwrap_or_default(),
-            Self::Protobuf => protobuf::write(message, &mut out),
+            Self::Json => serde_json::to_writer(out, &Json(message)).unwrap_or_default(),
+            Self::Protobuf => protobuf::write(message, out),
         }
-        out
     }
 
     /// One event of a stream: its length in decimal, a line feed, and the event.
     pub fn record(self, message: &dyn Message) -> Vec<u8> {
-        let body = self.encode(message);
-        [format!("{}\n", body.len()).as_bytes(), &body].concat()
+        let mut out = Vec::new();
+        self.append_record(message, &mut out);
+        out
+    }
+
+    /// Like [`Self::record`], but writes to the end of `out`.
+    pub fn append_record(self, message: &dyn Message, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.append(message, out);
+        let length = out.len() - start;
+        writeln!(out, "{length}").unwrap_or_default();
+        out.split_at_mut(start).1.rotate_left(length);
     }
 }
 

@@ -290,16 +290,16 @@ impl<T: Value> Field for Vec<T> {
 }
 
 /// A list is an array in JSON, and one field for each item in protobuf.
-fn items(input: Input<'_>, present: usize) -> Result<Vec<Input<'_>>, DecodeError> {
-    let items = match input {
-        Input::Json(serde_json::Value::Array(items)) => items.iter().map(Input::Json).collect(),
+fn items(input: Input<'_>, present: usize) -> Result<impl Iterator<Item = Input<'_>>, DecodeError> {
+    let (array, single) = match input {
+        Input::Json(serde_json::Value::Array(items)) => (items.as_slice(), None),
         Input::Json(_) => return Err(DecodeError::expected("an array")),
-        item => vec![item],
+        item => ([].as_slice(), Some(item)),
     };
-    if present + items.len() > ITEMS_MAX {
+    if present + array.len() + usize::from(single.is_some()) > ITEMS_MAX {
         return Err(DecodeError::expected(&format!("at most {ITEMS_MAX} items")));
     }
-    Ok(items)
+    Ok(array.iter().map(Input::Json).chain(single))
 }
 
 messages! {

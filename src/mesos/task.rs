@@ -114,9 +114,9 @@ messages! {
         13 shutdown_grace_period: Option<Nanoseconds>, 14 labels: Option<Labels>, 15 r#type: Option<ExecutorType>,
     }
     TaskInfo {
-        1 name: String, 2 task_id: Id, 3 agent_id: Id, 4 resources: Vec<Resource>, 5 executor: Option<ExecutorInfo>,
-        6 data: Option<Bytes>, 7 command: Option<CommandInfo>, 8 health_check: Option<HealthCheck>,
-        9 container: Option<ContainerInfo>, 10 labels: Option<Labels>, 11 discovery: Option<DiscoveryInfo>,
+        1 name: String, 2 task_id: Id, 3 agent_id: Id, 4 resources: Vec<Resource>, 5 executor: Option<Box<ExecutorInfo>>,
+        6 data: Option<Bytes>, 7 command: Option<CommandInfo>, 8 health_check: Option<Box<HealthCheck>>,
+        9 container: Option<Box<ContainerInfo>>, 10 labels: Option<Labels>, 11 discovery: Option<DiscoveryInfo>,
         12 kill_policy: Option<KillPolicy>, 13 check: Option<Unsupported>, 14 max_completion_time: Option<Nanoseconds>,
         15 limits: BTreeMap<String, Scalar>,
     }

@@ -163,7 +163,7 @@ impl Frameworks {
     /// Returns when the call is applied. Only an acknowledgement may still be lost.
     pub async fn call(&self, origin: CallOrigin<'_>, mut call: FrameworkCall) -> Result<(), CallError> {
         if let FrameworkCall::Accept { tasks, .. } = &mut call {
-            tasks.iter_mut().for_each(|task| task.check(origin.access));
+            accept::check_tasks(tasks, origin.access);
         }
         let recorded = self.with_manager(|manager, now| {
             manager.check_origin(origin)?;

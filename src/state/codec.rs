@@ -19,8 +19,18 @@ pub struct DecodeError {
 /// # Panics
 /// If the type cannot be represented in MessagePack. The codec's tests would detect such a type.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append(&mut bytes, value);
+    bytes
+}
+
+/// Like [`encode`], but writes to the end of `bytes`.
+///
+/// # Panics
+/// Like [`encode`].
+pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     #[expect(clippy::expect_used, reason = "a bug, found by the codec's tests")]
-    rmp_serde::to_vec_named(value).expect("type can be encoded")
+    rmp_serde::encode::write_named(bytes, value).expect("type can be encoded");
 }
 
 /// Encodes structs as arrays without field names. The fields of such a struct must never change.

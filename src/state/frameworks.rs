@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{ClusterState, InstanceRow, Table};
 use crate::domain::framework::{ExecutorDefinition, FrameworkInfo, TaskDefinition, TaskUpdate, UpdateReason};
@@ -46,7 +46,7 @@ pub struct Frameworks {
     pub(super) generations: u64,
     /// The listed tasks by owner and by the framework's id of the task. Derived from `tasks`.
     #[serde(skip)]
-    pub(super) by_id: Table<(AppId, String), InstanceId>,
+    pub(super) by_id: Table<(AppId, Arc<str>), InstanceId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +86,7 @@ pub struct FrameworkTask {
     pub owner: AppId,
     pub agent: AgentId,
     /// The instance of its custom executor.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub executor: Option<InstanceId>,
     pub definition: Arc<TaskDefinition>,
     pub launched_at: Timestamp,
@@ -96,8 +97,10 @@ pub struct FrameworkTask {
     /// Of the latest [`crate::domain::ExecutorUpdate`] that was recorded.
     pub executor_update_number: u64,
     /// Why it is being stopped, unless its framework has asked for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_reason: Option<UpdateReason>,
     /// Replaces the grace period of the definition.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub kill_grace: Option<Duration>,
 }
 
@@ -209,7 +212,21 @@ pub struct LaunchFrameworkTasks {
     pub agent: AgentId,
     /// The agent of the offer. After a reboot it is another one.
     pub incarnation: Incarnation,
+    #[serde(deserialize_with = "with_shared_versions")]
     pub tasks: Vec<NewTask>,
+}
+
+/// The version takes most of the memory of a task, and tasks that are launched together often have the same one.
+fn with_shared_versions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NewTask>, D::Error> {
+    let mut tasks = Vec::<NewTask>::deserialize(deserializer)?;
+    let mut previous: Option<&Arc<AppVersion>> = None;
+    for definition in tasks.iter_mut().filter_map(|task| Arc::get_mut(&mut task.definition)) {
+        if let Some(same) = previous.filter(|previous| **previous == definition.version) {
+            definition.version = Arc::clone(same);
+        }
+        previous = Some(&definition.version);
+    }
+    Ok(tasks)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +234,7 @@ pub struct NewTask {
     pub instance: InstanceId,
     pub definition: Arc<TaskDefinition>,
     /// With the instance that the executor gets unless it runs already.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub executor: Option<(InstanceId, Arc<ExecutorDefinition>)>,
 }
 
@@ -276,18 +294,18 @@ impl Frameworks {
 
     /// The listed task with the id that its framework gave it.
     pub fn task(&self, owner: &AppId, id: &str) -> Option<&FrameworkTask> {
-        let instance = self.by_id.get(&(owner.clone(), id.to_owned()))?;
+        let instance = self.by_id.get(&(owner.clone(), id.into()))?;
         self.tasks.get(&**instance).map(|task| &**task)
     }
 
     pub(super) fn version_of(&self, instance: &InstanceId) -> Option<&AppVersion> {
-        let of_task = self.tasks.get(instance).map(|task| &task.definition.version);
+        let of_task = self.tasks.get(instance).map(|task| &*task.definition.version);
         of_task.or_else(|| Some(&self.executors.get(instance)?.definition.version))
     }
 
-    pub(super) fn index_of_tasks(&self) -> Table<(AppId, String), InstanceId> {
+    pub(super) fn index_of_tasks(&self) -> Table<(AppId, Arc<str>), InstanceId> {
         let listed = self.tasks.values().filter(|task| task.is_listed());
-        listed.map(|task| ((task.owner.clone(), task.definition.id.clone()), task.instance.clone())).collect()
+        listed.map(|task| (task.key(), task.instance.clone())).collect()
     }
 
     pub(super) fn check(&self, state: &ClusterState, broken: &mut Vec<String>) {
@@ -325,6 +343,11 @@ impl FrameworkTask {
     /// The id under which agents know it.
     pub fn task_id(&self) -> TaskId {
         TaskId::of(&self.instance, 1)
+    }
+
+    /// Its key in [`Frameworks::by_id`].
+    pub(super) fn key(&self) -> (AppId, Arc<str>) {
+        (self.owner.clone(), self.definition.id.as_str().into())
     }
 
     pub fn role(&self) -> &str {

@@ -24,6 +24,9 @@ use crate::domain::{
 /// Instances per chunk: about 300 KiB, so that reader and writer need little memory beside the state.
 const ROWS_PER_CHUNK: usize = 4_096;
 
+/// Room for a typical task of a framework. A buffer that grows would be copied again and again.
+const FRAMEWORK_TASK_BYTES: usize = 1_500;
+
 /// Encoded by position, like the `Compact` structs in it, so their fields must never change. New ones are added at
 /// the end, with a default.
 #[derive(Default, Serialize, Deserialize)]
@@ -123,7 +126,9 @@ pub fn pack(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> + '_ {
         }
         Some(codec::encode_by_position(&chunk))
     });
-    std::iter::once(codec::encode(&head)).chain(chunks)
+    let mut first = Vec::with_capacity(FRAMEWORK_TASK_BYTES * state.frameworks.tasks.len());
+    codec::append(&mut first, &head);
+    std::iter::once(first).chain(chunks)
 }
 
 /// The short form of a row, if it has one. Lists every field, so that this does not compile after a row gains

@@ -44,14 +44,14 @@ pub(super) async fn handle(State(context): State<Context>, request: Request) -> 
     let body = read_body(body).await?;
     let call: Call = Encoding::decode_call(content_type, &body)?;
     let kind = call.r#type.ok_or_else(|| calls::invalid("Expecting 'type' to be present"))?;
-    let leadership = context.leadership();
-    if leadership.is_leader || context.service.frameworks().is_serving() {
+    if context.is_leader() || context.service.frameworks().is_serving() {
         return match kind {
             CallType::Subscribe => subscribe(&context, &parts, &caller, call).await,
             _ => carry_out(&context, &parts, &caller, kind, call).await,
         };
     }
     caller.note_unchanged();
+    let leadership = context.leadership();
     let is_elected =
         leadership.leader.as_ref().is_some_and(|leader| leader.node == context.local_master.node);
     if is_elected || parts.headers.contains_key(VIA) {
@@ -128,7 +128,9 @@ async fn subscribe(
         // UPDATE_FRAMEWORK may have changed them.
         let abilities = store.snapshot().frameworks.active(&id).map_or(abilities, |row| row.info.abilities);
         let messages = batch.into_iter().flat_map(|event| events::encode(event, abilities));
-        Bytes::from(messages.map(|message| encoding.record(&message)).collect::<Vec<_>>().concat())
+        let mut records = Vec::new();
+        messages.for_each(|message| encoding.append_record(&message, &mut records));
+        Bytes::from(records)
     });
     Ok(stream_response(encoding, &stream_id, stream::iter([first]).chain(later)))
 }

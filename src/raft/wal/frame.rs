@@ -8,11 +8,12 @@ use crate::state::codec;
 pub(crate) const HEADER_BYTES: usize = 8;
 
 pub(crate) fn push(buffer: &mut Vec<u8>, record: &Record) {
-    let body = codec::encode(record);
+    let start = buffer.len();
+    buffer.extend_from_slice(&[0; HEADER_BYTES]);
+    codec::append(buffer, record);
+    let (header, body) = buffer.split_at_mut(start).1.split_at_mut(HEADER_BYTES);
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
-    buffer.extend_from_slice(&len);
-    buffer.extend_from_slice(&checksum(len, &body).to_le_bytes());
-    buffer.extend_from_slice(&body);
+    header.copy_from_slice([len, checksum(len, body).to_le_bytes()].as_flattened());
 }
 
 fn checksum(len: [u8; 4], body: &[u8]) -> u32 {

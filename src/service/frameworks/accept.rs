@@ -29,29 +29,42 @@ pub(super) struct PendingLaunch {
     earlier: Resources,
 }
 
-impl TaskRequest {
-    /// Turns definitions that an app could not have, or not with this `access`, into an error.
-    pub(super) fn check(&mut self, access: &Access) {
-        let Ok(definitions) = &self.definitions else { return };
-        let (task, executor) = &**definitions;
-        // A task of an executor runs whatever that runs.
-        let spec = executor.as_ref().map_or(&task.version.spec, |executor| &executor.version.spec);
-        // Unlike an app, it may ask for no CPUs.
-        let with_cpus = RunSpec { cpus: spec.cpus.max(Scalar::from_thousandths(1)), ..spec.clone() };
-        let listed =
-            |found: Vec<Violation>| found.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ");
-        let (invalid, forbidden) =
-            (listed(validate::job(&with_cpus)), listed(confinement::violations(access, spec)));
-        if !invalid.is_empty() {
-            self.definitions =
-                Err((UpdateReason::TaskInvalid, format!("Task is not valid as an app: {invalid}")));
-        } else if !forbidden.is_empty() {
-            let message = format!(
-                "Not authorized to launch a task that the token could not submit as an app: {forbidden}"
-            );
-            self.definitions = Err((UpdateReason::TaskUnauthorized, message));
+/// Turns definitions that an app could not have, or not with this `access`, into an error.
+pub(super) fn check_tasks(requests: &mut [TaskRequest], access: &Access) {
+    let mut last_valid: Option<&RunSpec> = None;
+    for request in requests {
+        let Some(spec) = request.spec().filter(|spec| last_valid != Some(*spec)) else { continue };
+        match check_spec(spec, access) {
+            Ok(()) => last_valid = request.spec(),
+            Err(refusal) => request.definitions = Err(refusal),
         }
     }
+}
+
+impl TaskRequest {
+    /// A task of an executor runs whatever that runs.
+    fn spec(&self) -> Option<&RunSpec> {
+        let (task, executor) = &**self.definitions.as_ref().ok()?;
+        Some(executor.as_ref().map_or(&task.version.spec, |executor| &executor.version.spec))
+    }
+}
+
+fn check_spec(spec: &RunSpec, access: &Access) -> Result<(), (UpdateReason, String)> {
+    // Unlike an app, it may ask for no CPUs.
+    let with_cpus = RunSpec { cpus: spec.cpus.max(Scalar::from_thousandths(1)), ..spec.clone() };
+    let listed =
+        |found: Vec<Violation>| found.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ");
+    let (invalid, forbidden) =
+        (listed(validate::job(&with_cpus)), listed(confinement::violations(access, spec)));
+    if !invalid.is_empty() {
+        return Err((UpdateReason::TaskInvalid, format!("Task is not valid as an app: {invalid}")));
+    }
+    if !forbidden.is_empty() {
+        let message =
+            format!("Not authorized to launch a task that the token could not submit as an app: {forbidden}");
+        return Err((UpdateReason::TaskUnauthorized, message));
+    }
+    Ok(())
 }
 
 impl Manager {
@@ -266,10 +279,10 @@ fn new_task(
     }
     let complete =
         |version: &mut AppVersion| (version.app, version.spec.role) = (row.owner.clone(), offer.role.clone());
-    complete(&mut task.version);
+    complete(Arc::make_mut(&mut task.version));
     let executor = executor.map(|mut executor| {
-        complete(&mut executor.version);
-        (new_instance(), Arc::new(executor))
+        complete(&mut Arc::make_mut(&mut executor).version);
+        (new_instance(), executor)
     });
     Ok(NewTask { instance: new_instance(), definition: Arc::new(task), executor })
 }

@@ -48,7 +48,7 @@ pub enum FrameworkCall {
 }
 
 /// Of a task, and of its custom executor.
-pub type Definitions = (TaskDefinition, Option<ExecutorDefinition>);
+pub type Definitions = (TaskDefinition, Option<Arc<ExecutorDefinition>>);
 
 #[derive(Clone, Debug)]
 pub struct TaskRequest {

@@ -32,7 +32,7 @@ fn commands() -> Vec<Command> {
         executor_id: Some("e".to_owned()),
         resources: resources.clone(),
         ports: Vec::new(),
-        version: version.clone(),
+        version: Arc::new(version.clone()),
         completion_time_max: Some(Duration::from_secs(9)),
         encoded: encoded.clone(),
     });
@@ -105,4 +105,18 @@ fn reads_log_entry_and_state_with_frameworks() {
     let read: ClusterState =
         codec::decode("state", &read_or_write("state-frameworks.bin", &codec::encode(&state))).unwrap();
     assert_eq!(read.frameworks, state.frameworks);
+}
+
+/// The file has only the fields that differ from their default, so a changed default would change stored tasks.
+#[test]
+fn reads_omitted_fields_of_tasks_as_they_were_stored() {
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_000), commands: commands() };
+    let (sparse, complete) = (
+        read_or_write("entry-frameworks-sparse.bin", &codec::encode(&entry)),
+        read_or_write("entry-frameworks.bin", &[]),
+    );
+    assert!(codec::encode(&entry).len() + 800 < complete.len(), "{} bytes", codec::encode(&entry).len());
+    let [sparse, complete] =
+        [sparse, complete].map(|bytes| codec::decode::<LogEntry>("log entry", &bytes).unwrap());
+    assert_eq!(sparse, complete);
 }

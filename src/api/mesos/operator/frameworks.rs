@@ -74,7 +74,7 @@ pub(super) fn task(state: &ClusterState, task: &FrameworkTask) -> mesos::Task {
         statuses: vec![status],
         labels: info.labels,
         discovery: info.discovery,
-        container: info.container.map(without_parameters),
+        container: info.container.map(|container| without_parameters(*container)),
         user: definition.version.spec.user.clone(),
     }
 }

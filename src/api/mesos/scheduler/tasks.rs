@@ -1,6 +1,7 @@
 //! Turns a task of Mesos, and its executor, into what an app would run. Errors are the messages of `TASK_ERROR`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::container;
@@ -54,7 +55,7 @@ fn definitions(
     framework: &FrameworkRow,
     task: &TaskInfo,
     roles: &mut BTreeSet<String>,
-) -> Result<(TaskDefinition, Option<ExecutorDefinition>), String> {
+) -> Result<(TaskDefinition, Option<Arc<ExecutorDefinition>>), String> {
     if let Some(error) = id_error(&task.task_id.value) {
         return Err(format!("Task ID is not valid: {error}"));
     }
@@ -63,7 +64,7 @@ fn definitions(
         "kill_policy.grace_period",
     )?;
     let completion_time_max = duration(task.max_completion_time.as_ref(), "max_completion_time")?;
-    let check = task.health_check.as_ref().map(health_check).transpose();
+    let check = task.health_check.as_deref().map(health_check).transpose();
     let check = check.map_err(|error| format!("Task uses invalid health check: {error}"))?;
     let resources =
         resources(&task.resources, roles).map_err(|error| format!("Task uses invalid resources: {error}"))?;
@@ -76,7 +77,7 @@ fn definitions(
             return Err("'check' is not supported; use 'health_check'".to_owned());
         }
         (Some(command), None) => {
-            let (spec, ports) = run_spec(framework, command, task.container.as_ref(), &resources)?;
+            let (spec, ports) = run_spec(framework, command, task.container.as_deref(), &resources)?;
             (
                 (RunSpec { health_checks: check.into_iter().collect(), kill_grace, limits, ..spec }, ports),
                 None,
@@ -99,11 +100,11 @@ fn definitions(
         executor_id: executor.as_ref().map(|executor| executor.id.clone()),
         resources,
         ports,
-        version: version(framework, spec),
+        version: Arc::new(version(framework, spec)),
         completion_time_max,
         encoded: encode(task, "TaskInfo")?,
     };
-    Ok((definition, executor))
+    Ok((definition, executor.map(Arc::new)))
 }
 
 fn executor_definition(

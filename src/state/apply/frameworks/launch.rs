@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::domain::framework::{ExecutorDefinition, FrameworkTaskState, TaskUpdate};
-use crate::domain::{ANY_ROLE, AcceptedRoles, Goal, InstanceId, ResourcePools, Resources, SpecVersion};
+use crate::domain::{
+    ANY_ROLE, AcceptedRoles, AgentId, AppId, FrameworkId, Goal, InstanceId, ResourcePools, Resources,
+    SpecVersion,
+};
 use crate::state::apply::instances::insert_pending;
 use crate::state::apply::{Recorder, tasks};
 use crate::state::frameworks::{
@@ -13,12 +16,27 @@ use crate::state::frameworks::{
 };
 use crate::state::{AgentAvailability, ClusterState, Placement, Refusal, TaskRow};
 
+/// Whose tasks go where. The ids share the memory of those in the state, which makes them fast to compare.
+struct Target<'a> {
+    framework: FrameworkId,
+    owner: AppId,
+    agent: AgentId,
+    boot_id: &'a str,
+}
+
 pub(super) fn launch(state: &mut ClusterState, command: &LaunchFrameworkTasks, record: &mut Recorder) {
-    if state.frameworks.active(&command.framework).is_none_or(|row| row.owner != command.owner) {
+    let Some(row) = state.frameworks.active(&command.framework).filter(|row| row.owner == command.owner)
+    else {
         return record.refuse(Refusal::Framework(FrameworkRefusal::Removed));
-    }
+    };
+    let target = Target {
+        framework: row.id.clone(),
+        owner: row.owner.clone(),
+        agent: state.agents.key(&command.agent).unwrap_or(&command.agent).clone(),
+        boot_id: &command.incarnation.boot_id,
+    };
     for task in &command.tasks {
-        if let Err(cause) = launch_task(state, command, task, record) {
+        if let Err(cause) = launch_task(state, &target, task, record) {
             let instance = task.instance.clone();
             record.refuse(Refusal::Framework(FrameworkRefusal::Task { instance, cause }));
         }
@@ -27,11 +45,11 @@ pub(super) fn launch(state: &mut ClusterState, command: &LaunchFrameworkTasks, r
 
 fn launch_task(
     state: &mut ClusterState,
-    command: &LaunchFrameworkTasks,
+    target: &Target<'_>,
     new: &NewTask,
     record: &mut Recorder,
 ) -> Result<(), LaunchRefusal> {
-    let (LaunchFrameworkTasks { framework, owner, agent, .. }, definition) = (command, &new.definition);
+    let (Target { framework, owner, agent, .. }, definition) = (target, &new.definition);
     if let Some(known) = state.frameworks.task(owner, &definition.id) {
         let is_repeated = known.definition.encoded == definition.encoded;
         return if is_repeated { Ok(()) } else { Err(LaunchRefusal::DuplicateId(definition.id.clone())) };
@@ -40,12 +58,12 @@ fn launch_task(
     {
         return Err(LaunchRefusal::TooManyUnacknowledged);
     }
-    let running = new.executor.as_ref().map(|(_, executor)| running_executor(state, command, executor));
+    let running = new.executor.as_ref().map(|(_, executor)| running_executor(state, target, executor));
     let running = running.transpose()?.flatten();
     let new_executor = new.executor.as_ref().filter(|_| running.is_none());
     let role = &definition.version.spec.role;
     let of_executor = new_executor.map(|(_, executor)| executor.resources.clone()).unwrap_or_default();
-    check_capacity(state, command, role, [&definition.resources, &of_executor])?;
+    check_capacity(state, target, role, [&definition.resources, &of_executor])?;
 
     if let Some((instance, executor)) = new_executor {
         let row = ExecutorRow {
@@ -56,7 +74,7 @@ fn launch_task(
             definition: Arc::clone(executor),
         };
         state.frameworks.executors.insert(instance.clone(), row);
-        place(state, command, instance, role, (&executor.resources, &executor.ports), record);
+        place(state, target, instance, role, (&executor.resources, &executor.ports), record);
     }
     let task = FrameworkTask {
         instance: new.instance.clone(),
@@ -72,19 +90,19 @@ fn launch_task(
         stop_reason: None,
         kill_grace: None,
     };
-    state.frameworks.by_id.insert((owner.clone(), definition.id.clone()), new.instance.clone());
+    state.frameworks.by_id.insert(task.key(), new.instance.clone());
     state.frameworks.tasks.insert(new.instance.clone(), task);
-    place(state, command, &new.instance, role, (&definition.resources, &definition.ports), record);
+    place(state, target, &new.instance, role, (&definition.resources, &definition.ports), record);
     Ok(())
 }
 
 /// The instance of the executor with this id on the agent, if there is one.
 fn running_executor(
     state: &ClusterState,
-    command: &LaunchFrameworkTasks,
+    target: &Target<'_>,
     executor: &ExecutorDefinition,
 ) -> Result<Option<InstanceId>, LaunchRefusal> {
-    let mut rows = state.executors_on(&command.agent, &command.owner);
+    let mut rows = state.executors_on(&target.agent, &target.owner);
     let Some(row) = rows.find(|row| row.definition.id == executor.id) else { return Ok(None) };
     let instance = state.instances.get(&row.instance).filter(|instance| instance.goal == Goal::Running);
     if instance.and_then(|instance| instance.task.as_ref()).is_none_or(TaskRow::is_stopping) {
@@ -99,17 +117,16 @@ fn running_executor(
 /// Checks everything that [`place`] relies on, for a task and its executor.
 fn check_capacity(
     state: &ClusterState,
-    command: &LaunchFrameworkTasks,
+    target: &Target<'_>,
     role: &str,
     [task, executor]: [&Resources; 2],
 ) -> Result<(), LaunchRefusal> {
-    let agent = state.agents.get(&command.agent).ok_or(LaunchRefusal::AgentRemoved)?;
-    if agent.availability != AgentAvailability::Registered
-        || agent.info.incarnation.boot_id != command.incarnation.boot_id
+    let agent = state.agents.get(&target.agent).ok_or(LaunchRefusal::AgentRemoved)?;
+    if agent.availability != AgentAvailability::Registered || agent.info.incarnation.boot_id != target.boot_id
     {
         return Err(LaunchRefusal::AgentDisconnected);
     }
-    if state.drains.contains(&command.agent) {
+    if state.drains.contains(&target.agent) {
         return Err(LaunchRefusal::AgentDraining);
     }
     let (pools, available) = (agent.pools(), agent.available());
@@ -124,24 +141,24 @@ fn check_capacity(
 /// Takes what is reserved for the role first.
 fn place(
     state: &mut ClusterState,
-    command: &LaunchFrameworkTasks,
+    target: &Target<'_>,
     instance: &InstanceId,
     role: &str,
     (resources, ports): (&Resources, &[u16]),
     record: &mut Recorder,
 ) {
-    let pools = state.agents.get(&command.agent).and_then(|agent| agent.pools());
+    let pools = state.agents.get(&target.agent).and_then(|agent| agent.pools());
     let reserved_part =
         pools.map(|pools| pools.split_reserved(resources, &AcceptedRoles::of([ANY_ROLE, role])));
     let placement = Placement {
         instance: instance.clone(),
         attempt: 1,
-        agent: command.agent.clone(),
+        agent: target.agent.clone(),
         ports: ports.to_vec(),
         resources: resources.clone(),
         reserved_part: reserved_part.unwrap_or_default(),
     };
-    insert_pending(state, &command.owner, SpecVersion(state.now), instance, record);
+    insert_pending(state, &target.owner, SpecVersion(state.now), instance, record);
     if let Err(refusal) = tasks::launch_one(state, &placement, record) {
         // Nothing else would place the instance. Its removal gives the framework a final update.
         record.refuse(refusal);

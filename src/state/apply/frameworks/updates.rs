@@ -177,7 +177,7 @@ pub(super) fn acknowledge(state: &mut ClusterState, id: &InstanceId, number: u64
     if task.is_listed() {
         return;
     }
-    frameworks.by_id.remove(&(task.owner.clone(), task.definition.id.clone()));
+    frameworks.by_id.remove(&task.key());
     if let Some(ended) = frameworks.ended.get_mut(&task.owner) {
         ended.unacknowledged = ended.unacknowledged.saturating_sub(1);
     }

@@ -1,6 +1,7 @@
 //! What a task becomes, and what its framework is told about it.
 
 use platformd::domain::{Exit, HealthResult, Network};
+use platformd::state::frameworks::{LaunchFrameworkTasks, NewTask};
 
 use super::*;
 
@@ -40,6 +41,8 @@ async fn turns_a_task_into_what_an_app_would_run() {
         (vec!["/bin/echo".into(), "hi".into()], Some("ann"), "1")
     );
     assert!(spec.fetch[0].extract);
+    // Checks that these definitions survive a snapshot.
+    cluster.wait(0).await;
 
     assert_eq!(cluster.api.get("/v2/tasks").await.json()["tasks"], json!([]));
     assert_eq!(cluster.api.get("/v1/instances").await.json()["apps"], json!(["/Framework-f-1"]));
@@ -93,6 +96,39 @@ async fn refuses_each_invalid_task_alone() {
             (text(&update["state"]), text(&update["reason"]), text(&update["source"]), &update["uuid"]);
         assert_eq!(kind, ("TASK_ERROR", "REASON_TASK_INVALID", "SOURCE_MASTER", &Value::Null));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tasks_of_one_launch_share_only_equal_definitions() {
+    let cluster = Cluster::with_one_agent().await;
+    let framework = cluster.subscribe("f").await;
+    let commands = ["a", "a", "\0", "\0", "a", "b"];
+    let with_command = |(at, command): (usize, &&str)| {
+        merged(task(&at.to_string(), 0.1), json!({"command": {"value": command}}))
+    };
+    framework
+        .launch(&framework.offer(), &commands.iter().enumerate().map(with_command).collect::<Vec<_>>())
+        .await;
+    let updates = framework.updates();
+    assert_eq!(
+        updates.iter().map(|update| text(&update["task_id"]["value"])).collect::<Vec<_>>(),
+        ["2", "3"]
+    );
+
+    let launched = ["0", "1", "4", "5"].map(|id| cluster.task("f", id));
+    let tasks = launched.iter().map(|task| NewTask {
+        instance: task.instance.clone(),
+        definition: task.definition.clone(),
+        executor: None,
+    });
+    let FrameworkTask { framework, owner, agent, .. } = launched[0].clone();
+    let incarnation = cluster.api.state().agents.get(&agent).unwrap().info.incarnation.clone();
+    let launch = LaunchFrameworkTasks { framework, owner, agent, incarnation, tasks: tasks.collect() };
+    let read: LaunchFrameworkTasks = codec::decode("launch", &codec::encode(&launch)).unwrap();
+    assert_eq!(read, launch);
+    let first = &read.tasks[0].definition.version;
+    let is_shared = read.tasks.iter().map(|task| Arc::ptr_eq(&task.definition.version, first));
+    assert_eq!(is_shared.collect::<Vec<_>>(), [true, true, true, false]);
 }
 
 #[tokio::test(start_paused = true)]
