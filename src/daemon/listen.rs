@@ -15,6 +15,9 @@ const PORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Connections that wait to be accepted, if `net.core.somaxconn` allows so many. A further client tries again after 1 s.
+const BACKLOG: i32 = 4_096;
+
 pub(super) struct Bound {
     pub(super) listener: TcpListener,
     /// As configured, with the actual port where 0 was given.
@@ -39,6 +42,8 @@ pub(super) async fn bind(flag: &str, address: &Address) -> Result<Bound, ExitErr
             result => break result.map_err(|error| bind_error(flag, address, &error))?,
         }
     };
+    // tokio has asked for only 128.
+    rustix::net::listen(&listener, BACKLOG).map_err(|error| bind_error(flag, address, &error.into()))?;
     let local = listener.local_addr().map_err(|error| bind_error(flag, address, &error))?;
     let address = if address.port() == 0 { address.with_port(local.port()) } else { address.clone() };
     Ok(Bound { listener, address })
@@ -78,6 +83,18 @@ mod tests {
         };
         let (bound, ()) = tokio::join!(bind("--http", &address), free);
         assert_eq!(bound.unwrap().address, address);
+    }
+
+    #[tokio::test]
+    async fn queues_a_burst_of_connections() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let bound = bind("--http", &Address::parse("127.0.0.1:0").unwrap()).await.unwrap();
+        let address = bound.listener.local_addr().unwrap();
+        for at in 0..allowed.trim().parse::<usize>().unwrap().min(500) {
+            // A connection stays in the queue after it is closed.
+            let connected = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10));
+            assert!(connected.is_ok(), "connection {at}: {connected:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
