@@ -7,16 +7,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{ExitError, exit_code};
-use crate::env::net::TcpListener;
+use crate::env::net::{TcpListener, lengthen_queue};
 use crate::settings::Address;
 
 /// How long to retry an address that is in use. After `kill -9` the kernel may take a moment to free a port.
 const PORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Connections that wait to be accepted, if `net.core.somaxconn` allows so many. A further client tries again after 1 s.
-const BACKLOG: i32 = 4_096;
 
 pub(super) struct Bound {
     pub(super) listener: TcpListener,
@@ -42,8 +39,7 @@ pub(super) async fn bind(flag: &str, address: &Address) -> Result<Bound, ExitErr
             result => break result.map_err(|error| bind_error(flag, address, &error))?,
         }
     };
-    // tokio has asked for only 128.
-    rustix::net::listen(&listener, BACKLOG).map_err(|error| bind_error(flag, address, &error.into()))?;
+    lengthen_queue(&listener).map_err(|error| bind_error(flag, address, &error))?;
     let local = listener.local_addr().map_err(|error| bind_error(flag, address, &error))?;
     let address = if address.port() == 0 { address.with_port(local.port()) } else { address.clone() };
     Ok(Bound { listener, address })
@@ -87,14 +83,8 @@ mod tests {
 
     #[tokio::test]
     async fn queues_a_burst_of_connections() {
-        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
         let bound = bind("--http", &Address::parse("127.0.0.1:0").unwrap()).await.unwrap();
-        let address = bound.listener.local_addr().unwrap();
-        for at in 0..allowed.trim().parse::<usize>().unwrap().min(500) {
-            // A connection stays in the queue after it is closed.
-            let connected = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10));
-            assert!(connected.is_ok(), "connection {at}: {connected:?}");
-        }
+        crate::testkit::assert_queues_a_burst(bound.listener.local_addr().unwrap());
     }
 
     #[tokio::test(start_paused = true)]

@@ -28,7 +28,7 @@ use self::respond::{Transport, respond};
 pub(crate) use self::udp::{Addresses, BUFFER_BYTES, QuerySocket};
 use crate::endpoints::Catalog;
 use crate::env;
-use crate::env::net::{TcpListener, TcpStream};
+use crate::env::net::{TcpListener, TcpStream, lengthen_queue};
 
 /// Longest query over UDP. Queries have one name and few options.
 const UDP_QUERY_BYTES_MAX: usize = 2048;
@@ -71,6 +71,7 @@ impl DnsServer {
     /// If the address is not available.
     pub async fn bind(address: SocketAddr, ttl: Duration) -> io::Result<Self> {
         let tcp = TcpListener::bind(address).await?;
+        lengthen_queue(&tcp)?;
         let udp = QuerySocket::bind(tcp.local_addr()?).await?;
         let ttl = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX);
         Ok(Self { udp, tcp, ttl })

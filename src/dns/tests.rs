@@ -224,3 +224,15 @@ fn answers_or_ignores_invalid_messages() {
     let answer = respond(&query).unwrap();
     assert_eq!(respond(&answer), None, "a response");
 }
+
+#[tokio::test]
+async fn queues_a_burst_of_connections() {
+    // The port that is free for TCP may be taken for UDP.
+    for _ in 0..10 {
+        let bound = super::DnsServer::bind(([127, 0, 0, 1], 0).into(), std::time::Duration::ZERO).await;
+        if let Ok(server) = bound {
+            return crate::testkit::assert_queues_a_burst(server.address().unwrap());
+        }
+    }
+    panic!("no free port");
+}

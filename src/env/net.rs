@@ -5,6 +5,14 @@ pub use tokio::net::{TcpListener, TcpStream, UdpSocket};
 #[cfg(feature = "sim")]
 pub use turmoil::net::{TcpListener, TcpStream};
 
+/// Lets a burst of connections wait to be accepted, if `net.core.somaxconn` allows so many. `bind` asks for only 128, and a
+/// client beyond the queue tries again after 1 s.
+#[cfg(not(feature = "sim"))]
+pub fn lengthen_queue(listener: impl std::os::fd::AsFd) -> std::io::Result<()> {
+    const BACKLOG: i32 = 4_096;
+    Ok(rustix::net::listen(listener, BACKLOG)?)
+}
+
 /// Waits for the first byte without consuming it; `None` if the peer closes the connection.
 pub async fn peek_byte(stream: &mut TcpStream) -> std::io::Result<Option<u8>> {
     let mut first = [0u8; 1];

@@ -106,6 +106,7 @@ impl NameServer {
         };
         let udp = take(SocketType::DGRAM).map_or_else(|| UdpSocket::bind(address), |it| Ok(it.into()))?;
         let tcp = take(SocketType::STREAM).map_or_else(|| TcpListener::bind(address), |it| Ok(it.into()))?;
+        env::net::lengthen_queue(&tcp)?;
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let sockets = (

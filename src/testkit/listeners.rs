@@ -1,6 +1,8 @@
 //! Closes ports in a process whose other tests start programs.
 
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use rustix::net::{Shutdown, shutdown};
 
@@ -8,6 +10,16 @@ use rustix::net::{Shutdown, shutdown};
 /// which accepts connections until the child runs its program.
 pub fn stop_listening(listener: impl AsFd) {
     shutdown(listener, Shutdown::Read).unwrap();
+}
+
+/// Checks that more than 128 connections can wait for a listener that accepts none, unless the kernel allows no more.
+pub fn assert_queues_a_burst(address: SocketAddr) {
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    for at in 0..allowed.trim().parse::<usize>().unwrap().min(500) {
+        // A connection stays in the queue after it is closed.
+        let connected = TcpStream::connect_timeout(&address, Duration::from_secs(10));
+        assert!(connected.is_ok(), "connection {at}: {connected:?}");
+    }
 }
 
 #[cfg(test)]

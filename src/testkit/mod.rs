@@ -22,6 +22,6 @@ mod test_cluster;
 
 pub use crate::what_if::simulated_agent_updates;
 pub use builders::{AgentBuilder, AppBuilder, a_container, an_agent, an_app};
-pub use listeners::stop_listening;
+pub use listeners::{assert_queues_a_burst, stop_listening};
 pub use not_run::not_run;
 pub use test_cluster::TestCluster;
