@@ -76,6 +76,8 @@ impl RoleUsage {
             let used = change(self.by_role.get(role).map_or(&nothing, |used| &**used));
             if used == nothing {
                 self.by_role.remove(role);
+            } else if let Some(known) = self.by_role.get_mut(role) {
+                *known = used;
             } else {
                 self.by_role.insert(role.to_owned(), used);
             }

@@ -36,6 +36,14 @@ pub struct Table<K, V> {
     /// Pages by upper bound, like leaves in a page.
     root: Arc<Node<K, Page<K, V>>>,
     len: usize,
+    /// Where the latest write went. Searches look there first, since most are for the same row or a neighbour.
+    recent: LeafPosition,
+}
+
+#[derive(Clone, Copy, Default)]
+struct LeafPosition {
+    page: usize,
+    leaf: usize,
 }
 
 impl<K, T> Clone for Node<K, T> {
@@ -82,14 +90,6 @@ impl<K, T> Node<K, T> {
 
     fn into_items(mut self) -> impl Iterator<Item = Arc<T>> {
         std::mem::take(&mut self.items).into_iter()
-    }
-
-    /// The child that may contain `key`.
-    fn child<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Arc<T>>
-    where
-        K: Borrow<Q>,
-    {
-        self.items.get(self.position(key))
     }
 }
 
@@ -155,13 +155,13 @@ impl<K: Clone, T> Node<K, Node<K, T>> {
 
 impl<K, V> Clone for Table<K, V> {
     fn clone(&self) -> Self {
-        Self { root: Arc::clone(&self.root), len: self.len }
+        Self { root: Arc::clone(&self.root), len: self.len, recent: self.recent }
     }
 }
 
 impl<K, V> Default for Table<K, V> {
     fn default() -> Self {
-        Self { root: Arc::default(), len: 0 }
+        Self { root: Arc::default(), len: 0, recent: LeafPosition::default() }
     }
 }
 
@@ -180,12 +180,38 @@ impl<K: Ord + Clone, V> Table<K, V> {
         self.len == 0
     }
 
+    /// The leaf of the latest write, if `key` is within its bounds.
+    fn recent_leaf_for<Q: Ord + ?Sized>(&self, key: &Q) -> Option<LeafPosition>
+    where
+        K: Borrow<Q>,
+    {
+        let LeafPosition { page, leaf } = self.recent;
+        let bounds = &self.root.items.get(page)?.keys;
+        let of_page = || self.root.keys.get(page.checked_sub(1)?);
+        let lower = leaf.checked_sub(1).map_or_else(of_page, |previous| bounds.get(previous));
+        let is_within = key <= bounds.get(leaf)?.borrow() && lower.is_none_or(|lower| lower.borrow() < key);
+        is_within.then_some(self.recent)
+    }
+
+    /// The leaf that has `key`, and the position of the row in it.
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(LeafPosition, &Leaf<K, V>, usize)>
+    where
+        K: Borrow<Q>,
+    {
+        let at = self.recent_leaf_for(key).or_else(|| {
+            let page = self.root.position(key);
+            Some(LeafPosition { page, leaf: self.root.items.get(page)?.position(key) })
+        })?;
+        let leaf = self.root.items.get(at.page)?.items.get(at.leaf)?;
+        Some((at, leaf, leaf.find(key).ok()?))
+    }
+
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Arc<V>>
     where
         K: Borrow<Q>,
     {
-        let leaf = self.root.child(key)?.child(key)?;
-        leaf.items.get(leaf.find(key).ok()?)
+        let (_, leaf, row) = self.find(key)?;
+        leaf.items.get(row)
     }
 
     /// The table's own copy of a key. Clones of it share memory.
@@ -193,8 +219,8 @@ impl<K: Ord + Clone, V> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        let leaf = self.root.child(key)?.child(key)?;
-        leaf.keys.get(leaf.find(key).ok()?)
+        let (_, leaf, row) = self.find(key)?;
+        leaf.keys.get(row)
     }
 
     pub fn contains<Q: Ord + ?Sized>(&self, key: &Q) -> bool
@@ -252,18 +278,20 @@ impl<K: Ord + Clone, V> Table<K, V> {
 
     /// Inserts a row that another table has under the same key.
     pub(super) fn insert_shared(&mut self, key: K, row: Arc<V>) -> Option<Arc<V>> {
+        let recent = self.recent_leaf_for(&key);
         let root = Arc::make_mut(&mut self.root);
         if root.items.is_empty() {
             // Only a new table has an empty page or leaf: `remove` deletes them.
             root.insert(0, key.clone(), Arc::default());
         }
-        let page_at = root.child_for(&key);
+        let page_at = recent.map_or_else(|| root.child_for(&key), |at| at.page);
         root.raise_key(page_at, &key);
         let page = Arc::make_mut(root.items.get_mut(page_at)?);
         if page.items.is_empty() {
             page.insert(0, key.clone(), Arc::default());
         }
-        let leaf_at = page.child_for(&key);
+        let leaf_at = recent.map_or_else(|| page.child_for(&key), |at| at.leaf);
+        self.recent = LeafPosition { page: page_at, leaf: leaf_at };
         page.raise_key(leaf_at, &key);
         let leaf = Arc::make_mut(page.items.get_mut(leaf_at)?);
         let is_last = leaf.keys.last().is_none_or(|last| *last < key);
@@ -282,17 +310,16 @@ impl<K: Ord + Clone, V> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.get(key)?;
+        let (at, _, row) = self.find(key)?;
+        self.recent = at;
         let root = Arc::make_mut(&mut self.root);
-        let page_at = root.position(key);
-        let page = Arc::make_mut(root.items.get_mut(page_at)?);
-        let leaf_at = page.position(key);
-        let leaf = Arc::make_mut(page.items.get_mut(leaf_at)?);
-        let row = leaf.remove(leaf.find(key).ok()?);
+        let page = Arc::make_mut(root.items.get_mut(at.page)?);
+        let leaf = Arc::make_mut(page.items.get_mut(at.leaf)?);
+        let row = leaf.remove(row);
         if leaf.items.is_empty() {
-            page.remove(leaf_at);
+            page.remove(at.leaf);
             if page.items.is_empty() {
-                root.remove(page_at);
+                root.remove(at.page);
             }
         }
         self.len -= 1;
@@ -317,13 +344,11 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        let page_at = self.root.position(key);
-        let page = self.root.items.get(page_at)?;
-        let leaf_at = page.position(key);
-        let found = page.items.get(leaf_at)?.find(key).ok()?;
-        let page = Arc::make_mut(Arc::make_mut(&mut self.root).items.get_mut(page_at)?);
-        let leaf = Arc::make_mut(page.items.get_mut(leaf_at)?);
-        leaf.items.get_mut(found).map(Arc::make_mut)
+        let (at, _, row) = self.find(key)?;
+        self.recent = at;
+        let page = Arc::make_mut(Arc::make_mut(&mut self.root).items.get_mut(at.page)?);
+        let leaf = Arc::make_mut(page.items.get_mut(at.leaf)?);
+        leaf.items.get_mut(row).map(Arc::make_mut)
     }
 }
 
@@ -421,6 +446,45 @@ mod tests {
                 prop_assert!(rmp_serde::from_slice::<Table<u16, u16>>(&bytes).unwrap() == table);
             }
         }
+    }
+
+    #[test]
+    fn finds_every_key_wherever_the_latest_write_went() {
+        // Three pages, with gaps between keys, and with bounds that removed keys have left behind.
+        let is_kept = |key: &u16| key % 2 == 1 && key % 200 < 120 && !(2_000..2_100).contains(key);
+        let mut table: Table<u16, u16> = (1..4_400).step_by(2).map(|key| (key, key)).collect();
+        (0..4_400).filter(|key| !is_kept(key)).for_each(|key| drop(table.remove(&key)));
+        for written in (0..4_410).step_by(23) {
+            let mut table = table.clone();
+            assert_eq!(table.insert(written, written).is_some(), written < 4_400 && is_kept(&written));
+            for key in 0..4_410 {
+                let expected = (key == written || key < 4_400 && is_kept(&key)).then_some(key);
+                assert_eq!(table.get(&key).map(|row| **row), expected, "after writing {written}");
+            }
+        }
+    }
+
+    #[test]
+    fn compares_few_keys_near_the_latest_write() {
+        thread_local!(static COMPARISONS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
+        #[derive(Clone, PartialEq, Eq)]
+        struct Counted(u32);
+        impl Ord for Counted {
+            fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+                COMPARISONS.set(COMPARISONS.get() + 1);
+                self.0.cmp(&other.0)
+            }
+        }
+        impl PartialOrd for Counted {
+            fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+        let mut table: Table<Counted, ()> = (0..10_000).map(|key| (Counted(key), ())).collect();
+        table.get_mut(&Counted(5_000)).unwrap();
+        COMPARISONS.set(0);
+        assert!(table.contains(&Counted(5_001)));
+        assert!(COMPARISONS.get() <= 7, "{}", COMPARISONS.get());
     }
 
     #[test]
