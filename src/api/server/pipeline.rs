@@ -40,11 +40,11 @@ pub(crate) async fn handle(
         (route.dialect == Dialect::Mesos).then(|| request.extensions().get::<Arc<ClientSocket>>().cloned());
     let responding = AssertUnwindSafe(respond(&context, resolved, request)).catch_unwind();
     let mut response = responding.await.unwrap_or_else(|cause| panicked(&*cause));
-    // Schedulers send all their calls over one connection, however long it has been idle.
-    if let Some(socket) = socket.flatten().filter(|_| response.status() == StatusCode::ACCEPTED) {
-        socket.keep_open();
-    }
-    if route.dialect == Dialect::Consul {
+    if route.dialect == Dialect::Mesos && response.status() == StatusCode::ACCEPTED {
+        // Schedulers send all their calls over one connection, however long it has been idle. The response is empty, so it
+        // needs no headers for browsers and caches.
+        socket.flatten().inspect(|socket| socket.keep_open());
+    } else if route.dialect == Dialect::Consul {
         headers::add_for_consul(response.headers_mut());
     } else {
         headers::add_for_marathon(&context, response.headers_mut());
