@@ -131,3 +131,16 @@ async fn refuses_calls_of_a_framework_that_floods_the_log_but_not_those_of_other
     assert_eq!(cluster.api.state().instances.len(), 50);
     flooding.call("SUPPRESS", Value::Null).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_empty_response_to_a_call_has_no_headers_for_browsers() {
+    let cluster = Cluster::with_one_agent().await;
+    let framework = cluster.subscribe("f").await;
+    for (kind, status, has_headers) in [("REQUEST", 202, false), ("UNKNOWN_CALL", 400, true)] {
+        let response = framework.send(kind, json!({})).await;
+        assert_eq!(response.status, status, "{response:?}");
+        for name in ["x-frame-options", "cache-control", "x-marathon-leader"] {
+            assert_eq!(!response.header(name).is_empty(), has_headers, "{name} after {kind}");
+        }
+    }
+}
