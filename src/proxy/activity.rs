@@ -8,9 +8,6 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Up to this size, a copy and `send` cost less than `writev`.
-const JOINED_BYTES_MAX: usize = 4 << 10;
-
 /// What has happened on a connection, or on a pair of connected ones.
 #[derive(Default)]
 pub struct Activity {
@@ -96,14 +93,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let length = slices.iter().map(|slice| slice.len()).sum();
-        if length <= JOINED_BYTES_MAX {
-            let mut joined = Vec::with_capacity(length);
-            for slice in slices {
-                joined.extend_from_slice(slice);
-            }
-            return self.poll_write(cx, &joined);
-        }
         self.prepare_end();
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.has_failed_write = matches!(result, Poll::Ready(Err(_)));

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Monitored, StallDetector};
 use super::ingress::IngressConnection;
 use super::listener::PortFrontend;
+use super::outbox::BatchedStream;
 use super::slots::Slot;
 use super::workers::Shared;
 use super::{http, upload};
@@ -125,10 +126,10 @@ pub fn serve_plain_http1(
     accepted: Accepted,
     destination: Destination,
 ) -> impl Future<Output = ()> {
-    let hold_back = |stream: &TcpStream| {
-        let _best_effort = sockopt::set_tcp_cork(stream, true);
+    let hold_back = |stream: &BatchedStream| {
+        let _best_effort = sockopt::set_tcp_cork(stream.socket(), true);
     };
-    serve_http1(stream, Some(hold_back), accepted, destination)
+    serve_http1(BatchedStream::new(stream), Some(hold_back), accepted, destination)
 }
 
 async fn serve_http1<S: Io + 'static>(

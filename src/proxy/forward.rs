@@ -135,7 +135,7 @@ async fn connect(upstream: &Upstream, worker: usize, is_grpc: bool) -> io::Resul
     }
     let io = TokioIo::new(upstream.connect().await?.read_despite_failed_writes());
     let handshake = hyper::client::conn::http1::Builder::new()
-        // Most requests are small, and `send` costs the kernel less than `writev`.
+        // Most requests are small, and one buffer is cheaper than a list of them.
         .writev(false)
         .preserve_header_case(true)
         // A proxy has to mend these two forms. Source: RFC 9112, sections 5.1 and 5.2.

@@ -1,4 +1,4 @@
-//! Closes ports in a process whose other tests start programs.
+//! Helps with listening ports: closes them in a process whose other tests start programs, and checks their queues.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
