@@ -110,6 +110,30 @@ async fn delivers_early_response_in_tcp_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn delivers_whole_responses_to_client_that_reads_slowly() {
+    let body = |number: usize| format!("{number:>9}\n").repeat([10, 6_000, 30_000][number % 3]);
+    let instance = RawInstance::start(move |head, stream| {
+        let body = body(head.split([' ', '/']).nth(2).unwrap().parse().unwrap());
+        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+        send_and_close(stream, head + &body)
+    })
+    .await;
+    let (_proxy, port) = proxy_for(TrafficMode::Http, &[&instance]).await;
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4 << 10).unwrap();
+    let mut client = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
+    // Together, the responses are larger than the proxy's socket.
+    let requests = (0..90).map(|number| format!("GET /{number} HTTP/1.1\r\nHost: a\r\n\r\n"));
+    client.write_all(requests.collect::<String>().as_bytes()).await.unwrap();
+    for number in 0..90 {
+        timeout(DEADLINE, read_head(&mut client)).await.unwrap().unwrap();
+        let mut received = vec![0; body(number).len()];
+        timeout(DEADLINE, client.read_exact(&mut received)).await.unwrap().unwrap();
+        assert!(received == body(number).as_bytes(), "response {number}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keeps_case_of_header_names_also_in_repeated_requests() {
     let (closing, mirror) = (RawInstance::responding("").await, mirror().await);
     let (_proxy, port) = proxy_for(TrafficMode::Http, &[&closing, &mirror]).await;
