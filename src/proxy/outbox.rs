@@ -38,7 +38,7 @@ struct Outbox {
 
 /// Empties the outbox of this thread, in a runtime with one thread. Without it, all writes are made at once.
 pub async fn run() {
-    let empty = |outbox: &mut Outbox, cx: &Context<'_>| {
+    let empty = |outbox: &mut Outbox, cx: &Context<'_>| -> Poll<()> {
         outbox.task.get_or_insert_with(|| cx.waker().clone());
         for writer in outbox.queue.drain(..) {
             let mut unsent = lock(&writer.unsent);
@@ -49,7 +49,7 @@ pub async fn run() {
         }
         Poll::Pending
     };
-    poll_fn(|cx| OUTBOX.with_borrow_mut(|outbox| empty(outbox, cx))).await
+    poll_fn(|cx| OUTBOX.with_borrow_mut(|outbox| empty(outbox, cx))).await;
 }
 
 /// If the next write of this thread ends with `chunk`, it needs no copy of it, and so may be large.
@@ -143,7 +143,7 @@ impl Writer {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
                 result => {
-                    (unsent.copied, unsent.lent, unsent.error) = (Bytes::new(), Bytes::new(), result.err())
+                    (unsent.copied, unsent.lent, unsent.error) = (Bytes::new(), Bytes::new(), result.err());
                 }
             }
         }
