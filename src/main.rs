@@ -7,7 +7,7 @@ compile_error!("platformd runs only on Linux; build and run it in a Linux virtua
 
 // Allocation speed matters: a leader allocates a few small objects for every message of every agent.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: platformd::env::allocator::Allocator = platformd::env::allocator::Allocator;
 
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn main() -> ExitCode {

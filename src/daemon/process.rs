@@ -24,7 +24,7 @@ use crate::api;
 use crate::cli::commands::install::InstallCommand;
 use crate::cli::{self, Command, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
-use crate::env::{self, SystemClock, open_files};
+use crate::env::{self, SystemClock, allocator, open_files};
 use crate::proxy::{self, ProxyError};
 use crate::raft::{RaftSettings, StartError};
 use crate::settings::{self, Address, LogSettings, MasterSettings};
@@ -158,7 +158,12 @@ fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
 }
 
 fn main_runtime() -> Result<Runtime, ExitError> {
-    let built = Builder::new_multi_thread().enable_all().thread_name("platformd").build();
+    let built = Builder::new_multi_thread()
+        .enable_all()
+        .thread_name("platformd")
+        .on_thread_start(allocator::keep_blocks)
+        .on_thread_stop(allocator::release_blocks)
+        .build();
     built.map_err(|error| thread_error(&error))
 }
 
