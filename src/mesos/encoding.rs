@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
+use super::Json;
 use super::schema::{DecodeError, Input, Message};
-use super::{Json, protobuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -103,7 +103,7 @@ impl Encoding {
 
     /// Equal messages have equal bytes.
     pub fn encode(self, message: &dyn Message) -> Vec<u8> {
-        let mut out = Vec::with_capacity(128);
+        let mut out = Vec::with_capacity(256);
         self.append(message, &mut out);
         out
     }
@@ -112,7 +112,7 @@ impl Encoding {
         match self {
             // Writing to memory cannot fail, and all keys are strings.
             Self::Json => serde_json::to_writer(out, &Json(message)).unwrap_or_default(),
-            Self::Protobuf => protobuf::write(message, out),
+            Self::Protobuf => message.write_protobuf(out),
         }
     }
 

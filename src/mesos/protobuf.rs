@@ -41,17 +41,15 @@ fn take<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Result<Input<'a>, Deco
     }
 }
 
-pub(super) fn write(message: &dyn Message, out: &mut Vec<u8>) {
-    for info in message.schema() {
-        match message.field(info.number).map_or(Content::Absent, Field::content) {
-            Content::Absent => {}
-            Content::One(view) => write_value(info.number, view, out),
-            Content::List(views) => views.into_iter().for_each(|view| write_value(info.number, view, out)),
-            Content::Map(entries) => {
-                for (key, value) in entries {
-                    let entry = MapEntry { key: key.clone(), value: value.clone() };
-                    write_value(info.number, View::Message(&entry), out);
-                }
+pub(super) fn write_field(number: u32, field: &impl Field, out: &mut Vec<u8>) {
+    match field.content() {
+        Content::Absent => {}
+        Content::One(view) => write_value(number, view, out),
+        Content::List(views) => views.into_iter().for_each(|view| write_value(number, view, out)),
+        Content::Map(entries) => {
+            for (key, value) in entries {
+                let entry = MapEntry { key: key.clone(), value: value.clone() };
+                write_value(number, View::Message(&entry), out);
             }
         }
     }
@@ -74,13 +72,18 @@ fn write_value(number: u32, view: View<'_>, out: &mut Vec<u8>) {
         }
         View::Message(message) => {
             encode_key(number, WireType::LengthDelimited, out);
-            // The length is known only afterwards, so it is appended and then moved to the front.
+            // The length is known only afterwards, and mostly takes one byte.
             let start = out.len();
-            write(message, out);
-            let length = out.len() - start;
-            encode_varint(length as u64, out);
-            if let Some(written) = out.get_mut(start..) {
-                written.rotate_left(length);
+            out.push(0);
+            message.write_protobuf(out);
+            let length = out.len() - start - 1;
+            match u8::try_from(length).ok().filter(|length| *length < 0x80).zip(out.get_mut(start)) {
+                Some((length, byte)) => *byte = length,
+                None => {
+                    let mut varint = Vec::new();
+                    encode_varint(length as u64, &mut varint);
+                    out.splice(start..=start, varint);
+                }
             }
         }
     }

@@ -46,6 +46,11 @@ macro_rules! messages {
                 }
             }
 
+            #[allow(unused_variables, reason = "a message may have no fields")]
+            fn write_protobuf(&self, out: &mut Vec<u8>) {
+                $($crate::mesos::protobuf::write_field($number, &self.$field, out);)*
+            }
+
             fn field_mut(&mut self, number: u32) -> Option<&mut dyn $crate::mesos::schema::Field> {
                 match number {
                     $($number => Some(&mut self.$field),)*
@@ -164,6 +169,8 @@ impl DecodeError {
 pub trait Message {
     fn schema(&self) -> &'static [FieldInfo];
     fn field(&self, number: u32) -> Option<&dyn Field>;
+    /// Most fields are absent, and cost nearly nothing here.
+    fn write_protobuf(&self, out: &mut Vec<u8>);
     fn field_mut(&mut self, number: u32) -> Option<&mut dyn Field>;
 }
 

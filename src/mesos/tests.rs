@@ -51,6 +51,19 @@ fn writes_and_reads_the_bytes_of_protobuf() {
 }
 
 #[test]
+fn writes_lengths_of_one_two_and_three_bytes() {
+    for length in (120..135).chain(16_375..16_390) {
+        let (value, mut id, mut expected) = ("x".repeat(length), Vec::new(), Vec::new());
+        prost::encoding::string::encode(1, &value, &mut id);
+        prost::encoding::bytes::encode(1, &id, &mut expected);
+        prost::encoding::uint64::encode(2, &CallType::Teardown.number(), &mut expected);
+        let call =
+            Call { framework_id: Some(Id::new(value)), r#type: Some(CallType::Teardown), ..Call::default() };
+        assert_eq!(Encoding::Protobuf.encode(&call), expected, "{length}");
+    }
+}
+
+#[test]
 fn survives_every_truncated_or_changed_byte() {
     let bytes = Encoding::Protobuf.encode(&task());
     let mut refused = 0;
