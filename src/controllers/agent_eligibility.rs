@@ -33,8 +33,8 @@ impl AgentEligibility {
         let now = Instant::now();
         let mut ineligible_agents = draining_agents(state);
         visit_agents(&*self.connections, state, &mut |row, status| {
-            if row.availability == AgentAvailability::Registered
-                && let Some(reason) = self.limits.ineligible_reason(status, now)
+            if let Some(reason) = self.limits.ineligible_reason(status, now)
+                && row.availability == AgentAvailability::Registered
             {
                 ineligible_agents.insert(row.info.id.clone(), reason);
             }

@@ -291,7 +291,11 @@ pub(super) fn visit_agents(
     let mut agents = state.agents.iter().peekable();
     connections.visit(&mut |known, status| {
         while let Some((id, row)) = agents.next_if(|(id, _)| *id <= known) {
-            visit(row, if id == known { status } else { ConnectionStatus::Never });
+            // Equal ids share their memory, so most agents need no comparison of texts.
+            if id == known {
+                return visit(row, status);
+            }
+            visit(row, ConnectionStatus::Never);
         }
     });
     agents.for_each(|(_, row)| visit(row, ConnectionStatus::Never));

@@ -82,7 +82,7 @@ fn changed_assignment(
 ) -> Option<Assignment> {
     let task = row.task.as_ref()?;
     let desired_state = desired_state(row, task)?;
-    let current = (task.attempt, desired_state, reload_index(state, row));
+    let current = (task.attempt, desired_state, state.app_version_of(row).map_or(0, reload_index));
     if previous == Some(current) {
         sent.insert(row.id.clone(), current);
         return None;

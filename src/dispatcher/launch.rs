@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{images, pod, task_env};
 use crate::domain::{
-    Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck, LaunchContainer,
-    LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port, PortBinding, Process, Resources,
-    RunSpec, TaskLaunch, Volume, VolumeSource,
+    AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
+    LaunchContainer, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port, PortBinding, Process,
+    Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -50,6 +50,7 @@ pub(super) fn launch(
         instances: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _, role: _,
         require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _,
     } = spec;
+    let app_version = state.app_version_of(row)?;
     Some(TaskLaunch {
         task: task.id.clone(),
         app: row.app.to_string(),
@@ -70,11 +71,11 @@ pub(super) fn launch(
         limits: *limits,
         ports: bindings(spec, ports),
         private_ports: Vec::new(),
-        health_checks: checks(spec, ports, state.app_version_of(row)?.spec.pod.is_some()),
+        health_checks: checks(spec, ports, app_version.spec.pod.is_some()),
         readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace(),
         min_ready: upgrade.options.min_ready(),
-        reload_index: reload_index(state, row),
+        reload_index: reload_index(app_version),
         containers: Vec::new(),
         executor: None,
     })
@@ -82,11 +83,9 @@ pub(super) fn launch(
 
 /// Log index up to which the instance must have reloaded its keys; the task gets SIGHUP when it increases.
 /// 0 if the app restarts its instances on key changes instead.
-pub(super) fn reload_index(state: &ClusterState, row: &InstanceRow) -> u64 {
-    let app_version = state.app_version_of(row);
-    let app_version = app_version
-        .filter(|app_version| app_version.spec.upgrade.options.on_key_change() == KeyChangeAction::Signal);
-    app_version.map_or(0, |app_version| app_version.keys_index)
+pub(super) fn reload_index(app_version: &AppVersion) -> u64 {
+    let is_signalled = app_version.spec.upgrade.options.on_key_change() == KeyChangeAction::Signal;
+    if is_signalled { app_version.keys_index } else { 0 }
 }
 
 fn process_volumes(spec: &RunSpec) -> Vec<Volume> {

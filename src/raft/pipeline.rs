@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::messages::{AppendReply, AppendRequest, Request, RequestEnvelope};
 use super::network::{Peer, unreachable};
+use super::records::entry_bytes;
 use super::types::TypeConfig;
 use crate::env;
 use crate::transport::{ConnectionReceiver, ConnectionSender};
@@ -73,7 +74,8 @@ where
 {
     while let Some(batch) = input.next().await {
         progress.sent.fetch_add(1, Ordering::SeqCst);
-        if sender.send(&AppendRequest::from(batch)).await.is_err() {
+        let bytes = batch.entries.iter().map(entry_bytes).sum();
+        if sender.send_sized(&AppendRequest::from(batch), bytes).await.is_err() {
             return; // The receiving half reports the broken connection.
         }
     }

@@ -218,6 +218,11 @@ impl ConnectionSender {
         self.0.send(encode(message)?).await
     }
 
+    /// For a large message of about this size, whose buffer would otherwise grow and be copied.
+    pub async fn send_sized<T: Serialize>(&mut self, message: &T, bytes: usize) -> io::Result<()> {
+        self.0.send(encode_sized(message, bytes)?).await
+    }
+
     /// Queues a message until the next [`ConnectionSender::flush`] or [`ConnectionSender::send`].
     pub async fn feed<T: Serialize>(&mut self, message: &T) -> io::Result<()> {
         self.0.feed(encode(message)?).await
@@ -247,7 +252,11 @@ impl ConnectionReceiver {
 }
 
 fn encode<T: Serialize>(message: &T) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(MESSAGE_CAPACITY);
+    encode_sized(message, 0)
+}
+
+fn encode_sized<T: Serialize>(message: &T, expected_bytes: usize) -> io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(MESSAGE_CAPACITY + expected_bytes);
     rmp_serde::encode::write_named(&mut bytes, message).map_err(|error| invalid(error.to_string()))?;
     Ok(bytes.into())
 }
