@@ -195,7 +195,7 @@ impl Frameworks {
             let absent = rows.filter(|row| !manager.subscriptions.contains_key(&row.id));
             Activity {
                 connected: manager.subscriptions.keys().cloned().collect(),
-                offers: manager.allocator.offers().cloned().collect(),
+                offers: manager.allocator.offers(),
                 failover_at: absent
                     .filter_map(|row| Some((row.id.clone(), manager.deadlines.failover_at(row)?)))
                     .collect(),

@@ -4,11 +4,13 @@
 //! an app. The tables here add what only the framework needs: its own ids, and the status updates that it has to
 //! acknowledge. Offers are not stored.
 
+mod stored_tasks;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, InstanceRow, Table};
 use crate::domain::framework::{ExecutorDefinition, FrameworkInfo, TaskDefinition, TaskUpdate, UpdateReason};
@@ -203,6 +205,8 @@ pub enum FrameworkCommand {
     Expire {
         task: InstanceId,
     },
+    /// Several of [`Self::Acknowledge`], each with the task and the number.
+    AcknowledgeAll(Vec<(InstanceId, u64)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,29 +216,15 @@ pub struct LaunchFrameworkTasks {
     pub agent: AgentId,
     /// The agent of the offer. After a reboot it is another one.
     pub incarnation: Incarnation,
-    #[serde(deserialize_with = "with_shared_versions")]
+    #[serde(with = "stored_tasks")]
     pub tasks: Vec<NewTask>,
 }
 
-/// The version takes most of the memory of a task, and tasks that are launched together often have the same one.
-fn with_shared_versions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NewTask>, D::Error> {
-    let mut tasks = Vec::<NewTask>::deserialize(deserializer)?;
-    let mut previous: Option<&Arc<AppVersion>> = None;
-    for definition in tasks.iter_mut().filter_map(|task| Arc::get_mut(&mut task.definition)) {
-        if let Some(same) = previous.filter(|previous| **previous == definition.version) {
-            definition.version = Arc::clone(same);
-        }
-        previous = Some(&definition.version);
-    }
-    Ok(tasks)
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTask {
     pub instance: InstanceId,
     pub definition: Arc<TaskDefinition>,
     /// With the instance that the executor gets unless it runs already.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub executor: Option<(InstanceId, Arc<ExecutorDefinition>)>,
 }
 
@@ -296,6 +286,16 @@ impl Frameworks {
     pub fn task(&self, owner: &AppId, id: &str) -> Option<&FrameworkTask> {
         let instance = self.by_id.get(&(owner.clone(), id.into()))?;
         self.tasks.get(&**instance).map(|task| &**task)
+    }
+
+    /// [`Self::task`], but faster if `uuid` is that of one of its updates: ids of instances are in the order of their
+    /// launches, so this searches where the latest searches went.
+    pub fn task_of_update(&self, owner: &AppId, id: &str, uuid: [u8; 16]) -> Option<&FrameworkTask> {
+        let without_number = uuid::Uuid::from_u128(u128::from_be_bytes(uuid) & !u128::from(u16::MAX));
+        let next = self.tasks.range_from(&InstanceId::new_id(owner, without_number)).next();
+        let is_it =
+            |task: &&FrameworkTask| task.owner == *owner && task.definition.id == id && task.is_listed();
+        next.map(|(_, task)| &**task).filter(is_it).or_else(|| self.task(owner, id))
     }
 
     pub(super) fn version_of(&self, instance: &InstanceId) -> Option<&AppVersion> {

@@ -31,9 +31,13 @@ pub(super) struct PendingLaunch {
 
 /// Turns definitions that an app could not have, or not with this `access`, into an error.
 pub(super) fn check_tasks(requests: &mut [TaskRequest], access: &Access) {
+    let is_same = |one: &RunSpec, other: &RunSpec| std::ptr::eq(one, other) || one == other;
     let mut last_valid: Option<&RunSpec> = None;
     for request in requests {
-        let Some(spec) = request.spec().filter(|spec| last_valid != Some(*spec)) else { continue };
+        let Some(spec) = request.spec().filter(|spec| !last_valid.is_some_and(|last| is_same(last, spec)))
+        else {
+            continue;
+        };
         match check_spec(spec, access) {
             Ok(()) => last_valid = request.spec(),
             Err(refusal) => request.definitions = Err(refusal),
@@ -72,7 +76,7 @@ impl Manager {
         &mut self,
         row: &FrameworkRow,
         ids: &[OfferId],
-        requests: Vec<TaskRequest>,
+        mut requests: Vec<TaskRequest>,
         refuse_for: Duration,
         now: Timestamp,
     ) -> Option<Recorded> {
@@ -85,7 +89,10 @@ impl Manager {
             return None;
         }
         let offer = self.single_offer(row, ids, &offers, now);
-        let mut tasks = Vec::new();
+        if let Ok(offer) = &offer {
+            complete_versions(&mut requests, row, offer);
+        }
+        let mut tasks = Vec::with_capacity(requests.len());
         let mut order = self.instance_order.max(u64::try_from(now.as_millis()).unwrap_or(0) << 12);
         let mut new_instance = || {
             order += 1;
@@ -97,7 +104,7 @@ impl Manager {
             }
             let (id, agent) = (request.id.clone(), request.agent.clone());
             let task = match &offer {
-                Ok(offer) => new_task(row, offer, request, &mut new_instance),
+                Ok(offer) => new_task(offer, request, &mut new_instance),
                 Err(problem) => Err((UpdateReason::InvalidOffers, format!("{INVALID_OFFERS}: {problem}"))),
             };
             match task {
@@ -257,8 +264,23 @@ impl Manager {
     }
 }
 
+/// Gives the definitions their owner and their role. Versions that were shared stay so.
+fn complete_versions(requests: &mut [TaskRequest], row: &FrameworkRow, offer: &FrameworkOffer) {
+    let complete =
+        |version: &mut AppVersion| (version.app, version.spec.role) = (row.owner.clone(), offer.role.clone());
+    let mut versions = Vec::with_capacity(requests.len());
+    for (task, executor) in requests.iter_mut().filter_map(|it| it.definitions.as_deref_mut().ok()) {
+        executor.iter_mut().for_each(|executor| complete(&mut Arc::make_mut(executor).version));
+        versions.push(&mut task.version);
+    }
+    for shared in versions.chunk_by_mut(|one, next| Arc::ptr_eq(one, next)) {
+        let [first, rest @ ..] = shared else { continue };
+        complete(Arc::make_mut(first));
+        rest.iter_mut().for_each(|version| **version = Arc::clone(first));
+    }
+}
+
 fn new_task(
-    row: &FrameworkRow,
     offer: &FrameworkOffer,
     request: TaskRequest,
     new_instance: &mut impl FnMut() -> InstanceId,
@@ -270,20 +292,14 @@ fn new_task(
             request.agent, offer.agent.id
         ));
     }
-    let (mut task, executor) = *request.definitions?;
+    let (task, executor) = *request.definitions?;
     if let Some(role) = request.roles.iter().find(|role| **role != offer.role) {
         return invalid(format!(
             "Task uses resources of role '{role}', but the offer is for role '{}'",
             offer.role
         ));
     }
-    let complete =
-        |version: &mut AppVersion| (version.app, version.spec.role) = (row.owner.clone(), offer.role.clone());
-    complete(Arc::make_mut(&mut task.version));
-    let executor = executor.map(|mut executor| {
-        complete(&mut Arc::make_mut(&mut executor).version);
-        (new_instance(), executor)
-    });
+    let executor = executor.map(|executor| (new_instance(), executor));
     Ok(NewTask { instance: new_instance(), definition: Arc::new(task), executor })
 }
 

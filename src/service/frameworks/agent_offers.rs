@@ -18,8 +18,8 @@ pub(super) struct AgentOffers {
     pub(super) leases: Vec<Lease>,
     /// Rescinded offers, each with the time until which it can still be accepted.
     pub(super) rescinded: Vec<(Timestamp, Arc<FrameworkOffer>)>,
-    /// By framework and role.
-    pub(super) history: BTreeMap<FrameworkId, BTreeMap<String, LastOffer>>,
+    /// One for each role. Most frameworks have one role, for which a map would take 2 KB on each agent.
+    pub(super) history: BTreeMap<FrameworkId, Vec<LastOffer>>,
     /// Number of launches that are being recorded. Until they are, it is unknown what is free.
     pub(super) launches: u32,
     pub(super) next_check_at: Option<Timestamp>,
@@ -36,6 +36,7 @@ pub(super) struct Lease {
 }
 
 pub(super) struct LastOffer {
+    pub(super) role: String,
     pub(super) at: Timestamp,
     pub(super) resources: Resources,
     pub(super) filter: Option<Filter>,
@@ -51,7 +52,20 @@ pub(super) struct Filter {
 
 impl AgentOffers {
     pub(super) fn last_offer(&self, framework: &FrameworkId, role: &str) -> Option<&LastOffer> {
-        self.history.get(framework)?.get(role)
+        self.history.get(framework)?.iter().find(|last| last.role == role)
+    }
+
+    /// The last offer to the role of `offer`.
+    pub(super) fn last_offer_mut(&mut self, offer: &FrameworkOffer) -> Option<&mut LastOffer> {
+        self.history.get_mut(&offer.framework)?.iter_mut().find(|last| last.role == offer.role)
+    }
+
+    pub(super) fn record_offer(&mut self, offer: &FrameworkOffer) {
+        let (role, resources) = (offer.role.clone(), offer.resources.clone());
+        let roles = self.history.entry(offer.framework.clone()).or_default();
+        roles.retain(|last| last.role != role);
+        roles.reserve_exact(1);
+        roles.push(LastOffer { role, at: offer.offered_at, resources, filter: None });
     }
 
     pub(super) fn lease_of(&self, framework: &FrameworkId) -> Option<&Lease> {

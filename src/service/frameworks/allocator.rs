@@ -4,7 +4,7 @@
 
 mod round;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ pub(super) struct Allocator {
     prefix: String,
     offers_made: u64,
     offer_timeout: Duration,
-    agents: BTreeMap<AgentId, AgentOffers>,
+    /// Its order must not affect decisions, nor must that of [`Demand::offers`].
+    agents: HashMap<AgentId, AgentOffers>,
     frameworks: BTreeMap<FrameworkId, Demand>,
     /// Agents to look at.
     changed: BTreeSet<AgentId>,
@@ -37,7 +38,7 @@ pub(super) struct Allocator {
 #[derive(Default)]
 struct Demand {
     /// Those that it can accept, including rescinded ones.
-    offers: BTreeMap<OfferId, AgentId>,
+    offers: HashMap<OfferId, AgentId>,
     /// Since when each role has wanted offers without launching a task.
     waiting_since: BTreeMap<String, Timestamp>,
     /// The time of the first offer after its latest answer.
@@ -58,8 +59,12 @@ impl Allocator {
         self.agents.get(agent)
     }
 
-    pub(super) fn offers(&self) -> impl Iterator<Item = &Arc<FrameworkOffer>> {
-        self.agents.values().flat_map(|agent| &agent.leases).map(|lease| &lease.offer)
+    /// In the order of their agents.
+    pub(super) fn offers(&self) -> Vec<Arc<FrameworkOffer>> {
+        let leases = self.agents.values().flat_map(|agent| &agent.leases);
+        let mut offers: Vec<_> = leases.map(|lease| Arc::clone(&lease.offer)).collect();
+        offers.sort_by(|one, other| one.agent.id.cmp(&other.agent.id));
+        offers
     }
 
     pub(super) fn mark_changed(&mut self, agent: &AgentId) {
@@ -133,9 +138,9 @@ impl Allocator {
 
     /// Keeps what the role has left of an offer from it until then. `launched` is `None` for a decline.
     pub(super) fn refuse(&mut self, offer: &FrameworkOffer, launched: Option<&Resources>, until: Timestamp) {
-        let history =
-            self.agents.get_mut(&offer.agent.id).and_then(|it| it.history.get_mut(&offer.framework));
-        let Some(last) = history.and_then(|roles| roles.get_mut(&offer.role)) else { return };
+        let Some(last) = self.agents.get_mut(&offer.agent.id).and_then(|it| it.last_offer_mut(offer)) else {
+            return;
+        };
         let refused =
             launched.map_or_else(|| offer.resources.clone(), |launched| offer.resources.minus(launched));
         last.filter = Some(Filter { refused, until, is_decline: launched.is_none() });
@@ -165,9 +170,7 @@ impl Allocator {
         if let Some(since) = demand.and_then(|demand| demand.waiting_since.get_mut(&offer.role)) {
             *since = now;
         }
-        let history =
-            self.agents.get_mut(&offer.agent.id).and_then(|it| it.history.get_mut(&offer.framework));
-        if let Some(last) = history.and_then(|roles| roles.get_mut(&offer.role)) {
+        if let Some(last) = self.agents.get_mut(&offer.agent.id).and_then(|it| it.last_offer_mut(offer)) {
             last.resources = Resources::default();
         }
     }
@@ -202,10 +205,7 @@ impl Allocator {
             }
             let roles = std::mem::take(&mut demand.reviving);
             let histories = self.agents.values_mut().filter_map(|offers| offers.history.get_mut(framework));
-            histories
-                .flatten()
-                .filter(|(role, _)| roles.contains(*role))
-                .for_each(|(_, last)| last.filter = None);
+            histories.flatten().filter(|last| roles.contains(&last.role)).for_each(|last| last.filter = None);
             (demand.revived_at, affects_all) = (Some(now), true);
         }
         let limits = candidates.iter().flat_map(|candidate| state.role_limits(candidate.role));

@@ -166,12 +166,11 @@ impl Manager {
                 instance.map(|instance| FrameworkCommand::Shutdown { executor: instance.id.clone() })
             }
             FrameworkCall::Acknowledge { task, uuid } => {
-                if let Some(task) = state.frameworks.task(&row.owner, &task)
+                if let Some(task) = state.frameworks.task_of_update(&row.owner, &task, uuid)
                     && let Some(number) = subscription.acknowledge(task, uuid, now)
                 {
                     // If it is lost with the leader, the framework gets the update again.
-                    self.proposals
-                        .push_own(FrameworkCommand::Acknowledge { task: task.instance.clone(), number });
+                    self.proposals.push_acknowledgement(task.instance.clone(), number);
                 }
                 None
             }

@@ -3,7 +3,7 @@
 //! Status updates and answers to reconciliations are not queued. They are read from the state when the stream takes more,
 //! so any number of them needs no more memory than their ids.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -58,20 +58,26 @@ pub(super) struct Subscription {
     heartbeat_at: Timestamp,
     /// Tasks that may have an update to send.
     due: BTreeSet<InstanceId>,
-    deliveries: BTreeMap<InstanceId, Delivery>,
+    deliveries: HashMap<InstanceId, Delivery>,
     resends: BTreeSet<(Timestamp, InstanceId)>,
     questions: BTreeMap<String, Option<AgentId>>,
     /// Where the answers to a question about all tasks continue.
     reconciled_until: Option<InstanceId>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Delivery {
     /// The number of the latest acknowledged update. The state learns of it later.
     acknowledged: u64,
     /// The number of the update that is out, and when it is sent again.
     sent: Option<(u64, Timestamp)>,
     repetitions: u32,
+}
+
+impl Delivery {
+    fn next_update<'a>(&self, task: &'a FrameworkTask) -> Option<&'a Arc<TaskUpdate>> {
+        task.unacknowledged.iter().find(|update| update.number > self.acknowledged)
+    }
 }
 
 impl Drop for Subscription {
@@ -97,7 +103,7 @@ impl Subscription {
             waiting_since: Some(now),
             heartbeat_at: now.plus(HEARTBEAT_INTERVAL),
             due: due.map(|task| task.instance.clone()).collect(),
-            deliveries: BTreeMap::new(),
+            deliveries: HashMap::new(),
             resends: BTreeSet::new(),
             questions: BTreeMap::new(),
             reconciled_until: None,
@@ -160,13 +166,12 @@ impl Subscription {
         }
     }
 
-    fn next_update<'a>(&self, task: &'a FrameworkTask) -> Option<&'a Arc<TaskUpdate>> {
-        let acknowledged = self.deliveries.get(&task.instance).map_or(0, |delivery| delivery.acknowledged);
-        task.unacknowledged.iter().find(|update| update.number > acknowledged)
+    fn delivery(&self, task: &FrameworkTask) -> Delivery {
+        self.deliveries.get(&task.instance).copied().unwrap_or_default()
     }
 
     pub(super) fn has_acknowledged_end(&self, task: &FrameworkTask) -> bool {
-        task.is_over() && self.next_update(task).is_none()
+        task.is_over() && self.delivery(task).next_update(task).is_none()
     }
 
     /// Returns the number of the update, unless `uuid` names another one than the next.
@@ -176,15 +181,15 @@ impl Subscription {
         uuid: [u8; 16],
         now: Timestamp,
     ) -> Option<u64> {
-        let sent = self.deliveries.get(&task.instance).and_then(|delivery| delivery.sent);
-        let numbers = [sent.map(|(number, _)| number), self.next_update(task).map(|update| update.number)];
+        let before = self.delivery(task);
+        let numbers = [before.sent.map(|(number, _)| number), before.next_update(task).map(|it| it.number)];
         let number = numbers.into_iter().flatten().find(|number| task.update_uuid(*number) == uuid)?;
-        if let Some((_, resend_at)) = sent {
+        if let Some((_, resend_at)) = before.sent {
             self.resends.remove(&(resend_at, task.instance.clone()));
         }
-        self.deliveries
-            .insert(task.instance.clone(), Delivery { acknowledged: number, ..Delivery::default() });
-        if self.next_update(task).is_some() {
+        let delivery = Delivery { acknowledged: number, ..Delivery::default() };
+        self.deliveries.insert(task.instance.clone(), delivery);
+        if delivery.next_update(task).is_some() {
             self.due.insert(task.instance.clone());
             self.wake(now);
         }
@@ -245,20 +250,18 @@ impl Subscription {
     }
 
     fn deliver(&mut self, task: &FrameworkTask, now: Timestamp) -> Option<UpdateEvent> {
-        let update = self.next_update(task)?;
-        let delivery = self.deliveries.entry(task.instance.clone()).or_default();
-        if delivery.sent.is_some() {
-            return None;
-        }
+        let delivery = self.delivery(task);
+        let update = delivery.next_update(task).filter(|_| delivery.sent.is_none())?;
         let resend_at = now.plus(RESEND_PAUSE_MAX.min(RESEND_PAUSE * (1 << delivery.repetitions.min(8))));
-        delivery.sent = Some((update.number, resend_at));
+        let sent = Some((update.number, resend_at));
+        self.deliveries.insert(task.instance.clone(), Delivery { sent, ..delivery });
         self.resends.insert((resend_at, task.instance.clone()));
         Some(event_of(task, Some(task.update_uuid(update.number)), TaskUpdate::clone(update)))
     }
 
     /// An answer does not overtake the updates of its task, which may have data.
     fn answer(&self, task: &FrameworkTask, now: Timestamp) -> UpdateEvent {
-        let known = self.next_update(task).unwrap_or(&task.latest);
+        let known = self.delivery(task).next_update(task).unwrap_or(&task.latest);
         let update = TaskUpdate {
             source: UpdateSource::Master,
             at: if known.state == FrameworkTaskState::Unreachable { known.at } else { now },

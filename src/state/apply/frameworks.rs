@@ -48,6 +48,9 @@ pub(super) fn apply(state: &mut ClusterState, command: &FrameworkCommand, record
             set_goal(state, executor, Goal::Decommissioned, reason, true, record);
         }
         FrameworkCommand::Acknowledge { task, number } => updates::acknowledge(state, task, *number),
+        FrameworkCommand::AcknowledgeAll(all) => {
+            all.iter().for_each(|(task, number)| updates::acknowledge(state, task, *number));
+        }
         FrameworkCommand::GiveUp { task } => give_up(state, task, record),
         FrameworkCommand::Expire { task } => {
             let reason = Some(UpdateReason::MaxCompletionTimeReached);

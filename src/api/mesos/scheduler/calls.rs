@@ -260,9 +260,7 @@ fn accept(accept: Accept, framework: Option<&FrameworkRow>) -> Result<FrameworkC
             return Err(too_many());
         }
         match kind {
-            OperationType::Launch => {
-                tasks.extend(launch.task_infos.iter().map(|task| tasks::request(framework, task)));
-            }
+            OperationType::Launch => tasks.extend(tasks::requests(framework, &launch.task_infos)),
             OperationType::LaunchGroup => {
                 tasks.extend(group.task_group.tasks.iter().map(tasks::refuse_in_group));
             }

@@ -29,9 +29,15 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Checks are not run more often.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-pub(super) fn request(framework: &FrameworkRow, task: &TaskInfo) -> TaskRequest {
+/// Consecutive tasks share their version if it is equal.
+pub(super) fn requests(framework: &FrameworkRow, tasks: &[TaskInfo]) -> impl Iterator<Item = TaskRequest> {
+    let mut previous: Option<Arc<AppVersion>> = None;
+    tasks.iter().map(move |task| request(framework, task, &mut previous))
+}
+
+fn request(framework: &FrameworkRow, task: &TaskInfo, previous: &mut Option<Arc<AppVersion>>) -> TaskRequest {
     let mut roles = BTreeSet::new();
-    let definitions = definitions(framework, task, &mut roles).map(Box::new);
+    let definitions = definitions(framework, task, &mut roles, previous).map(Box::new);
     let definitions = definitions.map_err(|message| (UpdateReason::TaskInvalid, message));
     TaskRequest {
         id: task.task_id.value.clone(),
@@ -55,6 +61,7 @@ fn definitions(
     framework: &FrameworkRow,
     task: &TaskInfo,
     roles: &mut BTreeSet<String>,
+    previous: &mut Option<Arc<AppVersion>>,
 ) -> Result<(TaskDefinition, Option<Arc<ExecutorDefinition>>), String> {
     if let Some(error) = id_error(&task.task_id.value) {
         return Err(format!("Task ID is not valid: {error}"));
@@ -94,13 +101,14 @@ fn definitions(
             );
         }
     };
+    previous.take_if(|previous| previous.spec != spec);
     let definition = TaskDefinition {
         id: task.task_id.value.clone(),
         name: task.name.clone(),
         executor_id: executor.as_ref().map(|executor| executor.id.clone()),
         resources,
         ports,
-        version: Arc::new(version(framework, spec)),
+        version: Arc::clone(previous.get_or_insert_with(|| Arc::new(version(framework, spec)))),
         completion_time_max,
         encoded: encode(task, "TaskInfo")?,
     };

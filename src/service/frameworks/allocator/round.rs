@@ -9,7 +9,7 @@ use super::Allocator;
 use crate::domain::{AgentId, FrameworkId, OfferId, Resources, Timestamp};
 use crate::scheduler::IneligibleAgents;
 use crate::service::frameworks::FrameworkOffer;
-use crate::service::frameworks::agent_offers::{AgentOffers, LastOffer, Lease, REPEAT_INTERVAL};
+use crate::service::frameworks::agent_offers::{AgentOffers, Lease, REPEAT_INTERVAL};
 use crate::service::frameworks::availability::Availability;
 use crate::state::ClusterState;
 use crate::state::frameworks::FrameworkRow;
@@ -180,7 +180,7 @@ impl<'a> Round<'a> {
         offers: &mut AgentOffers,
         availability: &Availability<'_>,
     ) -> Option<(&'a Candidate<'a>, Resources)> {
-        let mut eligible = Vec::new();
+        let mut eligible = Vec::with_capacity(self.candidates.len());
         for candidate in self.candidates.iter().filter(|it| !it.is_suppressed()) {
             let framework = &candidate.row.id;
             if offers.lease_of(framework).is_some() {
@@ -231,8 +231,8 @@ impl<'a> Round<'a> {
             framework: row.id.clone(),
             role: (*role).to_owned(),
             agent: Arc::clone(agent),
-            resources: resources.clone(),
             reserved_part: availability.reserved_part(role, &resources),
+            resources,
             executors: self
                 .state
                 .executors_on(&agent.id, &row.owner)
@@ -243,8 +243,7 @@ impl<'a> Round<'a> {
         let demand = allocator.frameworks.entry(row.id.clone()).or_default();
         demand.offers.insert(offer.id.clone(), agent.id.clone());
         demand.unanswered_since.get_or_insert(self.now);
-        let last = LastOffer { at: self.now, resources, filter: None };
-        offers.history.entry(row.id.clone()).or_default().insert(offer.role.clone(), last);
+        offers.record_offer(&offer);
         self.result.offers.entry(row.id.clone()).or_default().push(Arc::clone(&offer));
         offer
     }

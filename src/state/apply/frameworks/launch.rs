@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use crate::domain::framework::{ExecutorDefinition, FrameworkTaskState, TaskUpdate};
 use crate::domain::{
-    ANY_ROLE, AcceptedRoles, AgentId, AppId, FrameworkId, Goal, InstanceId, ResourcePools, Resources,
-    SpecVersion,
+    ANY_ROLE, AcceptedRoles, AgentId, AppId, FrameworkId, Goal, InstanceId, Resources, SpecVersion,
 };
 use crate::state::apply::instances::insert_pending;
 use crate::state::apply::{Recorder, tasks};
@@ -129,11 +128,11 @@ fn check_capacity(
     if state.drains.contains(&target.agent) {
         return Err(LaunchRefusal::AgentDraining);
     }
-    let (pools, available) = (agent.pools(), agent.available());
-    let free = ResourcePools::available_of(pools.as_ref(), &available, &AcceptedRoles::of([ANY_ROLE, role]));
+    let of_role = agent.pools().map(|pools| pools.available_to(&AcceptedRoles::of([ANY_ROLE, role])));
+    let free = of_role.unwrap_or_else(|| agent.available());
     let needed = task.plus(executor);
     if !free.contains(executor) || !free.minus(executor).contains(task) {
-        return Err(LaunchRefusal::NoCapacity(Box::new((needed, free.into_owned()))));
+        return Err(LaunchRefusal::NoCapacity(Box::new((needed, free))));
     }
     state.check_quota(role, &needed).map_err(|exceeded| LaunchRefusal::Quota(exceeded.to_string()))
 }
