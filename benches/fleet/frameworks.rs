@@ -1,5 +1,6 @@
 //! `--frameworks N`: frameworks launch the instances as their tasks, in protobuf, and acknowledge each update.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +22,8 @@ use super::simulated_agents::SimulatedAgentsProcess;
 /// Of each framework. An ACCEPT is answered after its commit, so one connection would mostly wait.
 const ACCEPTING_CONNECTIONS: usize = 32;
 
-pub fn measure(flags: &Flags) {
+/// Returns the measured values by name.
+pub fn round(flags: &Flags) -> BTreeMap<&'static str, f64> {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(dir.path(), flags.masters);
     let timeout = Duration::from_secs(flags.deadline);
@@ -48,13 +50,14 @@ pub fn measure(flags: &Flags) {
     });
     let (took, spent, busy) = (started_at.elapsed(), cpu_us(pid) - cpu, busy_us() - busy);
     let latencies = probe.stop();
-    for (name, value) in [
+    let figures = [
         ("tasks/s, offer to acknowledged TASK_RUNNING", total as f64 / took.as_secs_f64()),
         ("leader CPU, us/task", spent / total as f64),
         ("cores used by all processes", busy / took.as_micros() as f64),
         ("leader RSS at the end, MiB", memory_kib(pid, "VmRSS") / 1024.0),
         ("small write under load, p99 ms", latencies.write_p99),
-    ] {
+    ];
+    for (name, value) in figures {
         println!("  {name:<44} {value:>10.1}");
     }
     let listed = http_request(http, "GET", "/v1/frameworks", "").expect("frameworks").json();
@@ -63,6 +66,7 @@ pub fn measure(flags: &Flags) {
     let stats = agents.stats();
     assert_eq!((active.sum::<u64>(), stats.launched, stats.duplicates), (total as u64, total as u64, 0));
     assert_eq!(cluster.leader(), Some(leader), "the leader has changed");
+    figures.into()
 }
 
 fn request(call: &Call, stream: &str) -> Vec<u8> {

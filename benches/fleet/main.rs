@@ -25,13 +25,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, busy_us, cpu_us, http_request, memory_kib, metric, wait_until};
+use platformd::env::allocator::{Allocator, keep_blocks};
 use probe::Probe;
 use serde_json::json;
 use simulated_agents::SimulatedAgentsProcess;
 
 /// That of real agents. The simulated ones share the cores with the masters.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// Largest app. More instances are split into several apps.
 const APP_INSTANCES_MAX: usize = 100_000;
@@ -120,6 +121,7 @@ fn files_max() -> u64 {
 
 fn main() {
     if let Some(config) = simulated_agents::settings_from_args() {
+        keep_blocks();
         return simulated_agents::simulate(&config);
     }
     let flags = Flags::read();
@@ -133,7 +135,7 @@ fn main() {
         std::process::exit(69);
     }
     if flags.frameworks > 0 {
-        return frameworks::measure(&flags);
+        return print_medians((0..flags.rounds).map(|_| frameworks::round(&flags)));
     }
     if flags.group > 0 {
         return group::compare(&flags);
@@ -142,7 +144,11 @@ fn main() {
         "{} masters, {} agents, apps with {} instances in total, {} rounds",
         flags.masters, flags.agents, flags.instances, flags.rounds
     );
-    let rounds: Vec<BTreeMap<&str, f64>> = (0..flags.rounds).map(|at| round(&flags, at)).collect();
+    print_medians((0..flags.rounds).map(|at| round(&flags, at)));
+}
+
+fn print_medians(rounds: impl Iterator<Item = BTreeMap<&'static str, f64>>) {
+    let rounds: Vec<_> = rounds.collect();
     if rounds.len() > 1 {
         println!("\nmedians of {} rounds", rounds.len());
         for name in rounds[0].keys() {
