@@ -120,3 +120,58 @@ fn reads_omitted_fields_of_tasks_as_they_were_stored() {
         [sparse, complete].map(|bytes| codec::decode::<LogEntry>("log entry", &bytes).unwrap());
     assert_eq!(sparse, complete);
 }
+
+/// The launch of [`commands`], with copies of its task under other ids. `change` gets each with its position.
+fn launch_of_copies(count: u8, change: impl Fn(u8, &mut NewTask)) -> Command {
+    let Command::Framework(command) = commands().swap_remove(3) else { panic!("not of a framework") };
+    let FrameworkCommand::Launch(mut launch) = *command else { panic!("not a launch") };
+    let copy = |at: u8| {
+        let mut task = launch.tasks[0].clone();
+        let instance =
+            |first| InstanceId::new_id(&launch.owner, uuid::Uuid::from_u128(first + u128::from(at)));
+        (task.executor.as_mut().unwrap().0, task.instance) = (instance(0x100), instance(0x200));
+        let definition = Arc::make_mut(&mut task.definition);
+        (definition.id, definition.name) = (format!("id-{at}"), format!("name-{at}"));
+        definition.encoded = FileContent::new(&[at]);
+        change(at, &mut task);
+        task
+    };
+    launch.tasks = (0..count).map(copy).collect();
+    Command::Framework(Box::new(FrameworkCommand::Launch(launch)))
+}
+
+#[test]
+fn stores_what_the_tasks_of_a_launch_have_in_common_once() {
+    let [one, ten] = [1, 10].map(|count| codec::encode(&launch_of_copies(count, |_, _| ())).len());
+    assert!((ten - one) / 9 < 220, "{one} bytes for one task, {ten} for ten");
+
+    let task = InstanceId::new_id(&AppId::of_framework(None, "Spark job", 1), uuid::Uuid::from_u128(0x200));
+    let commands = vec![
+        launch_of_copies(4, |at, task| drop(task.executor.take_if(|_| at >= 2))),
+        Command::Framework(Box::new(FrameworkCommand::AcknowledgeAll(vec![(task, 1)]))),
+    ];
+    let entry = LogEntry { at: Timestamp::from_millis(1_767_225_600_000), commands };
+    let stored = read_or_write("entry-frameworks-alike.bin", &codec::encode(&entry));
+    assert_eq!(codec::decode::<LogEntry>("log entry", &stored).unwrap(), entry);
+}
+
+#[test]
+fn stores_every_difference_between_the_tasks_of_a_launch() {
+    let changes: [fn(&mut NewTask); 7] = [
+        |task| Arc::make_mut(&mut task.definition).executor_id = None,
+        |task| Arc::make_mut(&mut task.definition).resources.mem = Scalar::from_thousandths(1),
+        |task| Arc::make_mut(&mut task.definition).ports.push(31_000),
+        |task| Arc::make_mut(&mut Arc::make_mut(&mut task.definition).version).spec.tty = true,
+        |task| Arc::make_mut(&mut task.definition).completion_time_max = None,
+        |task| Arc::make_mut(&mut task.executor.as_mut().unwrap().1).encoded = FileContent::new(b"other"),
+        |task| task.executor = None,
+    ];
+    for change in changes {
+        let launch = launch_of_copies(5, |at, task| {
+            if let 2 | 3 = at {
+                change(task);
+            }
+        });
+        assert_eq!(codec::decode::<Command>("command", &codec::encode(&launch)).unwrap(), launch);
+    }
+}
