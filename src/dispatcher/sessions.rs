@@ -168,10 +168,7 @@ impl Sessions {
 
     /// Calls `visit` for every agent that has ever connected here, in the order of their ids.
     pub fn visit(&self, visit: &mut dyn FnMut(&AgentId, ConnectionStatus)) {
-        let entries = self.lock();
-        // The CPU overlaps the cache misses of plain reads, but not those of locks.
-        std::hint::black_box(entries.values().map(|entry| Arc::strong_count(&entry.status)).sum::<usize>());
-        entries.iter().for_each(|(agent, entry)| visit(agent, entry.status.get()));
+        self.lock().iter().for_each(|(agent, entry)| visit(agent, entry.status.get()));
     }
 
     /// Changes whenever a connection is opened or closed.
