@@ -173,7 +173,10 @@ fn main_runtime() -> Result<Runtime, ExitError> {
 fn raft_runtime() -> Result<Handle, ExitError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| thread_error(&error))?;
     let handle = runtime.handle().clone();
-    let run = move || runtime.block_on(std::future::pending::<()>());
+    let run = move || {
+        allocator::keep_blocks();
+        runtime.block_on(std::future::pending::<()>());
+    };
     let thread = std::thread::Builder::new().name("platformd-raft".to_owned()).spawn(run);
     thread.map(|_| handle).map_err(|error| thread_error(&error))
 }
