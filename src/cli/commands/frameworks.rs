@@ -15,7 +15,7 @@ use crate::cli::output::screen::{Screen, confirm};
 use crate::cli::output::table::{Column, Width, age, column, count_of, format_table, join, rounded};
 use crate::cli::output::terminal::escape_line;
 use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::Timestamp;
+use crate::domain::{ResourceKind, Timestamp};
 
 const PATH: &str = "/v1/frameworks";
 
@@ -211,11 +211,14 @@ fn format_explanation(explanation: &FrameworkExplanation) -> String {
         lines.push("It has no roles, so it gets no offers.".to_owned());
     }
     for RoleExplanation { role, share, weight, place, limits, reasons } in &explanation.roles {
-        let limits: String = limits.iter().map(|(name, limit)| format!(", at most {limit} {name}")).collect();
+        let limits = limits.iter().map(|(name, limit)| format!(", at most {limit} {}", unit_of(name)));
+        let limits: String = limits.collect();
         let percent = (share * 1000.0).round() / 10.0;
         lines.extend([
             String::new(),
-            format!("Role {role}: share {percent}%, weight {weight}, place {place}{limits}"),
+            format!(
+                "Role {role}: share {percent}%, weight {weight}, place {place} in the order of offers{limits}"
+            ),
         ]);
         if reasons.is_empty() {
             lines.push("  The cluster has no agents.".to_owned());
@@ -229,6 +232,11 @@ fn format_explanation(explanation: &FrameworkExplanation) -> String {
         }
     }
     lines.iter().map(|line| escape_line(line) + "\n").collect()
+}
+
+/// A resource of a later release keeps its name.
+fn unit_of(resource: &str) -> &str {
+    ResourceKind::ALL.into_iter().find(|kind| kind.as_str() == resource).map_or(resource, |kind| kind.unit())
 }
 
 async fn tear_down(master: &MasterClient, name: &str, is_confirmed: bool) -> Result<(), ExitError> {
@@ -298,4 +306,20 @@ pub(crate) async fn find_task(master: &MasterClient, name: &str) -> Result<Optio
     };
     let advice = format!("'platformd frameworks status {framework} -o wide' lists the IDs to use instead");
     Err(ExitError::new(exit_code::FAILED, format!("{problem}; {advice}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn explains_place_and_limits_of_a_role_with_their_units() {
+        let limits = [("cpus".to_owned(), 2.0), ("mem".to_owned(), 512.0), ("tpus".to_owned(), 1.0)].into();
+        let role =
+            RoleExplanation { role: "batch".into(), weight: 1.0, place: 2, limits, ..Default::default() };
+        let text = format_explanation(&FrameworkExplanation { roles: vec![role], ..Default::default() });
+        let expected = "Role batch: share 0%, weight 1, place 2 in the order of offers, at most 2 CPUs, \
+                        at most 512 MiB of memory, at most 1 tpus\n";
+        assert!(text.contains(expected), "{text}");
+    }
 }
