@@ -116,7 +116,7 @@ fn run_framework(http: &str, flags: &Flags, number: usize, mut left: usize, ackn
     let framework_info =
         FrameworkInfo { id: Some(id.clone()), name: id.value.clone(), ..FrameworkInfo::default() };
     let subscribe = Call {
-        subscribe: Some(Subscribe { framework_info, ..Subscribe::default() }),
+        subscribe: Some(Box::new(Subscribe { framework_info, ..Subscribe::default() })),
         ..call(CallType::Subscribe)
     };
     let mut stream = connect(http);

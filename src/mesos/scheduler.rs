@@ -25,10 +25,10 @@ enums! {
 
 messages! {
     Call {
-        1 framework_id: Option<Id>, 2 r#type: Option<CallType>, 3 subscribe: Option<Subscribe>, 4 accept: Option<Accept>,
-        5 decline: Option<Decline>, 6 kill: Option<Kill>, 7 shutdown: Option<Shutdown>,
+        1 framework_id: Option<Id>, 2 r#type: Option<CallType>, 3 subscribe: Option<Box<Subscribe>>,
+        4 accept: Option<Accept>, 5 decline: Option<Decline>, 6 kill: Option<Kill>, 7 shutdown: Option<Shutdown>,
         8 acknowledge: Option<Acknowledge>, 9 reconcile: Option<Reconcile>, 10 message: Option<ExecutorMessage>,
-        15 revive: Option<Roles>, 16 suppress: Option<Roles>, 19 update_framework: Option<Subscribe>,
+        15 revive: Option<Roles>, 16 suppress: Option<Roles>, 19 update_framework: Option<Box<Subscribe>>,
     }
     Subscribe { 1 framework_info: FrameworkInfo, 2 suppressed_roles: Vec<String> }
     Accept { 1 offer_ids: Vec<Id>, 2 operations: Vec<Operation>, 3 filters: Option<Filters> }

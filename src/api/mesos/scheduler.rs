@@ -46,7 +46,8 @@ pub(super) async fn handle(State(context): State<Context>, request: Request) -> 
     let kind = call.r#type.ok_or_else(|| calls::invalid("Expecting 'type' to be present"))?;
     if context.is_leader() || context.service.frameworks().is_serving() {
         return match kind {
-            CallType::Subscribe => subscribe(&context, &parts, &caller, call).await,
+            // Boxed, so that the future of the frequent calls stays small.
+            CallType::Subscribe => Box::pin(subscribe(&context, &parts, &caller, call)).await,
             _ => carry_out(&context, &parts, &caller, kind, call).await,
         };
     }
@@ -96,7 +97,7 @@ async fn subscribe(
     caller.note_object(format!("framework {id}"));
     let state = context.store().snapshot();
     let subscribed =
-        match calls::registration(&state, id.clone(), subscribe, caller, principal(parts, caller)) {
+        match calls::registration(&state, id.clone(), *subscribe, caller, principal(parts, caller)) {
             Ok(registration) => {
                 let abilities = registration.info.abilities;
                 context.service.frameworks().subscribe(registration).await.map(|stream| (stream, abilities))
@@ -168,8 +169,8 @@ async fn carry_out(
         calls::check_identity(Some(id), &update, principal)?;
         frameworks.call(origin, FrameworkCall::Nothing).await?;
         calls::check_unchanged(&state, &framework, &update)?;
-        let registration = calls::registration(&state, framework.clone(), update, caller, principal);
-        frameworks.update(origin, registration.map_err(MesosError::bad_request)?).await?;
+        let registration = calls::registration(&state, framework.clone(), *update, caller, principal);
+        Box::pin(frameworks.update(origin, registration.map_err(MesosError::bad_request)?)).await?;
         return Ok(StatusCode::OK.into_response());
     }
     let call = calls::decode(kind, call, state.frameworks.active(&framework))?;

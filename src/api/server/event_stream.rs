@@ -4,12 +4,10 @@
 //! so slow that the history no longer has its next event, it is disconnected.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -24,6 +22,7 @@ use crate::api::access::caller_of;
 use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::domain::Scope;
+use crate::env::ClientSocket;
 use crate::state::{ClusterState, EventId, PastEvent};
 use crate::store::StateStore;
 
@@ -211,6 +210,5 @@ pub(crate) fn client_ip_of(headers: &HeaderMap, extensions: &Extensions) -> Stri
     if let Some(last) = forwarded.and_then(|value| value.to_str().ok()?.rsplit(',').next()) {
         return last.trim().to_owned();
     }
-    let peer = extensions.get::<ConnectInfo<SocketAddr>>();
-    peer.map(|ConnectInfo(peer)| peer.ip().to_string()).unwrap_or_default()
+    extensions.get::<Arc<ClientSocket>>().map(|socket| socket.peer.ip().to_string()).unwrap_or_default()
 }

@@ -6,13 +6,12 @@
 //! Requests travel over the cluster port, where masters are authenticated. A leader below level 3 gets them over HTTP.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
@@ -26,7 +25,7 @@ use crate::api::context::Context;
 use crate::api::error::ApiError;
 use crate::api::route::{Route, ServedBy};
 use crate::domain::Level;
-use crate::env::{injected_bugs, net::TcpStream, open_files};
+use crate::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
 use crate::service::ServiceError;
 use crate::store::{Leadership, Master, View};
 use crate::transport::{Connection, Io, Purpose, send_http};
@@ -449,8 +448,7 @@ async fn connect(context: &Context, leader: &Master) -> Result<LeaderConnection,
 /// Builds the request to the leader, with the same method, path, host and body as the client's request.
 fn leader_request(request: Request, local_master: &Master) -> Result<Request, ApiError> {
     let (parts, body) = request.into_parts();
-    let peer =
-        parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| peer.ip().to_string());
+    let peer = parts.extensions.get::<Arc<ClientSocket>>().map(|socket| socket.peer.ip().to_string());
     let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
     let mut outgoing = Request::builder().method(parts.method).uri(target).body(body).map_err(|error| {
         ApiError::new(StatusCode::BAD_REQUEST, format!("Request target is invalid: {error}."))

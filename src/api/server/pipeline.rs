@@ -82,7 +82,10 @@ async fn respond(context: &Context, resolved: Resolved, mut request: Request) ->
         return response_memory::limit(response, connection, /* is_read */ true).await;
     }
     let locally = |request| respond_locally(context, route, request);
-    // Boxed, since this future is large, and thousands of blocking queries would each hold its memory.
+    // Boxed, since these futures are large, and thousands of blocking queries would each hold their memory.
+    if route.served_by == ServedBy::AnyMaster {
+        return Box::pin(locally(request)).await;
+    }
     Box::pin(leader_proxy::forward_unless_leader(context, route, request, locally)).await
 }
 

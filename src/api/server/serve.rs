@@ -5,13 +5,11 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
@@ -170,7 +168,7 @@ async fn serve_one(
         request.extensions_mut().insert(stopping.clone());
         channel.correct(request.headers_mut());
         request.extensions_mut().insert(Arc::clone(&socket));
-        respond(request, socket.peer, router.clone(), &hosts, &channel, Arc::clone(&connection), &stream)
+        respond(request, router.clone(), &hosts, &channel, Arc::clone(&connection), &stream)
     });
     let exchange = http1::Builder::new()
         .timer(IdleTimer(Arc::clone(&socket)))
@@ -201,7 +199,6 @@ async fn serve_one(
 
 async fn respond(
     request: Request<Incoming>,
-    peer: SocketAddr,
     router: Router,
     hosts: &AllowedHosts,
     channel: &Channel,
@@ -221,7 +218,6 @@ async fn respond(
         return Ok(error.into_response());
     }
     let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&connection))));
-    request.extensions_mut().insert(ConnectInfo(peer));
     request.extensions_mut().insert(connection);
     let response = router.oneshot(request).await?;
     if response.status() == StatusCode::ACCEPTED {
