@@ -106,7 +106,7 @@ fn restores_over_damaged_directory_and_keeps_it() {
 
 #[test]
 fn recovers_and_backs_up_data_of_earlier_releases() {
-    for release in ["fcb3dba", "a0f98b4"] {
+    for release in ["fcb3dba", "a0f98b4", "b97b1a4"] {
         let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release);
         let dir = tempfile::tempdir().unwrap();
         let mut tar = std::process::Command::new("tar");
@@ -121,6 +121,13 @@ fn recovers_and_backs_up_data_of_earlier_releases() {
         let tasks = answers["/v2/tasks"]["tasks"].as_array().unwrap();
         let is_known = |task: &Value| state.task(&TaskId::new(task["id"].as_str().unwrap())).is_some();
         assert!(!tasks.is_empty() && tasks.iter().all(is_known), "{release}");
+        // The first two releases have no backups.
+        if !["fcb3dba", "a0f98b4"].contains(&release) {
+            let saved = Backup::decode(&fs::read(dir.path().join("cluster.backup")).unwrap()).unwrap().state;
+            assert_eq!(saved.versions, state.versions, "{release}");
+            assert_eq!(saved.instances, state.instances, "{release}");
+            assert_eq!(saved.secret_values, state.secret_values, "{release}");
+        }
     }
 }
 

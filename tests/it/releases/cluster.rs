@@ -1,6 +1,7 @@
 //! Runs this binary on a copy of the data directories that a release wrote.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -22,6 +23,8 @@ const AGENTS: [(&str, &str, &str); 3] = [
 pub struct RecordedCluster {
     /// HTTP address of the master.
     pub api: String,
+    /// HTTPS address of the master, if it has a cluster secret.
+    pub https: String,
     cluster: String,
     processes: BTreeMap<&'static str, Process>,
     dir: tempfile::TempDir,
@@ -34,8 +37,9 @@ impl RecordedCluster {
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xJf"]).arg(recording(release, "data.tar.xz")).current_dir(dir.path());
         assert!(tar.status().unwrap().success(), "{tar:?}");
-        let [api, cluster] = free_addresses(2).try_into().unwrap();
-        let mut this = Self { api: api.clone(), cluster: cluster.clone(), processes: BTreeMap::new(), dir };
+        let [api, https, cluster] = <[String; 3]>::try_from(free_addresses(3)).unwrap();
+        let mut this =
+            Self { api: api.clone(), https, cluster: cluster.clone(), processes: BTreeMap::new(), dir };
         let timeouts = ["--agent-timeout", "3600s", "--agent-restart-grace", "3600s"];
         this.spawn("master", "master", &[["--http", &api, "--cluster", &cluster], timeouts].concat());
         eventually("the master leads", || {
@@ -47,9 +51,29 @@ impl RecordedCluster {
     }
 
     fn spawn(&mut self, name: &'static str, role: &str, flags: &[&str]) {
-        let data_dir = self.dir.path().join(name);
-        let common = [role, "--data-dir", data_dir.to_str().unwrap(), "--dns", "off"];
-        self.processes.insert(name, Process::start(&[common.as_slice(), flags].concat()));
+        let (data_dir, key) = (self.path(name), self.path(&format!("{name}/agent.key")));
+        let shared = self.path(if role == "master" { "cluster.secret" } else { "agent.secret" });
+        let secret = if key.exists() { key } else { shared };
+        let mut arguments = vec![role, "--data-dir", data_dir.to_str().unwrap(), "--dns", "off"];
+        arguments.extend_from_slice(flags);
+        if self.has_cluster_secret() {
+            arguments.extend(["--cluster-secret-file", secret.to_str().unwrap()]);
+            if role == "master" {
+                arguments.extend(["--https", self.https.as_str()]);
+            }
+        }
+        let process = Process::start(&arguments);
+        self.processes.insert(name, process);
+    }
+
+    /// A file of the recording, in the copy that this cluster uses.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Recordings from 0.2.0 on have one, and also logins and a backup.
+    pub fn has_cluster_secret(&self) -> bool {
+        self.path("cluster.secret").exists()
     }
 
     /// Waits until the agent can get tasks. Returns its HTTP address.

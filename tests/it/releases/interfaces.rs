@@ -73,6 +73,10 @@ pub fn check_without_cluster(release: &str) {
         ["flag" | "variable", _, command @ .., name] => {
             help(command).is_some_and(|all| all.iter().any(|it| it == name))
         }
+        // The help does not list these.
+        ["alias", _, arguments @ ..] => {
+            platformd(&[arguments, &["--help"]].concat()).output().unwrap().status.success()
+        }
         // The error about an unknown key lists all keys.
         ["toml", table, key] => {
             let known = keys.entry((*table).to_owned()).or_insert_with(|| {

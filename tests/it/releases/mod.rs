@@ -2,6 +2,7 @@
 //!
 //! `golden/releases/record.py` records a release. Recordings never change.
 
+mod access;
 mod cluster;
 mod data;
 mod interfaces;
@@ -29,13 +30,18 @@ macro_rules! releases {
     };
 }
 
-releases!(fcb3dba a0f98b4);
+releases!(fcb3dba a0f98b4 b97b1a4);
 
-/// One test, because tasks of the recorded cluster have fixed ids, which name their cgroups.
+/// One test, because tasks of the recorded cluster have fixed ids, which name their cgroups. No two recordings share an id.
 fn check_data_and_api(release: &str) {
     let mut cluster = cluster::RecordedCluster::open(release);
     data::check_answers(&cluster, release);
     let agent = data::check_agent_returns(&mut cluster);
+    if cluster.has_cluster_secret() {
+        access::check_secrets(&cluster, &agent);
+        access::check_logins(&cluster);
+        access::check_backup(&cluster);
+    }
     // An empty agent, to which tasks could move.
     cluster.start_agent("node-c");
     interfaces::check_responses(&cluster, release, &agent);

@@ -6,14 +6,17 @@ Usage: record.py COMMIT BINARY
 BINARY must be built from COMMIT. Runs a small cluster on loopback for some minutes, and writes to the directory COMMIT
 beside this script:
 
-data.tar.xz     data directories of the master (a snapshot and a log) and of one agent
+data.tar.xz     data directories of the master (a snapshot and a log) and of one agent; from 0.2.0 on also a backup,
+                logins, and the secrets and keys of this throwaway cluster
 answers.json    what the release answers from this data while no agent is connected
 interfaces.txt  commands, flags, variables, TOML keys, routes, fields and metrics, one per line
 
 Parts of the scenario for which the release has no route are left out. When a release stores something new, extend the
-scenario. Never record a release again.
+scenario. Never record a release again. The tests must pass at any date, so store nothing that expires, or leave it out
+of the answers. Needs openssl and curl.
 """
 
+import base64
 import contextlib
 import http.client
 import json
@@ -48,6 +51,9 @@ SLEEP = {"cmd": "exec sleep 3600", "cpus": 0.1, "mem": 16}
 ON_A = [["rack", "CLUSTER", "r1"]]
 # Stays pending. Resetting its backoff writes a log entry and changes nothing.
 PENDING = "/" + "/".join(["pending"] * 19)
+GROUPS = ["snapshot", "log"]
+CREDENTIALS = "ann:recorded"
+CENTURY_SECONDS = 100 * 365 * 86_400
 
 # Requests whose answers follow from the stored data alone.
 STORED = [
@@ -68,12 +74,29 @@ STORED = [
     "/v1/jobs?embed=schedules&embed=history&embed=activeRuns",
     "/v1/kv/?recurse",
     "/v1/session/list",
+    *[f"/v1/{name}" for name in ["autoscaling", "ca", "ca/hosts", "certificates", "datacenters", "frameworks", "hosts"]],
+    *[f"/v1/{name}" for name in ["quotas", "secrets", "tokens", "volumes"]],
+    *[f"/v1/frameworks/{group}" for group in GROUPS],
+    *[f"/v1/{name}?app=/{group}/site" for name in ["definitions", "versions"] for group in GROUPS],
 ]
+# Fields of these answers that depend on the date or on how long the master has run, or whose wording may change.
+UNSTABLE = {
+    "/v1/autoscaling": {"state", "message"},
+    "/v1/certificates": {"expiresAt", "needsAttention", "message"},
+    "/v1/datacenters": {"problem"},
+    "/v1/hosts": {"message"},
+    "/v1/tokens": {"isExpired"},
+}
 # Requests of which only the names and types of fields are recorded.
 COMPUTED: list[tuple[str, str, Any]] = [
     *[("GET", f"/v1/{name}", None) for name in ["agents", "members", "offers", "rebalance", "resilience", "status"]],
     *[("GET", f"/v2/{name}", None) for name in ["info", "leader", "queue", "plugins", "apps/log/web"]],
     *[("GET", f"/v2/apps{app}/explain", None) for app in ["/log/web", "/log/db", PENDING]],
+    *[("GET", f"/v1/{name}", None) for name in ["apps", "brake", "endpoints", "images", "instances", "queue", "whoami"]],
+    *[("GET", f"/v1/{name}", None) for name in ["autoscaling", "certificates", "tokens", "usage", "agents/node-b/drain"]],
+    *[("GET", f"/v1/{name}", None) for name in ["frameworks/log/explain", "jobs/log.backup/explain", "prometheus/targets"]],
+    *[("GET", f"/v1/{name}", None) for name in ["agent/self", "catalog/nodes", "health/node/node-a"]],
+    *[("GET", f"/master/{name}", None) for name in ["state-summary", "slaves", "roles", "metrics/snapshot", "version"]],
     ("POST", "/v1/what-if", {"drain": ["node-a"], "scale": {"/log/web": 0}}),
     ("POST", "/v1/what-if", {"put": [{"id": "/large", "cmd": "true", "cpus": 6, "instances": 2}]}),
     ("POST", "/v1/what-if", {"add": [{"resources": {"cpus": 8, "mem": 64, "ports": "[1-9]"}, "docker": False}]}),
@@ -100,11 +123,18 @@ def free_address() -> str:
         return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def send(address: str, method: str, path: str, body: Any = None) -> tuple[int, str]:
+@contextlib.contextmanager
+def request(address: str, method: str, path: str, body: Any, headers: dict[str, str]) -> Iterator[http.client.HTTPResponse]:
+    """Sends bytes as they are, and any other body as JSON."""
     with contextlib.closing(http.client.HTTPConnection(address, timeout=60)) as connection:
-        headers = {} if body is None else {"Content-Type": "application/json"}
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
+        if body is not None and not isinstance(body, bytes):
+            body, headers = json.dumps(body), headers | {"Content-Type": "application/json"}
+        connection.request(method, path, body, headers)
+        yield connection.getresponse()
+
+
+def send(address: str, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> tuple[int, str]:
+    with request(address, method, path, body, headers or {}) as response:
         return response.status, response.read().decode(errors="replace")
 
 
@@ -113,9 +143,29 @@ class Cluster:
 
     def __init__(self, binary: Path, root: Path) -> None:
         self.binary, self.root = binary, root
-        self.api, self.cluster = free_address(), free_address()
+        self.api, self.https, self.cluster = free_address(), free_address(), free_address()
         self.agent_api = {name: free_address() for name in AGENTS}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.headers: dict[str, str] = {}
+        # From 0.2.0 on, the cluster has a secret, with which it encrypts what it stores.
+        self.is_secured = "--https" in self.output("master", "--help")
+        if self.is_secured:
+            self.save("credentials", CREDENTIALS)
+            self.save("cluster.secret", self.run("secret", "create"))
+            self.save("agent.secret", self.run("secret", "agent", "--cluster-secret-file", "cluster.secret"))
+
+    def save(self, name: str, text: str) -> None:
+        (self.root / name).touch(0o600)
+        (self.root / name).write_text(text)
+
+    def run(self, *arguments: str, text: str = "") -> str:
+        """The standard output of a command that has to succeed."""
+        environment = {"XDG_CONFIG_HOME": str(self.root / "config")}
+        return subprocess.check_output([self.binary, *arguments], env=environment, cwd=self.root, input=text, text=True)
+
+    def accepts(self, *arguments: str) -> bool:
+        done = subprocess.run([self.binary, *arguments, "--help"], env={}, cwd=self.root, capture_output=True, check=False)
+        return done.returncode == 0
 
     def output(self, *arguments: str) -> str:
         done = subprocess.run([self.binary, *arguments], env={}, cwd=self.root, capture_output=True, check=False)
@@ -130,14 +180,32 @@ class Cluster:
             environment = {"PATH": "/usr/bin:/bin"}
             self.processes[name] = subprocess.Popen(command, env=environment, cwd=self.root, stdout=log, stderr=log)
 
-    def start_master(self) -> None:
-        timeouts = {"--agent-timeout": "3600s", "--agent-restart-grace": "3600s"}
-        self.spawn("master", "master", {"--http": self.api, "--cluster": self.cluster, **timeouts})
-        wait_for("the master leads", lambda: send(self.api, "GET", "/v2/apps")[0] == 200)
+    def start_master(self, *, with_password: bool = False) -> None:
+        """Only a master with passwords creates tokens."""
+        flags = {"--http": self.api, "--cluster": self.cluster, "--agent-timeout": "3600s", "--agent-restart-grace": "3600s"}
+        self.headers = {}
+        if self.is_secured:
+            flags |= {"--cluster-secret-file": "cluster.secret", "--https": self.https}
+        if self.is_secured and with_password:
+            flags |= {"--http-credentials": "credentials", "--datacenter": "recorded"}
+            self.headers = {"Authorization": f"Basic {base64.b64encode(CREDENTIALS.encode()).decode()}"}
+        self.spawn("master", "master", flags)
+        wait_for("the master leads", lambda: self.has("/v2/apps"))
+
+    def join(self, name: str) -> None:
+        """Gives an agent a key of its own."""
+        wait_for("the cluster has an authority", lambda: self.has("/v1/ca"))
+        token = self.write("POST", "/v1/join-tokens", {"role": "agent"})["token"]
+        port = self.agent_api[name].rpartition(":")[2]
+        self.run("join", "-", "--root", str(self.root / "joined"), "--address", "127.0.0.1", "--agent-port", port, text=token)
+        (self.root / "joined/var/lib/platformd/agent").rename(self.root / name)
 
     def start_agent(self, name: str) -> None:
         resources, attributes = AGENTS[name]
         flags = {"--http": self.agent_api[name], "--masters": self.cluster, "--runtime": "process"}
+        if self.is_secured:
+            key = f"{name}/agent.key"
+            flags["--cluster-secret-file"] = key if (self.root / key).exists() else "agent.secret"
         self.spawn(name, "agent", flags | {"--hostname": name, "--resources": resources, "--attributes": attributes})
         wait_for(f"{name} is ready", lambda: any(it["hostname"] == name for it in self.get("/v1/offers")["offers"]))
 
@@ -158,7 +226,7 @@ class Cluster:
                         os.kill(process["pid"], signal.SIGTERM)
 
     def write(self, method: str, path: str, body: Any = None) -> Any:
-        status, text = send(self.api, method, path, body)
+        status, text = send(self.api, method, path, body, self.headers)
         if status >= 300:
             sys.exit(f"error: {method} {path}: {status} {text}")
         return json.loads(text) if text else None
@@ -167,7 +235,7 @@ class Cluster:
         return self.write("GET", path)
 
     def has(self, path: str) -> bool:
-        return send(self.api, "GET", path)[0] == 200
+        return send(self.api, "GET", path, None, self.headers)[0] == 200
 
     def put_app(self, app: str, body: Any) -> str:
         return str(self.write("PUT", f"/v2/apps{app}", body)["deploymentId"])
@@ -180,7 +248,7 @@ class Cluster:
         """Creates an app, and cancels its deployment without a rollback once `check` accepts its explanation."""
         deployment = self.put_app(app, body)
         wait_for(f"{app} is stuck", lambda: check(self.get(f"/v2/apps{app}/explain")))
-        send(self.api, "DELETE", f"/v2/deployments/{deployment}?force=true")
+        send(self.api, "DELETE", f"/v2/deployments/{deployment}?force=true", None, self.headers)
 
     def fill_log(self, index: int) -> None:
         while (missing := index - self.get("/v1/agents")["index"]) > 0:
@@ -198,7 +266,7 @@ def store_everything(cluster: Cluster, group: str) -> None:
         "instances": 3,
         "labels": {"team": "shop"},
         "portDefinitions": [{"port": 0, "name": "http"}],
-        "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}, "intervalSeconds": 600}],
+        "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}, "intervalSeconds": 600, "delaySeconds": 1}],
         "placement": placement,
         "upgradeStrategy": {"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0.5},
     }
@@ -234,13 +302,125 @@ def store_everything(cluster: Cluster, group: str) -> None:
     cluster.write("POST", f"{job}/schedules", {"id": "nightly", "cron": "0 3 * * *", "enabled": False})
     cluster.write("POST", f"{job}/runs")
     wait_for("the job has run", lambda: cluster.get(f"{job}?embed=history")["history"]["successCount"])
+    if cluster.is_secured:
+        store_tokens(cluster, group)
+        store_site(cluster, group)
+        store_deleted_volume(cluster, group)
+        store_link(cluster, group)
+        store_framework(cluster, group)
+        cluster.write("PUT", f"/v1/quotas/{group}", {"limits": {"cpus": 1000, "mem": 65536}, "weight": 2})
+
+
+def store_tokens(cluster: Cluster, group: str) -> None:
+    """The login with the name of the group has a token for this group."""
+    token = cluster.write("POST", "/v1/tokens", {"name": group, "role": "deployer", "scope": f"/{group}"})["token"]
+    trust = ["--fingerprint", cluster.get("/v1/ca")["fingerprint"]]
+    cluster.run("login", f"https://{cluster.https}", "--context", group, *trust, text=token)
+    cluster.write("POST", "/v1/tokens", {"name": f"{group}-expired", "role": "viewer", "ttlSeconds": 1})
+    cluster.write("POST", "/v1/tokens", {"name": f"{group}-revoked", "role": "admin"})
+    cluster.write("DELETE", f"/v1/tokens/{group}-revoked")
+    cluster.write("POST", "/v1/join-tokens", {"role": "master"})
+
+
+def store_site(cluster: Cluster, group: str) -> None:
+    """An autoscaled app with host names and a private port. It prints a secret, which has changed once."""
+    own, files = f"own.{group}.example", [f"{group}.pem", f"{group}.key"]
+    openssl = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "36500"]
+    openssl += ["-subj", f"/CN={own}", "-addext", f"subjectAltName=DNS:{own}", "-out", files[0], "-keyout", files[1]]
+    subprocess.run([*openssl, "-addext", "basicConstraints=CA:FALSE"], cwd=cluster.root, capture_output=True, check=True)
+    chain, key = ((cluster.root / file).read_text() for file in files)
+    cluster.write("POST", "/v1/certificates", {"chain": chain, "key": key})
+    cluster.write("PUT", f"/v1/secrets/{group}/password", b"earlier")
+    site = SLEEP | {
+        "cmd": f'echo "$PASSWORD"; {SLEEP["cmd"]}',
+        "constraints": ON_A,
+        "secrets": {"password": {"source": f"/{group}/password"}},
+        "env": {"PASSWORD": {"secret": "password"}},
+        "portDefinitions": [{"port": 0, "name": "http"}, {"port": 0, "name": "rpc"}, {"port": 0, "protocol": "udp"}],
+        "labels": {
+            "PLATFORMD_0_HOST": f"{own},issued.{group}.example/api",
+            "PLATFORMD_1_MODE": "grpc",
+            "PLATFORMD_1_PRIVATE": "true",
+        },
+        "upgradeStrategy": {"maxErrorPercent": 2},
+    }
+    cluster.deploy(f"/{group}/site", site)
+    first = cluster.get(f"/v2/apps/{group}/site")["app"]["version"]
+    cluster.write("PUT", f"/v1/secrets/{group}/password", f"password of {group}".encode())
+
+    def is_upgraded() -> bool:
+        app = cluster.get(f"/v2/apps/{group}/site")["app"]
+        return app["version"] != first and not app["deployments"]
+
+    wait_for("the site has the new secret", is_upgraded)
+    wait_for("all hosts have certificates", lambda: all(it.get("source") for it in cluster.get("/v1/certificates")["hosts"]))
+    policy = {"min": 1, "max": 3, "cpuPercent": 90, "requestsPerSecond": 100, "cooldownSeconds": 600}
+    cluster.write("PUT", f"/v1/apps/{group}%2Fsite/autoscaling", policy)
+
+
+def store_deleted_volume(cluster: Cluster, group: str) -> None:
+    app, volumes = f"/{group}/deleted", [{"containerPath": "data", "mode": "RW", "persistent": {"size": 8}}]
+    cluster.deploy(app, SLEEP | {"constraints": ON_A, "portDefinitions": [], "container": {"type": "MESOS", "volumes": volumes}})
+    cluster.write("DELETE", f"/v2/apps{app}")
+    wait_for("the volume is retained", lambda: any(it.get("expiresAt") for it in cluster.get(f"/v1/volumes?app={app}")["volumes"]))
+
+
+def store_link(cluster: Cluster, group: str) -> None:
+    """The link is disconnected, so that no test sends requests to its port."""
+    name, address = f"dc-{group}", free_address()
+    flags = {"--http": address, "--cluster": free_address(), "--datacenter": name, "--http-credentials": "credentials"}
+    cluster.spawn(name, "master", flags)
+    wait_for(f"{name} has a leader", lambda: name in send(address, "GET", "/v1/datacenters", None, cluster.headers)[1])
+    token = json.loads(send(address, "POST", "/v1/tokens", {"name": "link", "role": "viewer"}, cluster.headers)[1])["token"]
+    cluster.write("PUT", f"/v1/datacenters/{name}", {"urls": [f"http://{address}"], "token": token})
+    cluster.write("POST", f"/v1/datacenters/{name}/disconnect")
+    cluster.stop(name)
+
+
+def store_framework(cluster: Cluster, group: str) -> None:
+    """A disconnected framework with a command task, whose update is not acknowledged, and a task of a custom executor."""
+    path = "/api/v1/scheduler"
+    info = {"user": "root", "name": group, "roles": [group], "failover_timeout": CENTURY_SECONDS, "checkpoint": True}
+    info |= {"capabilities": [{"type": "MULTI_ROLE"}, {"type": "PARTITION_AWARE"}]}
+    subscribe = {"type": "SUBSCRIBE", "subscribe": {"framework_info": info}}
+    with request(cluster.api, "POST", path, subscribe, cluster.headers | {"Accept": "application/json"}) as stream:
+        events = (json.loads(stream.read(int(length))) for length in iter(stream.readline, b""))
+        framework = next(events)["subscribed"]["framework_id"]
+        offers = (offer for event in events if event["type"] == "OFFERS" for offer in event["offers"]["offers"])
+        offer = next(offer for offer in offers if offer["hostname"] == "node-a")
+        amounts = {"cpus": 0.05, "mem": 32}
+        resources = [{"name": name, "type": "SCALAR", "scalar": {"value": value}} for name, value in amounts.items()]
+        call = {"type": "SUBSCRIBE", "framework_id": framework, "executor_id": {"value": "executor"}, "subscribe": {}}
+        command = 'curl -sN -H "Authorization: Bearer $MESOS_EXECUTOR_AUTHENTICATION_TOKEN" -H "Content-Type: application/json"'
+        command += f" -d '{json.dumps(call)}' \"$MESOS_AGENT_ENDPOINT/api/v1/executor\"; {SLEEP['cmd']}"
+        executor = {"executor_id": call["executor_id"], "command": {"value": command}, "resources": resources}
+        tasks = [
+            {"name": kind, "task_id": {"value": kind}, "agent_id": offer["agent_id"], "resources": resources, kind: value}
+            for kind, value in [("command", {"value": SLEEP["cmd"]}), ("executor", executor)]
+        ]
+        accept = {"offer_ids": [offer["id"]], "operations": [{"type": "LAUNCH", "launch": {"task_infos": tasks}}]}
+        headers = cluster.headers | {"Mesos-Stream-Id": stream.headers["Mesos-Stream-Id"]}
+        answer = send(cluster.api, "POST", path, {"type": "ACCEPT", "framework_id": framework, "accept": accept}, headers)
+        if answer[0] != 202:
+            sys.exit(f"error: ACCEPT: {answer}")
+
+        def is_launched() -> bool:
+            states = sorted(task["state"] for task in cluster.get(f"/v1/frameworks/{group}")["tasks"])
+            return states == ["TASK_RUNNING", "TASK_STAGING"]
+
+        wait_for("the framework has its tasks", is_launched)
+    wait_for("the framework is disconnected", lambda: cluster.get(f"/v1/frameworks/{group}")["framework"].get("disconnectedAt"))
 
 
 def write_data(cluster: Cluster) -> None:
     """Leaves a master whose snapshot has the group /snapshot and an upgrade that waits, and whose log has /log."""
-    cluster.start_master()
+    cluster.start_master(with_password=True)
     cluster.start_agent("node-b")
     cluster.stop("node-b")
+    if cluster.is_secured:
+        cluster.write("POST", "/v1/agents/node-b/drain", {"deadlineSeconds": None})
+        cluster.join("node-a")
+        cluster.save("recovery.key", cluster.write("POST", "/v1/recovery-key")["recoveryKey"])
     cluster.start_agent("node-a")
     cluster.abandon(PENDING, SLEEP | {"cpus": 100}, lambda it: it.get("waiting") or it.get("pending"))
     # Fills the first segment of the log, so that the master deletes it after the snapshot.
@@ -250,7 +430,8 @@ def write_data(cluster: Cluster) -> None:
     cluster.write("DELETE", "/v2/apps/padding")
     cluster.fill_log(SNAPSHOT_ENTRIES - 1_000)
     store_everything(cluster, "snapshot")
-    cluster.deploy("/upgrading", SLEEP | {"constraints": ON_A, "portDefinitions": []})
+    deadline = {"upgradeStrategy": {"deadlineSeconds": 2**31 - 1}} if cluster.is_secured else {}
+    cluster.deploy("/upgrading", SLEEP | {"constraints": ON_A, "portDefinitions": []} | deadline)
     cluster.put_app("/upgrading", {"constraints": [["rack", "CLUSTER", "r9"]]})
     cluster.fill_log(SNAPSHOT_ENTRIES + 10)
     wait_for("the snapshot is written", lambda: not (cluster.root / "master/log/0000000000000000.wal").exists())
@@ -260,6 +441,7 @@ def write_data(cluster: Cluster) -> None:
 def pack_data(cluster: Cluster, archive: Path) -> None:
     """Leaves out the directories of tasks, which contain absolute paths."""
     patterns = ["master/identity.json", "master/log/*.wal", "master/snapshots/*", "node-a/agent.state*"]
+    patterns += ["node-a/agent.key", "*.secret", "recovery.key", "cluster.backup", "config/platformd/contexts.json"]
     files = sorted(file for pattern in [*patterns, "node-a/checkpoints/*.task"] for file in cluster.root.glob(pattern))
     with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT) as tar:
         for file in files:
@@ -278,7 +460,14 @@ def check_is_neutral(cluster: Cluster, file: Path) -> None:
             sys.exit(f"error: {file} contains '{text}'")
 
 
-def command_lines(cluster: Cluster, command: list[str]) -> Iterator[str]:
+def without(value: Any, names: set[str]) -> Any:
+    if isinstance(value, dict):
+        return {name: without(item, names) for name, item in value.items() if name not in names}
+    return [without(item, names) for item in value] if isinstance(value, list) else value
+
+
+def command_lines(cluster: Cluster, command: list[str], aliases: list[str]) -> Iterator[str]:
+    """`aliases` are names of commands or flags that the help may omit."""
     text = cluster.output(*command, "--help")
     name = " ".join(["platformd", *command])
     yield f"command {name}"
@@ -289,10 +478,14 @@ def command_lines(cluster: Cluster, command: list[str]) -> Iterator[str]:
         flags = re.findall(r"^ {6}--([\w-]+)", text, re.MULTILINE)
         variables += [f"PLATFORMD_{flag.upper().replace('-', '_')}" for flag in flags]
     yield from (f"variable {name} {variable}" for variable in dict.fromkeys(variables))
+    for form in ["{}", "--{}=1"]:
+        # A command with arguments accepts any word.
+        if not cluster.accepts(*command, form.format("unknown")):
+            yield from (f"alias {name} {word}" for word in map(form.format, aliases) if cluster.accepts(*command, word))
     # The commands are the indented words before the options.
     for word in re.findall(r"^  ([a-z][\w-]*)  ", text.partition("\nOptions:")[0], re.MULTILINE):
         if word != "help":
-            yield from command_lines(cluster, [*command, word])
+            yield from command_lines(cluster, [*command, word], aliases)
 
 
 def toml_lines(cluster: Cluster) -> Iterator[str]:
@@ -307,8 +500,9 @@ def field_lines(value: Any, path: str = "") -> set[str]:
     kinds = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
     lines = {f"field {path} {kinds.get(type(value), 'null')}"} if path else set()
     if isinstance(value, dict):
-        # Keys that start with a slash are ids of apps.
-        lines.update(*(field_lines(item, f"{path}.{name}") for name, item in value.items() if not name.startswith("/")))
+        # Keys that start with a slash are ids of apps, and those like 0.2.0 are versions.
+        names = [name for name in value if not re.match(r"/|\d+\.\d+\.\d+$", name)]
+        lines.update(*(field_lines(value[name], f"{path}.{name}") for name in names))
     elif isinstance(value, list):
         lines.update(*(field_lines(item, f"{path}[]") for item in value))
     return lines
@@ -344,13 +538,23 @@ def openapi_lines(document: Any) -> Iterator[str]:
         yield " ".join(["schema", name, *schema.get("properties", {})])
 
 
-def route_lines(cluster: Cluster, source: Callable[[str], str]) -> Iterator[str]:
+def route_lines(cluster: Cluster, sources: str) -> Iterator[str]:
     """Tries each path with each method. This changes the cluster, so it has to be the last step."""
-    for path in re.findall(r'\.route\("([^"]+)"', source("src/agent/routes.rs")):
-        yield f"route agent {re.sub(r'{[^}]*}', 'x', path)}"
-    # The router has one route for all paths below an app, so the OpenAPI document of the working tree adds those.
-    documented = re.findall(r'"[A-Z]+ (/\S*)"', (HERE.parents[3] / "src/api/openapi.rs").read_text())
-    paths = re.findall(r'"(/\S*)"', source("src/api/mod.rs")) + documented
+
+    def find(pattern: str) -> set[str]:
+        return {re.sub(r"{[^}]*}", "x", path) for path in re.findall(pattern, sources)}
+
+    of_agents = find(r'\(\s*"(/[^"\s]*)",\s*(?:get|post)\(')
+    for path in sorted(of_agents | {f"/slave(1){path}" for path in of_agents}):
+        # No route of an agent has this method, so a known path gives 405.
+        if send(cluster.agent_api["node-a"], "PATCH", path)[0] == 405:
+            yield f"route agent {path}"
+    paths = find(r'(?:route|unlisted)\(\s*"[A-Z]+ (/[^"\s]*)"') | set(cluster.get("/v2/openapi.json")["paths"])
+    # Mesos' endpoints answer with and without a prefix, and some with a suffix.
+    of_mesos = {path.removeprefix("/master") for path in paths if not path.startswith(("/v0", "/v1", "/v2", "/ui"))}
+    paths |= {f"{prefix}{path}{suffix}" for path in of_mesos for prefix in ["", "/master"] for suffix in ["", ".json"]}
+    # The tests read responses as text. A line for its operation covers this path.
+    paths.discard("/v1/backup")
     for path in sorted({re.sub(r"{[^}]*}", "x", path) for path in paths}):
         for method in METHODS:
 
@@ -365,17 +569,21 @@ def route_lines(cluster: Cluster, source: Callable[[str], str]) -> Iterator[str]
 
 
 def record(cluster: Cluster, commit: str, target: Path) -> None:
-    def source(path: str) -> str:
-        return subprocess.check_output(["git", "show", f"{commit}:{path}"], cwd=HERE, text=True)
+    def source(paths: str) -> str:
+        return subprocess.check_output(["git", "grep", "-h", "", commit, "--", f":/{paths}"], cwd=HERE, text=True)
 
-    lines = [*command_lines(cluster, []), *toml_lines(cluster)]
+    sources = source("src/*.rs")
+    aliases = sorted(set(re.findall(r'#\[(?:arg|command)\(.*alias = "([\w-]+)"', sources)))
+    lines = [*command_lines(cluster, [], aliases), *toml_lines(cluster)]
     write_data(cluster)
     cluster.stop("node-a")
+    if cluster.is_secured:
+        cluster.run("backup", "save", "cluster.backup", "--url", cluster.api, "--http-credentials", "credentials")
     cluster.stop("master")
     target.mkdir()
     pack_data(cluster, target / "data.tar.xz")
     cluster.start_master()
-    answers = {path: cluster.get(path) for path in STORED if cluster.has(path)}
+    answers = {path: without(cluster.get(path), UNSTABLE.get(path, set())) for path in STORED if cluster.has(path)}
     (target / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
 
     cluster.start_agent("node-a")
@@ -388,7 +596,7 @@ def record(cluster: Cluster, commit: str, target: Path) -> None:
     lines += response_lines(cluster)
     if cluster.has("/v2/openapi.json"):
         lines += openapi_lines(cluster.get("/v2/openapi.json"))
-    lines += route_lines(cluster, source)
+    lines += route_lines(cluster, sources)
     (target / "interfaces.txt").write_text("".join(f"{line}\n" for line in lines))
     for name in ["answers.json", "interfaces.txt"]:
         check_is_neutral(cluster, target / name)
