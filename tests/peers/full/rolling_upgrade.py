@@ -1,6 +1,6 @@
-"""Replaces three masters and two agents of the previous release one at a time, under requests and writes.
+"""Replaces three masters and two agents of an earlier release one at a time, under requests and writes.
 
-Usage: rolling_upgrade.py PREVIOUS_BINARY BINARY DIRECTORY PORT...
+Usage: rolling_upgrade.py RELEASE PREVIOUS_BINARY BINARY DIRECTORY PORT...
 """
 
 import contextlib
@@ -15,13 +15,18 @@ import threading
 import time
 from pathlib import Path
 
-OLD, NEW, DIR = sys.argv[1], sys.argv[2], Path(sys.argv[3])
-PORTS = [int(port) for port in sys.argv[4:]]
+# Version and level of each release.
+RELEASES = {"a0f98b4": ("0.1.0", 0), "b97b1a4": ("0.2.0", 5)}
+OLD_VERSION, OLD_LEVEL = RELEASES[sys.argv[1]]
+OLD, NEW, DIR = sys.argv[2], sys.argv[3], Path(sys.argv[4])
+PORTS = [int(port) for port in sys.argv[5:]]
 API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
 LEVEL = 5
+# False only from a release until the next one gets its level and version.
+IS_NEWER = LEVEL > OLD_LEVEL
 # Needs level 1: agents of 0.1.0 do not know this parameter.
 NEW_FEATURE = {
     "instances": 0,
@@ -112,11 +117,46 @@ class Load(threading.Thread):
         return self.results
 
 
-def upgrade_masters():
+def check_private_port_is_refused():
     command = [NEW, "update", "web", "--private", "--url", f"127.0.0.1:{API[0]}"]
     refusal = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
     assert refusal.returncode == 1 and "upgrade the masters" in refusal.stderr, refusal
     print("a private port is refused while the leader would leave it open")
+
+
+def check_new_feature_is_refused():
+    status, body = request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)
+    assert status == 422 and f"127.0.0.1:{CLUSTER[2]}" in body, (status, body)
+    print(f"with one old master, a new feature is refused: {json.loads(body)['message']}")
+
+
+def store_features_of_level_5():
+    for path, body in [("/v1/quotas/shop", {"limits": {"cpus": 1}}), ("/v1/secrets/password", "value")]:
+        wait_for(f"{path} is stored", lambda path=path, body=body: request(API[0], "PUT", path, body)[0] in (200, 201))
+    wait_for("the old master follows", lambda: "shop" in request(API[2], "GET", "/v1/quotas?stale=true")[1])
+    print("with one old master, the features of its release are accepted")
+
+
+def check_features_of_level_5():
+    assert [quota["role"] for quota in read("/v1/quotas")["quotas"]] == ["shop"]
+    assert [secret["name"] for secret in read("/v1/secrets")["secrets"]] == ["/password"]
+
+
+def check_both_agents_get_secret():
+    app = {"cmd": '[ -n "$PASSWORD" ] && exec sleep 3600', "cpus": 0.1, "mem": 32, "instances": 2, "portDefinitions": []}
+    app |= {"secrets": {"it": {"source": "/password"}}, "env": {"PASSWORD": {"secret": "it"}}}
+    answer = request(API[0], "PUT", "/v2/apps/both", app | {"constraints": [["hostname", "UNIQUE"]]})
+    assert answer[0] == 201, answer
+    wait_for("both agents run the app", lambda: not read("/v2/deployments"))
+    assert read("/v2/apps/both")["app"]["tasksRunning"] == 2
+    assert request(API[0], "DELETE", "/v2/apps/both")[0] == 200
+    wait_for("the app is deleted", lambda: not read("/v2/deployments"))
+    print("an old and a new agent start tasks with a secret")
+
+
+def upgrade_masters():
+    if OLD_LEVEL == 0:
+        check_private_port_is_refused()
     replace_master(0, NEW)
     replace_master(0, OLD)
     print("an upgraded master can go back while another is old")
@@ -125,15 +165,20 @@ def upgrade_masters():
 
     def has_new_leader():
         members = read("/v1/members")
-        if "level" not in members:
+        # A leader of 0.1.0 reports no level.
+        if "level" not in members or read("/v2/leader")["leader"] == f"127.0.0.1:{API[2]}":
             request(API[2], "DELETE", "/v2/leader")
-        return "level" in members and all(member["version"] for member in members["members"])
+            return False
+        return all(member["version"] for member in members["members"])
 
     wait_for("a new master leads", has_new_leader)
-    status, body = request(API[0], "PUT", "/v2/apps/feature", NEW_FEATURE)
-    assert status == 422 and f"127.0.0.1:{CLUSTER[2]}" in body, (status, body)
-    assert f"0.1.0 on 127.0.0.1:{CLUSTER[2]}" in cli("members", "list"), cli("members", "list")
-    print(f"with one old master, a new feature is refused: {json.loads(body)['message']}")
+    if OLD_LEVEL == 0:
+        check_new_feature_is_refused()
+    else:
+        store_features_of_level_5()
+    if IS_NEWER:
+        assert f"{OLD_VERSION} on 127.0.0.1:{CLUSTER[2]}" in cli("members", "list"), cli("members", "list")
+    assert read("/v1/members")["level"] == OLD_LEVEL, read("/v1/members")
 
     stop("master2")
     start_master(2, NEW)
@@ -143,13 +188,16 @@ def upgrade_masters():
 
 
 def upgrade_agents():
-    for n, levels in enumerate([[0, LEVEL], [LEVEL, LEVEL]]):
+    for n, levels in enumerate([[OLD_LEVEL, LEVEL], [LEVEL, LEVEL]]):
         stop(f"agent{n}")
         start_agent(n, NEW)
         wait_for(f"agent {n} is new", lambda levels=levels: agents_have(level=levels))
-        if n == 0:
-            assert "0.1.0 on 127.0.0.2" in cli("agents", "list"), cli("agents", "list")
-            assert "0.1.0 on 1 agent;" in cli("status"), cli("status")
+        if n == 0 and IS_NEWER:
+            assert f"{OLD_VERSION} on 127.0.0.2" in cli("agents", "list"), cli("agents", "list")
+            assert f"{OLD_VERSION} on 1 agent;" in cli("status"), cli("status")
+        if n == 0 and OLD_LEVEL >= 5:
+            check_features_of_level_5()
+            check_both_agents_get_secret()
 
 
 def go_back():
@@ -167,6 +215,8 @@ def go_back():
         start_master(n, OLD)
     wait_for("the agents are back", lambda: agents_have(hostname=PROXIES))
     assert [app["id"] for app in read("/v2/apps")["apps"]] == ["/web"]
+    if OLD_LEVEL >= 5:
+        check_features_of_level_5()
 
 
 def main():
@@ -195,7 +245,11 @@ def main():
     assert tasks() == before, (tasks(), before)
     print("no task restarted in the upgrade")
 
-    go_back()
+    if IS_NEWER:
+        go_back()
+    else:
+        for n in range(3):
+            replace_master(n, OLD)
     assert tasks() == before, (tasks(), before)
     wait_for("master 0 has found the leader", lambda: request(API[0], "GET", "/ready")[0] == 200)
     answer = request(API[0], "PUT", "/v2/apps/web", {"instances": 5})
