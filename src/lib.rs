@@ -1,54 +1,40 @@
-//! platformd runs containers and processes on a cluster of machines. `docs/internals/architecture.md`
-//! describes the modules; each depends only on those above it in this file.
+//! platformd runs containers and processes on a cluster of machines. This crate puts the others together, and
+//! re-exports their modules. `docs/internals/architecture.md` describes them.
 //!
 //! This library serves only the tests and benchmarks of platformd. Any release may change it.
 
 // On other systems, the error in `main.rs` is then the only one.
 #![cfg(target_os = "linux")]
-// Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`; code outside
-// tests is checked in the build without `test`.
+// Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 
-pub mod domain;
-pub mod env;
-
-pub mod api_types;
-pub mod mesos;
-pub mod protocol;
-pub mod state;
-
-pub mod endpoints;
-
-pub mod planner;
-pub mod scheduler;
-
-pub mod what_if;
-
-pub mod keyring;
-pub mod measurements;
-pub mod store;
-pub mod telemetry;
-pub mod transport;
-
-pub mod dispatcher;
-pub mod raft;
-
-pub mod agent;
+pub use platformd_agent as agent;
+pub use platformd_api as api;
+pub use platformd_base::{env, store, telemetry, transport};
+pub use platformd_core::{
+    api_types, domain, endpoints, mesos, planner, protocol, responses, scheduler, state, what_if,
+};
+pub use platformd_master::{controllers, dispatcher, keyring, measurements, service};
+pub use platformd_raft as raft;
 #[cfg(not(feature = "sim"))]
-pub mod proxy;
+pub use platformd_traffic::{dns, proxy};
 
-pub mod controllers;
-
-pub mod service;
-
-pub mod api;
+/// The client, and the parser of the whole command line.
 #[cfg(not(feature = "sim"))]
-pub mod dns;
+pub mod cli {
+    pub use platformd_cli::*;
 
-pub mod cli;
+    pub use crate::commands::{Command, parse, parse_from, runs_until_stopped};
+}
+
+#[cfg(not(feature = "sim"))]
+pub mod commands;
 pub mod daemon;
+#[cfg(not(feature = "sim"))]
+mod exit;
 pub mod hello;
 pub mod settings;
+pub mod web;
 
 #[cfg(any(test, feature = "testkit"))]
 pub mod testkit;

@@ -43,11 +43,12 @@ fn main() -> ExitCode {
 
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitError> {
-    use platformd::daemon::{self, Stop};
+    use platformd::commands;
+    use platformd::daemon::Stop;
     platformd::env::process::share_allocator_arena();
     // Handle signals before settings are read, so that an early SIGTERM ends with code 0, too.
-    let stop = if platformd::cli::runs_until_stopped(arguments) { Stop::install()? } else { Stop::never() };
-    daemon::run(platformd::cli::parse()?, &stop)
+    let stop = if commands::runs_until_stopped(arguments) { Stop::install()? } else { Stop::never() };
+    commands::run(commands::parse()?, &stop)
 }
 
 #[cfg(any(not(target_os = "linux"), feature = "sim"))]

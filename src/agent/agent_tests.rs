@@ -11,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 use super::driver::TaskDriver;
 use super::driver::fake::FakeMachine;
 use super::{Agent, AgentDataDir, AgentDependencies, AgentSettings, AgentView, PortProbe, TaskRecord};
-use crate::domain::{
+use platformd_base::env::net::TcpListener;
+use platformd_base::env::{self, SystemClock};
+use platformd_base::telemetry::Registry;
+use platformd_base::transport::{Connection, ConnectionSender, Security};
+use platformd_core::domain::{
     AgentConditions, Attributes, ClusterId, Exit, PortBinding, PortProtocol, PortRanges, Process, Resources,
     TaskId, TaskLaunch, TaskState, UpdateId,
 };
-use crate::env::net::TcpListener;
-use crate::env::{self, SystemClock};
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, Register, StatusUpdate};
-use crate::telemetry::Registry;
-use crate::transport::{Connection, ConnectionSender, Security};
+use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, Register, StatusUpdate};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -146,7 +146,8 @@ impl Session {
 
 fn a_launch(task: &str, command: &str) -> TaskLaunch {
     let process = Process::Shell(command.to_owned());
-    let record = super::TaskRecord::with_id_only(&TaskId::new(task), "", crate::domain::Timestamp::default());
+    let record =
+        super::TaskRecord::with_id_only(&TaskId::new(task), "", platformd_core::domain::Timestamp::default());
     TaskLaunch { process, ..record.launch }
 }
 
@@ -228,7 +229,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         boot_id: setup.boot_id.to_owned(),
         stop_tasks_on_shutdown: setup.stop_tasks_on_shutdown,
         updates_proxy: false,
-        volume_retention: crate::domain::VOLUME_RETENTION,
+        volume_retention: platformd_core::domain::VOLUME_RETENTION,
     };
     let parts = AgentDependencies {
         driver: Arc::new(machine.driver()),

@@ -33,11 +33,11 @@ use self::record::TaskRecord;
 use self::task::Task;
 use self::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use super::driver::{DriverError, TaskHandle};
-use crate::domain::{
+use platformd_core::domain::{
     AgentConditions, AgentInfo, Evidence, Level, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
     Timestamp, condition_message,
 };
-use crate::protocol::{
+use platformd_core::protocol::{
     Assignment, Fence, FromAgent, FromMaster, IdentityToken, PROTOCOL_VERSION, Register, RoutesApplied,
     protocol_version,
 };
@@ -150,7 +150,7 @@ impl AgentCore {
         self.tasks.is_empty()
     }
 
-    fn unacknowledged_updates(&self) -> impl Iterator<Item = &crate::protocol::StatusUpdate> {
+    fn unacknowledged_updates(&self) -> impl Iterator<Item = &platformd_core::protocol::StatusUpdate> {
         self.tasks.values().flat_map(|task| &task.record.unacknowledged)
     }
 

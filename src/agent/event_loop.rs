@@ -21,10 +21,10 @@ use super::storage::checkpoint::Checkpoints;
 use super::storage::data_dir::AgentDataDir;
 use super::view::AgentView;
 use super::{HostDns, HostProxy};
-use crate::domain::{AgentConditions, Level, PortRanges, TaskId, TaskState, Timestamp};
-use crate::env::{self, Clock};
-use crate::protocol::{Fence, FromAgent, FromMaster, RoutesApplied};
-use crate::transport::Security;
+use platformd_base::env::{self, Clock};
+use platformd_base::transport::Security;
+use platformd_core::domain::{AgentConditions, Level, PortRanges, TaskId, TaskState, Timestamp};
+use platformd_core::protocol::{Fence, FromAgent, FromMaster, RoutesApplied};
 
 /// Capacity of the queue of operation results. Operations block while it is full.
 pub(super) const INPUTS_MAX: usize = 1024;

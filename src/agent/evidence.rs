@@ -6,8 +6,8 @@ use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use super::driver::{OutputRange, TaskDriver, TaskHandle};
-use crate::domain::evidence::{OUTPUT_BYTES_MAX, OUTPUT_LINES_MAX};
-use crate::domain::{Evidence, FailedResponse};
+use platformd_core::domain::evidence::{OUTPUT_BYTES_MAX, OUTPUT_LINES_MAX};
+use platformd_core::domain::{Evidence, FailedResponse};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 

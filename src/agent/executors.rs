@@ -13,11 +13,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::core::executors::ExecutorCall;
 use super::driver::SANDBOX;
-use crate::domain::{AgentInfo, TaskId, TaskLaunch};
-use crate::env;
-use crate::mesos::Encoding;
-use crate::mesos::executor::Event;
-use crate::protocol::IdentityToken;
+use platformd_base::env;
+use platformd_core::domain::{AgentInfo, TaskId, TaskLaunch};
+use platformd_core::mesos::Encoding;
+use platformd_core::mesos::executor::Event;
+use platformd_core::protocol::IdentityToken;
 
 /// Calls that wait for the event loop. Further requests wait for room.
 const CALLS_MAX: usize = 64;

@@ -2,8 +2,6 @@
 
 #[cfg(not(feature = "sim"))]
 pub(super) mod port_probe;
-#[cfg_attr(feature = "sim", allow(dead_code, reason = "the simulator has no drivers for real processes"))]
-pub(crate) mod process_identity;
 #[cfg(not(feature = "sim"))]
 pub mod resources;
 #[cfg(not(feature = "sim"))]

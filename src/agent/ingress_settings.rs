@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 
-use crate::protocol::IngressReport;
+use platformd_core::protocol::IngressReport;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IngressSettings {

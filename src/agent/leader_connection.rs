@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
 
-use crate::env;
-use crate::protocol::{FromAgent, FromMaster, can_skip_heartbeat_ack};
-use crate::transport::{Connection, ConnectionReceiver, ConnectionSender, Purpose, Security};
+use platformd_base::env;
+use platformd_base::transport::{Connection, ConnectionReceiver, ConnectionSender, Purpose, Security};
+use platformd_core::protocol::{FromAgent, FromMaster, can_skip_heartbeat_ack};
 
 /// Delay before the next master is tried. Doubles up to [`RECONNECT_DELAY_MAX`].
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::HostProxy;
 use super::driver::{TaskDriver, Usage};
 use super::view::AgentView;
-use crate::domain::{Scalar, TaskId};
-use crate::env;
-use crate::protocol::{
+use platformd_base::env;
+use platformd_core::domain::{Scalar, TaskId};
+use platformd_core::protocol::{
     FromAgent, MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, UsageTotals,
 };
 

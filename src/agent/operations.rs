@@ -23,13 +23,13 @@ use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
 use super::storage::checkpoint::Checkpoints;
 use super::{HostProxy, PortProbe, VolumeManager};
-use crate::domain::{
+use platformd_base::env;
+use platformd_base::telemetry::RuntimeMetrics;
+use platformd_core::domain::{
     FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, TaskId, TaskLaunch,
     UnusedImage, VolumeAction,
 };
-use crate::env;
-use crate::protocol::ImageReport;
-use crate::telemetry::RuntimeMetrics;
+use platformd_core::protocol::ImageReport;
 
 /// Maximum number of concurrent starts. More would only slow down the container runtime.
 const STARTS_MAX: usize = 32;

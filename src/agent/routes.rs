@@ -4,6 +4,7 @@ pub(super) mod exec;
 #[cfg(not(feature = "sim"))]
 pub(super) mod executor;
 pub(super) mod files;
+mod from_master;
 #[cfg(not(feature = "sim"))]
 pub(super) mod mesos;
 pub(super) mod usage;
@@ -26,17 +27,18 @@ use serde::{Deserialize, Serialize};
 
 use self::exec::CommandRunner;
 use self::files::SandboxFile;
+pub use self::from_master::FromMaster;
 use self::usage::usage_json;
 use super::HostProxy;
 use super::core::record::TaskRecord;
 use super::driver::{DriverError, OutputLine, OutputRange, SANDBOX, TaskDriver, TaskHandle};
 use super::view::AgentView;
-use crate::domain::{TaskId, Timestamp};
-use crate::env;
-use crate::env::fs::FileExt;
-use crate::protocol::EXEC_PROTOCOL;
-use crate::telemetry::RenderedMetrics;
-use crate::transport::Security;
+use platformd_base::env;
+use platformd_base::env::fs::FileExt;
+use platformd_base::telemetry::RenderedMetrics;
+use platformd_base::transport::Security;
+use platformd_core::domain::{TaskId, Timestamp};
+use platformd_core::protocol::EXEC_PROTOCOL;
 
 /// Maximum number of bytes of output per response.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
@@ -379,7 +381,7 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::domain::Timestamp;
+    use platformd_core::domain::Timestamp;
 
     async fn get(router: &Router, path: &str) -> (u16, String) {
         let request = Request::get(path).body(Body::empty()).unwrap();
@@ -400,7 +402,7 @@ mod tests {
         view.set_task(&TaskRecord::with_id_only(&TaskId::new("a"), "boot", Timestamp::default()));
         let metrics: MetricsPage =
             Arc::new(|_| RenderedMetrics { content_type: "text/plain", body: "up 1\n".to_owned() });
-        let driver = Arc::new(crate::agent::driver::fake::FakeMachine::new().driver());
+        let driver = Arc::new(crate::driver::fake::FakeMachine::new().driver());
         let router = router(view, metrics, dir.path().to_owned(), driver, None, None);
 
         assert_eq!(get(&router, "/ping").await, (200, "pong".to_owned()));

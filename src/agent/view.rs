@@ -8,9 +8,9 @@ use tokio::sync::{Notify, watch};
 use super::core::AgentCore;
 use super::core::record::TaskRecord;
 use super::driver::TaskHandle;
-use crate::domain::{InstanceId, TaskId, TaskState};
-use crate::protocol::Fence;
-use crate::telemetry::{Samples, metrics};
+use platformd_base::telemetry::{Samples, metrics};
+use platformd_core::domain::{InstanceId, TaskId, TaskState};
+use platformd_core::protocol::Fence;
 
 /// Number of removed tasks whose executor is remembered.
 const FORMER_EXECUTORS_MAX: usize = 4096;

@@ -35,11 +35,11 @@ use super::route::{Dialect, Permission, Route, Scoping};
 use super::router::Resolved;
 use super::server::event_stream::client_ip_of;
 use super::server::headers::VIA;
-use crate::domain::access::authorize_role;
-use crate::domain::group::is_in_group;
-use crate::domain::{Access, AppId, Denial, Object, Scope, authorize};
-use crate::service::Caller;
-use crate::store::View;
+use platformd_base::store::View;
+use platformd_core::domain::access::authorize_role;
+use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::{Access, AppId, Denial, Object, Scope, authorize};
+use platformd_master::service::Caller;
 
 /// Access control of one master. The default requires no credentials, and has no audit log.
 #[derive(Clone, Default)]
@@ -81,11 +81,14 @@ pub(super) fn caller_of(request: &Parts) -> Result<Caller, ApiError> {
     request.extensions.get::<Caller>().cloned().ok_or_else(|| Rejection::Missing.into())
 }
 
-impl<S: Sync> FromRequestParts<S> for Caller {
+/// Gives a handler its [`Caller`].
+pub(crate) struct Admitted(pub(crate) Caller);
+
+impl<S: Sync> FromRequestParts<S> for Admitted {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        caller_of(parts)
+        caller_of(parts).map(Self)
     }
 }
 

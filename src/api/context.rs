@@ -1,5 +1,6 @@
 //! The dependencies of request handlers, with traits for those that the API must not depend on directly.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -11,16 +12,16 @@ use super::consul::BlockingQueries;
 use super::error::ApiError;
 use super::server::event_feed::EventFeed;
 use super::v2::{AppLists, EncodedApps};
-use crate::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
-use crate::endpoints::{ClosedPort, Ingresses, SharedCatalog};
-use crate::env::Clock;
-use crate::measurements::Measurements;
-use crate::scheduler::{IneligibleAgents, draining_agents};
-use crate::service::ClusterService;
-use crate::state::ClusterState;
-use crate::store::{Leadership, Master, StateStore, View};
-use crate::telemetry::Registry;
-use crate::transport::Security;
+use platformd_base::env::Clock;
+use platformd_base::store::{Leadership, Master, StateStore, View};
+use platformd_base::telemetry::Registry;
+use platformd_base::transport::Security;
+use platformd_core::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
+use platformd_core::endpoints::{ClosedPort, Ingresses, SharedCatalog};
+use platformd_core::scheduler::{IneligibleAgents, draining_agents};
+use platformd_core::state::ClusterState;
+use platformd_master::measurements::Measurements;
+use platformd_master::service::ClusterService;
 
 /// One pointer, because axum clones it many times for each request.
 pub type Context = Arc<ApiState>;
@@ -54,6 +55,7 @@ pub struct ApiState {
     pub links: Arc<super::Links>,
     /// Authenticates this master and the agents that it sends requests to.
     pub security: Security,
+    pub web: Arc<dyn WebContent>,
 }
 
 impl ApiState {
@@ -126,6 +128,22 @@ impl ApiState {
         };
         Some(format!("{why} Check the other masters; use stale=true to read the copy of this one."))
     }
+}
+
+/// The web UI and the documentation.
+pub trait WebContent: Send + Sync + 'static {
+    /// `path` is relative to `/ui/`.
+    fn ui_file(&self, path: &str) -> Option<WebFile>;
+
+    /// `path` is relative to `/ui/docs/`.
+    fn docs_file(&self, path: &str) -> Option<WebFile>;
+
+    fn search_docs(&self, words: &str) -> WebFile;
+}
+
+pub struct WebFile {
+    pub media_type: &'static str,
+    pub content: Cow<'static, [u8]>,
 }
 
 pub trait Readiness: Send + Sync + 'static {

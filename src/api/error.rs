@@ -10,13 +10,13 @@ use super::access::Refused;
 use super::server::extract::JSON;
 use super::server::headers::FORMER_LEADER;
 use super::server::write_request::warn;
-use crate::api::wire::decode::{AppError, BodyError};
-use crate::api::wire::deployment::locked_json;
-use crate::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
-use crate::domain::violation::truncated;
-use crate::domain::{Denial, Level};
-use crate::service::ServiceError;
-use crate::store::ReadError;
+use crate::wire::decode::{AppError, BodyError};
+use crate::wire::deployment::locked_json;
+use platformd_base::store::ReadError;
+use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
+use platformd_core::domain::violation::truncated;
+use platformd_core::domain::{Denial, Level};
+use platformd_master::service::ServiceError;
 
 /// Value of `Retry-After` with a 503, in seconds.
 const RETRY_AFTER_SECONDS: &str = "1";

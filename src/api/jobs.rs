@@ -20,12 +20,12 @@ use super::wire::job::{
     DecodedJob, Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json,
     queue_json, run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
-use crate::api_types::error::ErrorCode;
-use crate::domain::{AccessRole, AppId, JobId, RunId, Timestamp, Violation};
-use crate::env::blocking;
-use crate::service::{Caller, JobError, NewSchedules, ScheduleChange, missing_secrets};
-use crate::state::{JobRow, RequestKey, ScheduleRow};
-use crate::store::View;
+use platformd_base::env::blocking;
+use platformd_base::store::View;
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::domain::{AccessRole, AppId, JobId, RunId, Timestamp, Violation};
+use platformd_core::state::{JobRow, RequestKey, ScheduleRow};
+use platformd_master::service::{Caller, JobError, NewSchedules, ScheduleChange, missing_secrets};
 
 const PREFIX: &str = "/service/metronome";
 

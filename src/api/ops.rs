@@ -12,9 +12,10 @@ use super::route::ServedBy::AnyMaster;
 use super::route::{Route, TEXT, route, unlisted};
 use super::server::accept;
 use super::server::extract::JSON;
-use super::{docs, ui};
-use crate::domain::AppId;
-use crate::service::Caller;
+use super::ui;
+use crate::access::Admitted;
+use platformd_core::domain::AppId;
+use platformd_master::service::Caller;
 
 /// Media type of Prometheus' text format.
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4";
@@ -50,9 +51,9 @@ pub(super) fn routes() -> Vec<Route> {
         unlisted("GET /ui", Public, ui::home).served_by(AnyMaster),
         unlisted("GET /ui/", Public, ui::page).served_by(AnyMaster),
         unlisted("GET /ui/{*path}", Public, ui::file).served_by(AnyMaster),
-        unlisted("GET /ui/docs", Public, docs::redirect).served_by(AnyMaster),
-        unlisted("GET /ui/docs/", Public, docs::home).served_by(AnyMaster),
-        unlisted("GET /ui/docs/{*path}", Public, docs::file).served_by(AnyMaster),
+        unlisted("GET /ui/docs", Public, ui::docs_redirect).served_by(AnyMaster),
+        unlisted("GET /ui/docs/", Public, ui::docs_home).served_by(AnyMaster),
+        unlisted("GET /ui/docs/{*path}", Public, ui::docs_file).served_by(AnyMaster),
     ]
 }
 
@@ -86,12 +87,12 @@ async fn ready(State(context): State<Context>) -> Response {
 }
 
 /// `GET /metrics`: Marathon's JSON, OpenMetrics or Prometheus' text, depending on `Accept`.
-async fn metrics(State(context): State<Context>, caller: Caller, headers: HeaderMap) -> Response {
+async fn metrics(State(context): State<Context>, Admitted(caller): Admitted, headers: HeaderMap) -> Response {
     metrics_response(&context, caller, accept_header(&headers))
 }
 
 /// `GET /metrics/prometheus`: always Prometheus' text.
-async fn metrics_prometheus(State(context): State<Context>, caller: Caller) -> Response {
+async fn metrics_prometheus(State(context): State<Context>, Admitted(caller): Admitted) -> Response {
     metrics_response(&context, caller, Some(PROMETHEUS_TEXT))
 }
 

@@ -10,7 +10,7 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 
 use super::context::Context;
-pub use crate::domain::Permission;
+pub use platformd_core::domain::Permission;
 
 /// Media types for [`Route::body`] and [`Route::ok`].
 pub(super) const TEXT: &str = "text/plain";

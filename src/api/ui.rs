@@ -1,30 +1,16 @@
-//! The web UI: static files that are part of the binary. Every master serves them.
+//! Serves the web UI and the documentation. Every master does so, also without a leader.
 
-use axum::extract::Path;
+use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use super::context::{Context, WebFile};
 use super::error::ApiError;
 use super::server::etag::ETag;
+use super::server::extract::Query;
 
 const HOME: &str = "/ui/";
-const PAGE: &str = "index.html";
-
-macro_rules! embed {
-    ($($path:literal)*) => { &[$(($path, include_bytes!(concat!("ui/", $path)))),*] };
-}
-
-/// Each file with its path below `/ui/`.
-const FILES: &[(&str, &[u8])] = embed! {
-    "index.html" "icon.svg" "style.css"
-    "actions.js" "api.js" "autoscaling.js" "boot.js" "brake.js" "controls.js" "datacenters.js" "deployment.js" "dialog.js"
-    "format.js" "graphs.js" "html.js" "login.js" "main.js" "palette.js" "problems.js" "router.js" "session.js" "status.js"
-    "store.js" "topology.js"
-    "views/agent.js" "views/agents.js" "views/app.js" "views/apps.js" "views/cluster.js" "views/edit.js"
-    "views/events.js" "views/flags.js" "views/form.js" "views/frameworks.js" "views/hosts.js" "views/job-form.js"
-    "views/jobs.js" "views/keys.js" "views/logs.js" "views/overview.js" "views/pending.js" "views/quotas.js"
-    "views/reference.js" "views/versions.js" "views/volumes.js"
-};
+const DOCS_HOME: &str = "/ui/docs/";
 
 /// The page may run only its own scripts, and connect only to the master that served it.
 const HEADERS: [(HeaderName, HeaderValue); 4] = [
@@ -46,70 +32,46 @@ pub(super) async fn home() -> Response {
 }
 
 /// `GET /ui/`
-pub(super) async fn page(headers: HeaderMap) -> Response {
-    respond_file(PAGE, &headers)
+pub(super) async fn page(State(context): State<Context>, headers: HeaderMap) -> Response {
+    respond(context.web.ui_file("index.html"), &headers)
 }
 
 /// `GET /ui/{path}`
-pub(super) async fn file(Path(path): Path<String>, headers: HeaderMap) -> Response {
-    respond_file(&path, &headers)
+pub(super) async fn file(
+    State(context): State<Context>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    respond(context.web.ui_file(&path), &headers)
 }
 
-fn respond_file(path: &str, headers: &HeaderMap) -> Response {
-    match FILES.iter().find(|(known, _)| *known == path) {
-        Some((_, content)) => respond(path, content, headers),
-        None => ApiError::unknown_uri().into_response(),
-    }
+/// `GET /ui/docs`
+pub(super) async fn docs_redirect() -> Response {
+    (StatusCode::FOUND, [(header::LOCATION, DOCS_HOME)]).into_response()
 }
 
-/// The extension of `path` determines the media type of `content`.
-pub(super) fn respond(path: &str, content: &[u8], headers: &HeaderMap) -> Response {
-    let media_type = match path.rsplit_once('.') {
-        Some((_, "js")) => "text/javascript; charset=utf-8",
-        Some((_, "css")) => "text/css; charset=utf-8",
-        Some((_, "html")) => "text/html; charset=utf-8",
-        Some((_, "svg")) => "image/svg+xml",
-        Some((_, "png")) => "image/png",
-        _ => "text/plain; charset=utf-8",
+/// `GET /ui/docs/`, with `q` for search results
+pub(super) async fn docs_home(State(context): State<Context>, query: Query, headers: HeaderMap) -> Response {
+    let file = match query.get("q").map(str::trim).filter(|words| !words.is_empty()) {
+        Some(words) => Some(context.web.search_docs(words)),
+        None => context.web.docs_file(""),
     };
+    respond(file, &headers)
+}
+
+/// `GET /ui/docs/{path}`
+pub(super) async fn docs_file(
+    State(context): State<Context>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    respond(context.web.docs_file(&path), &headers)
+}
+
+fn respond(file: Option<WebFile>, headers: &HeaderMap) -> Response {
+    let Some(WebFile { media_type, content }) = file else { return ApiError::unknown_uri().into_response() };
     let file = || ([(header::CONTENT_TYPE, media_type)], content.to_vec()).into_response();
-    let mut response = ETag::of(content).respond(headers, file);
+    let mut response = ETag::of(&content).respond(headers, file);
     response.headers_mut().extend(HEADERS);
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-    use std::fs;
-
-    use super::*;
-
-    /// Limit for the uncompressed size of all files together.
-    const TOTAL_BYTES_MAX: usize = 300_000;
-
-    #[test]
-    fn embeds_every_file_within_size_limit() {
-        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/ui");
-        let names = |sub: &str| -> Vec<String> {
-            let entries = fs::read_dir(dir.join(sub)).unwrap().map(|entry| entry.unwrap());
-            let files = entries.filter(|entry| entry.file_type().unwrap().is_file());
-            files.map(|entry| format!("{sub}{}", entry.file_name().to_str().unwrap())).collect()
-        };
-        let existing: BTreeSet<String> = names("").into_iter().chain(names("views/")).collect();
-        let embedded: BTreeSet<String> = FILES.iter().map(|(path, _)| (*path).to_owned()).collect();
-        assert_eq!(embedded, existing);
-        let total: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(total <= TOTAL_BYTES_MAX, "{total} bytes");
-    }
-
-    #[test]
-    fn loads_no_external_resources() {
-        for (path, content) in FILES {
-            let text = std::str::from_utf8(content).unwrap();
-            for mark in ["src=\"http", "src=\"//", "url(http", "from 'http", "@import"] {
-                assert!(!text.contains(mark), "{path}: {mark}");
-            }
-        }
-    }
 }

@@ -19,7 +19,7 @@ pub(super) mod files;
 pub(super) mod flags;
 mod frameworks;
 mod history;
-pub(in crate::api) mod hosts;
+pub(crate) mod hosts;
 pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod join;
@@ -51,16 +51,16 @@ use super::server::decoding::decode_bytes;
 use super::server::extract::{JsonBytes, Query};
 use super::server::write_request::change_response;
 use super::wire::decode::parse_json;
-use crate::api::wire;
-use crate::api::wire::deprecated;
-use crate::api_types::agents::{Agent, Drain};
-use crate::api_types::members::{Member, MemberList};
-use crate::domain::{AgentId, AppId, Reserved, Violation};
-use crate::env::blocking;
-use crate::scheduler::{self, agent_status, drain_status};
-use crate::service::{BlockedRelocation, drain_progress};
-use crate::state::{AgentAvailability, AgentRow};
-use crate::store::View;
+use crate::wire;
+use crate::wire::deprecated;
+use platformd_base::env::blocking;
+use platformd_base::store::View;
+use platformd_core::api_types::agents::{Agent, Drain};
+use platformd_core::api_types::members::{Member, MemberList};
+use platformd_core::domain::{AgentId, AppId, Reserved, Violation};
+use platformd_core::scheduler::{self, agent_status, drain_status};
+use platformd_core::state::{AgentAvailability, AgentRow};
+use platformd_master::service::{BlockedRelocation, drain_progress};
 
 /// Reads the state for a list that the parameter `app` may limit to one app, which must exist.
 async fn read_for_optional_app(context: &Context, query: &Query) -> Result<(View, Option<AppId>), ApiError> {

@@ -8,10 +8,10 @@ use super::client::http::{self, MasterClient, encode_segment, get_optional};
 use super::client::json::Json;
 use super::client::marathon::{App, Apps, OneApp, SHORT_ID_CHARS, Versions};
 use super::{ExitError, exit_code, old_masters};
-use crate::api_types::apps::{AppSummaries, AppSummary};
-use crate::api_types::deployments::Deployment;
-use crate::api_types::explain::Explanation;
-use crate::domain::AppId;
+use platformd_core::api_types::apps::{AppSummaries, AppSummary};
+use platformd_core::api_types::deployments::Deployment;
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::domain::AppId;
 
 /// Minimum similarity of a suggested name, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.6;

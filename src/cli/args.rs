@@ -1,19 +1,22 @@
 //! Flags of the commands for everyday work with apps.
 
 pub(crate) mod host_flags;
-pub(super) mod other_tools;
+pub mod other_tools;
+mod secret_argument;
 pub(super) mod task_flags;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
+
+pub use self::secret_argument::SecretArgument;
 use self::task_flags::{parse_cpus, parse_mem};
-use super::client::http::MasterClient;
 use super::commands::{
     autoscale, changes, deploy, events, exec, files, import, kv, lock, logs, ps, status, top, update, volumes,
 };
 use super::{ExitError, MasterAddress, OutputFormat};
-use crate::settings::parse_duration;
+use platformd_core::domain::parse_duration;
 
 const DEPLOY_EXAMPLE: &str = r"Example of a file, in YAML:
   id: /web
@@ -488,73 +491,92 @@ pub struct ExecFlags {
     pub command: Vec<String>,
 }
 
-/// Runs a command. `connect` reads the credentials.
-pub async fn run(
-    command: AppCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+/// Each command is a future of its own, so that none has to hold the states of all others.
+pub(crate) fn run(command: AppCommand) -> LocalBoxFuture<'static, Result<(), ExitError>> {
     match command {
-        AppCommand::Ps { master, app, output } => ps::ps(&connect(master)?, app.as_deref(), output).await,
+        AppCommand::Ps { master, app, output } => {
+            Box::pin(async move { ps::ps(&master.connect()?, app.as_deref(), output).await })
+        }
         AppCommand::Status { master, name, output } => {
-            status::status(&connect(master)?, name.as_deref(), output).await
+            Box::pin(async move { status::status(&master.connect()?, name.as_deref(), output).await })
         }
-        AppCommand::Top { master, app, output } => top::top(&connect(master)?, app.as_deref(), output).await,
+        AppCommand::Top { master, app, output } => {
+            Box::pin(async move { top::top(&master.connect()?, app.as_deref(), output).await })
+        }
         AppCommand::Deploy { master, flags, force, follow } => {
-            deploy::deploy(&connect(master)?, &flags, force.force, &follow).await
+            Box::pin(async move { deploy::deploy(&master.connect()?, &flags, force.force, &follow).await })
         }
-        AppCommand::Import { master, flags, follow } => {
-            let (url, http_credentials) = (flags.from.clone(), flags.from_credentials.clone());
+        AppCommand::Import { master, flags, follow } => Box::pin(async move {
+            let (url, http_credentials) = (Some(flags.from.clone()), flags.from_credentials.clone());
             let marathon = MasterAddress {
-                url: Some(url),
+                url,
                 http_credentials,
                 context: None,
                 dc: None,
                 is_other_cluster: true,
                 ..master.clone()
             };
-            import::import(&connect(master)?, &connect(marathon)?, &flags, &follow).await
-        }
+            import::import(&master.connect()?, &marathon.connect()?, &flags, &follow).await
+        }),
         AppCommand::Run { master, flags, follow } => {
-            super::commands::run::run(&connect(master)?, &flags, &follow).await
+            Box::pin(async move { super::commands::run::run(&master.connect()?, &flags, &follow).await })
         }
         AppCommand::Update { master, app, flags, force, follow } => {
-            update::update(&connect(master)?, &app, &flags, force.force, &follow).await
+            Box::pin(
+                async move { update::update(&master.connect()?, &app, &flags, force.force, &follow).await },
+            )
         }
-        AppCommand::Logs { master, flags } => logs::logs(&connect(master)?, &flags).await,
-        AppCommand::Files { master, name, path } => {
-            files::files(&connect(master)?, &name, path.as_deref().unwrap_or_default()).await
+        AppCommand::Logs { master, flags } => {
+            Box::pin(async move { logs::logs(&master.connect()?, &flags).await })
         }
-        AppCommand::Events { master, flags } => events::events(&connect(master)?, &flags).await,
-        AppCommand::Exec { master, flags } => exec::exec(&connect(master)?, &flags).await,
-        AppCommand::Autoscale { master, flags } => autoscale::autoscale(&connect(master)?, &flags).await,
-        AppCommand::Scale { master, app, instances, yes, force, follow } => {
-            changes::scale(&connect(master)?, &[app], instances, force.force, yes, &follow).await
+        AppCommand::Files { master, name, path } => Box::pin(async move {
+            files::files(&master.connect()?, &name, path.as_deref().unwrap_or_default()).await
+        }),
+        AppCommand::Events { master, flags } => {
+            Box::pin(async move { events::events(&master.connect()?, &flags).await })
         }
+        AppCommand::Exec { master, flags } => {
+            Box::pin(async move { exec::exec(&master.connect()?, &flags).await })
+        }
+        AppCommand::Autoscale { master, flags } => {
+            Box::pin(async move { autoscale::autoscale(&master.connect()?, &flags).await })
+        }
+        AppCommand::Scale { master, app, instances, yes, force, follow } => Box::pin(async move {
+            changes::scale(&master.connect()?, &[app], instances, force.force, yes, &follow).await
+        }),
         AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
-            changes::restart(&connect(master)?, &apps, force.force, &follow).await
+            Box::pin(async move { changes::restart(&master.connect()?, &apps, force.force, &follow).await })
         }
         AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
-            changes::scale(&connect(master)?, &apps, 0, force.force, yes, &follow).await
+            Box::pin(
+                async move { changes::scale(&master.connect()?, &apps, 0, force.force, yes, &follow).await },
+            )
         }
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {
-            changes::start(&connect(master)?, &apps, force.force, &follow).await
+            Box::pin(async move { changes::start(&master.connect()?, &apps, force.force, &follow).await })
         }
         AppCommand::Rollback { master, app, to, follow } => {
-            changes::rollback(&connect(master)?, &app, to.as_deref(), &follow).await
+            Box::pin(async move { changes::rollback(&master.connect()?, &app, to.as_deref(), &follow).await })
         }
         AppCommand::Promote { master, app, follow } => {
-            changes::promote(&connect(master)?, &app, &follow).await
+            Box::pin(async move { changes::promote(&master.connect()?, &app, &follow).await })
         }
-        AppCommand::Pause { master, app } => changes::pause(&connect(master)?, &app).await,
-        AppCommand::Resume { master, app, follow } => changes::resume(&connect(master)?, &app, &follow).await,
-        AppCommand::Wait { master, app, timeout } => {
-            changes::wait(&connect(master)?, &app, &FollowFlags { detach: false, timeout }).await
+        AppCommand::Pause { master, app } => {
+            Box::pin(async move { changes::pause(&master.connect()?, &app).await })
         }
-        AppCommand::Volumes(command) => volumes::run(command, connect).await,
-        AppCommand::Kv(command) => kv::run(command, connect).await,
-        AppCommand::Lock { master, flags } => lock::lock(&connect(master)?, &flags).await,
+        AppCommand::Resume { master, app, follow } => {
+            Box::pin(async move { changes::resume(&master.connect()?, &app, &follow).await })
+        }
+        AppCommand::Wait { master, app, timeout } => Box::pin(async move {
+            changes::wait(&master.connect()?, &app, &FollowFlags { detach: false, timeout }).await
+        }),
+        AppCommand::Volumes(command) => Box::pin(volumes::run(command)),
+        AppCommand::Kv(command) => Box::pin(kv::run(command)),
+        AppCommand::Lock { master, flags } => {
+            Box::pin(async move { lock::lock(&master.connect()?, &flags).await })
+        }
         AppCommand::Delete { master, apps, purge, yes, follow } => {
-            changes::delete(&connect(master)?, &apps, purge, yes, &follow).await
+            Box::pin(async move { changes::delete(&master.connect()?, &apps, purge, yes, &follow).await })
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the masters of a cluster, and sends requests to them.
 
 pub mod contexts;
-pub(super) mod http;
+pub mod http;
 pub mod json;
 pub(super) mod marathon;
 pub(super) mod master_address;

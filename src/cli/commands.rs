@@ -1,15 +1,14 @@
 //! One module for each command, or group of commands.
 
+pub mod agents;
 pub(super) mod autoscale;
-pub mod backup;
 pub mod brake;
 pub mod certificates;
 pub(super) mod changes;
 pub mod cluster;
+pub(super) mod cluster_secret;
 pub mod datacenters;
 pub(super) mod deploy;
-#[cfg(not(feature = "sim"))]
-pub mod doctor;
 pub mod drain;
 pub(super) mod events;
 pub(super) mod exec;
@@ -18,11 +17,10 @@ pub mod frameworks;
 pub(super) mod hosts;
 pub(super) mod images;
 pub(super) mod import;
-pub mod install;
 pub(super) mod job_logs;
 pub(super) mod job_run;
 pub mod jobs;
-pub(super) mod join_tokens;
+pub mod join_tokens;
 pub(super) mod kv;
 pub(super) mod lock;
 pub mod login;

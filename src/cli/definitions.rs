@@ -13,7 +13,7 @@ use super::commands::changes::accepted;
 use super::documents::print_warnings;
 use super::follow::{Change, ChangeKind};
 use super::{ExitError, exit_code};
-use crate::domain::AppId;
+use platformd_core::domain::AppId;
 
 /// Fields that masters add to the definition of an app.
 const DERIVED_FIELDS: [&str; 4] = ["version", "versionInfo", "ports", "uris"];

@@ -14,9 +14,9 @@ use super::client::http::{error_message, explain_code};
 use super::client::json::Json;
 use super::output::terminal::escape_line;
 use super::{ExitError, exit_code};
-use crate::api_types::definitions::Warning;
-use crate::api_types::error::{ErrorBody, InvalidField};
-use crate::env::text::{self, TextError};
+use platformd_base::env::text::{self, TextError};
+use platformd_core::api_types::definitions::Warning;
+use platformd_core::api_types::error::{ErrorBody, InvalidField};
 
 /// Maximum size of a file with definitions, which exceeds the largest request that a master accepts.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -222,7 +222,7 @@ pub(super) fn warnings_in(body: &Json) -> Vec<Warning> {
 }
 
 pub(super) fn print_warnings(warnings: &[String]) -> Result<(), ExitError> {
-    warnings.iter().try_for_each(|warning| {
-        super::commands::cluster::print(&format!("Warning: {}\n", escape_line(warning)))
-    })
+    warnings
+        .iter()
+        .try_for_each(|warning| crate::output::print(&format!("Warning: {}\n", escape_line(warning))))
 }

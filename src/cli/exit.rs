@@ -2,9 +2,8 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
-
-use crate::settings::BadSetting;
 
 /// Exit codes; the same table is in `docs/reference/cli.md`.
 pub mod exit_code {
@@ -57,6 +56,11 @@ impl ExitError {
         Self { code, message: message.into() }
     }
 
+    /// The file that `flag` names cannot be used.
+    pub fn invalid_file(flag: &str, path: &Path, error: &dyn std::error::Error) -> Self {
+        Self::new(exit_code::USAGE, format!("{flag} {}: {error}", path.display()))
+    }
+
     /// Moves clap's hints before the error, so that the error is the last line. Help texts stay unchanged.
     pub(super) fn from_clap(error: &clap::Error) -> Self {
         let text = error.render().to_string();
@@ -101,12 +105,6 @@ impl ExitError {
             writeln!(std::io::stderr(), "{}", super::output::terminal::escape(&self.text_to_print()))
         };
         ExitCode::from(self.code)
-    }
-}
-
-impl From<BadSetting> for ExitError {
-    fn from(bad: BadSetting) -> Self {
-        Self::new(exit_code::USAGE, bad.to_string())
     }
 }
 

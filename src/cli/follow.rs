@@ -10,18 +10,18 @@ use tokio::time::{Instant, sleep};
 
 use super::client::http::{MasterClient, PROGRESS_PATH, send};
 use super::client::json::Json;
-use super::commands::cluster::{now, print};
 use super::commands::images::describe_pull;
 use super::output::explain::further_counts;
 use super::output::failure::{describe_failure, failure_details};
 use super::output::screen::{Progress, Screen};
 use super::{ExitError, FollowFlags, exit_code, old_masters};
-use crate::api_types::deployments::{AppDeployment, Upgrade};
-use crate::api_types::failure::FailedTask;
-use crate::api_types::progress::{
+use crate::output::{now, print};
+use platformd_core::api_types::deployments::{AppDeployment, Upgrade};
+use platformd_core::api_types::failure::FailedTask;
+use platformd_core::api_types::progress::{
     self, CHANGES_MAX, ChangeProgress, DETAILED_MAX, NoteCode, Outcome, ProgressRequest, WAIT_MILLIS_MAX,
 };
-pub(super) use crate::api_types::progress::{Change, ChangeKind};
+pub(super) use platformd_core::api_types::progress::{Change, ChangeKind};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -12,15 +12,17 @@ use super::apps::api_path;
 use super::args::host_flags::HostFlags;
 use super::client::http::{MasterClient, get_optional};
 use super::client::marathon::{App, OneApp};
-use super::commands::cluster::now;
 use super::commands::deploy::needs_upgrade;
 use super::commands::images::Images;
-use crate::api_types::apps::{AppStatus, AppSummary};
-use crate::api_types::deployments::Deployment;
-use crate::api_types::explain::Explanation;
-use crate::api_types::progress::{Change, ChangeProgress, DETAILED_MAX, Outcome, Progress, ProgressRequest};
-use crate::domain::{MIN_READY, Timestamp};
-use crate::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
+use crate::output::now;
+use platformd_core::api_types::apps::{AppStatus, AppSummary};
+use platformd_core::api_types::deployments::Deployment;
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::api_types::outcome::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
+use platformd_core::api_types::progress::{
+    Change, ChangeProgress, DETAILED_MAX, Outcome, Progress, ProgressRequest,
+};
+use platformd_core::domain::{MIN_READY, Timestamp};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -70,7 +72,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
     let (id, path) = (change.app.clone(), api_path(&change.app));
     let app = get_optional::<OneApp<App>>(master, &path).await?.map(|it| it.app);
     if let Some(app) = &app {
-        progress::follow_running(&mut change, &app.version, app.running_deployment());
+        outcome::follow_running(&mut change, &app.version, app.running_deployment());
     }
     let explanation: Option<Explanation> = get_optional(master, &format!("{path}/explain")).await?;
     // Read last: if the version of the app is that of a rollback, the deployment has failed by now.
@@ -79,7 +81,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
     let now = now();
     let age = |at: &str| Timestamp::parse(at).map_or(Duration::ZERO, |at| now.since(at));
     let upgrade = deployment.app(id.as_str()).cloned();
-    let mut notes = progress::upgrade_notes(upgrade.as_ref(), age(&change.version) >= UNREADY_NOTE_DELAY);
+    let mut notes = outcome::upgrade_notes(upgrade.as_ref(), age(&change.version) >= UNREADY_NOTE_DELAY);
     let is_waiting =
         |it: &&Explanation| it.pending_since.as_deref().is_some_and(|at| age(at) >= PENDING_NOTE_DELAY);
     notes.extend(explanation.as_ref().filter(is_waiting).and_then(Explanation::no_agent_fits));
@@ -103,7 +105,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
         can_roll_back: deployment.rolls_back_to.is_some(),
         app,
     };
-    let progress = progress::progress(change, facts, now);
+    let progress = outcome::progress(change, facts, now);
     let pulls =
         if progress.instances.starting > 0 { Images::get(master, &id).await.0.pulls } else { Vec::new() };
     Ok(ChangeProgress { notes, upgrade, pulls, ..progress })

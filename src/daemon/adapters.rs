@@ -136,13 +136,15 @@ fn change_error(action: &str, error: &MembershipError) -> ReplaceError {
     }
 }
 
-impl MemberLevels for RaftHandle {
+pub(super) struct Levels(pub(super) RaftHandle);
+
+impl MemberLevels for Levels {
     fn common_level(&self) -> Option<Level> {
-        self.membership().common_level()
+        self.0.membership().common_level()
     }
 
     fn keep_state_before(&self, level: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
-        Box::pin(Self::keep_state_before(self, level))
+        Box::pin(self.0.keep_state_before(level))
     }
 }
 

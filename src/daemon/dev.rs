@@ -25,6 +25,7 @@ use crate::cli::ExitError;
 use crate::controllers::LivenessLimits;
 use crate::domain::{AppId, Timestamp};
 use crate::env::{Clock as _, SystemClock};
+use crate::exit::IntoExit;
 use crate::raft::RaftSettings;
 use crate::service::Caller;
 use crate::settings::{Address, DevSettings};
@@ -266,7 +267,7 @@ async fn deploy_and_report(
 /// Stops tasks that an earlier run left, then deletes the state of masters and agents.
 async fn delete_state(settings: &DevSettings, dir: &DevDir) -> Result<(), ExitError> {
     for agent in dir.agents() {
-        let agent_dir = AgentDataDir::open(&agent, &SystemClock)?;
+        let agent_dir = AgentDataDir::open(&agent, &SystemClock).map_err(IntoExit::into_exit)?;
         let options = runtime_options(settings, &agent_dir, &agent, settings.first_address());
         dev_dir::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
     }
@@ -335,7 +336,7 @@ async fn start_masters(
             Ok(master) => running.push(master),
             Err(error) => {
                 stop_all(Vec::new(), running).await;
-                return Err(error.into());
+                return Err(error.into_exit());
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::api::AllowedHosts;
 use crate::cli::ExitError;
 use crate::domain::{PortRanges, Resources, Scalar};
 use crate::env::SystemClock;
+use crate::exit::IntoExit;
 use crate::settings::DevSettings;
 use crate::transport::Security;
 
@@ -52,7 +53,7 @@ async fn start_agent(
     data_dir: PathBuf,
     proxy: Option<&RunningProxy>,
 ) -> Result<DevAgent, ExitError> {
-    let agent_dir = AgentDataDir::open(&data_dir, &SystemClock)?;
+    let agent_dir = AgentDataDir::open(&data_dir, &SystemClock).map_err(IntoExit::into_exit)?;
     // Each agent has its own loopback address, which is also its host name (`localhost` for the first), so that
     // constraints can distinguish the agents.
     let publish_on = Ipv4Addr::from(u32::from(settings.first_address()) + u32::from(n));
@@ -83,7 +84,8 @@ async fn start_agent(
         updates_proxy: n == 0,
         ..runtimes::settings(masters.to_vec(), hostname.clone(), resources, runtimes::boot_id()?)
     };
-    let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))?;
+    let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))
+        .map_err(IntoExit::into_exit)?;
     let shutdown = CancellationToken::new();
     if let Some(target) = settings.log_sink.clone() {
         runtimes::start_log_sink(&running, target, hostname, shutdown.clone());

@@ -130,7 +130,7 @@ pub async fn start_for_hosts(
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
         connections: dispatcher.sessions(),
-        members: Arc::new(raft.clone()),
+        members: Arc::new(adapters::Levels(raft.clone())),
         proxies: dispatcher.proxies(),
         measurements: dispatcher.measurements(),
         limits: config.liveness,
@@ -175,6 +175,7 @@ pub async fn start_for_hosts(
         blocking_queries: Arc::new(api::BlockingQueries::new(Arc::clone(&catalog))),
         links,
         security: security.clone(),
+        web: Arc::new(crate::web::Embedded),
     };
     let router = api::with_default_user(api::router(api_state), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);

@@ -50,6 +50,8 @@ mod sources;
 mod usage_metrics;
 
 #[cfg(not(feature = "sim"))]
-pub use process::run;
+pub(crate) use process::{
+    main_runtime, run_master_briefly, serve_agent, serve_dev, serve_master, serve_proxy,
+};
 #[cfg(not(feature = "sim"))]
 pub use signals::Stop;

@@ -1,4 +1,4 @@
-//! Runs a parsed command: starts a master, an agent or `dev`, and maps errors to exit codes.
+//! Runs a master, an agent, the proxy or `dev` as the server of this process.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::Path;
@@ -16,139 +16,50 @@ use super::reload::{Hangups, ReloadedFiles};
 use super::signals::Stop;
 use super::{agent, dev, dns, master, runtimes, secrets};
 use crate::agent::driver::TaskDriver;
-use crate::agent::{
-    AgentDataDir, AgentError, AgentSettings, DataDirError, HostDns, HostProxy, KernelPorts, ProxyClient,
-    RunningProxy,
-};
+use crate::agent::{AgentDataDir, AgentSettings, HostDns, HostProxy, KernelPorts, ProxyClient, RunningProxy};
 use crate::api;
-use crate::cli::commands::install::InstallCommand;
-use crate::cli::{self, Command, ExitError, exit_code};
+use crate::cli::{self, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
 use crate::env::{self, SystemClock, allocator, open_files};
-use crate::proxy::{self, ProxyError};
-use crate::raft::{RaftSettings, StartError};
-use crate::settings::{self, Address, LogSettings, MasterSettings};
+use crate::exit::IntoExit;
+use crate::proxy;
+use crate::raft::RaftSettings;
+use crate::settings::{self, Address, DevSettings, LogSettings, MasterSettings, ProxyFlags};
 use crate::telemetry;
 
-/// Runs a command to its end; servers run until `stop` is requested.
-pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
-    match command {
-        Command::Master(settings) => {
-            init_server_process(&settings.log)?;
-            let (main, raft) = (main_runtime()?, raft_runtime()?);
-            run_then_exit(main, run_master(settings, &raft, stop))
-        }
-        Command::Agent(settings) => {
-            init_server_process(&settings.log)?;
-            run_then_exit(main_runtime()?, run_agent(settings, stop))
-        }
-        Command::Dev(settings) => {
-            init_server_process(&settings.log)?;
-            let (main, raft) = (main_runtime()?, raft_runtime()?);
-            run_then_exit(main, dev::run(settings, &raft, stop))
-        }
-        Command::Install(command) => main_runtime()?.block_on(install(command)),
-        Command::App(command) => main_runtime()?.block_on(cli::args::run(command, master_client)),
-        Command::Job(command) => main_runtime()?.block_on(cli::commands::jobs::run(command, master_client)),
-        Command::Frameworks(command) => {
-            main_runtime()?.block_on(cli::commands::frameworks::run(command, master_client))
-        }
-        Command::Brake(cli::commands::brake::BrakeCommand::Release { master }) => {
-            main_runtime()?.block_on(cli::commands::brake::release(&master_client(master)?))
-        }
-        Command::AgentsDrain { master, flags } => {
-            main_runtime()?.block_on(cli::commands::drain::drain(&master_client(master)?, &flags))
-        }
-        Command::AgentsActivate { master, agents } => {
-            main_runtime()?.block_on(cli::commands::drain::activate(&master_client(master)?, &agents))
-        }
-        Command::AgentsRemove { master, agents, force } => {
-            main_runtime()?.block_on(cli::commands::drain::remove(&master_client(master)?, &agents, force))
-        }
-        Command::AgentsList { master, output } => {
-            main_runtime()?.block_on(cli::commands::cluster::agents_list(&master_client(master)?, output))
-        }
-        Command::Login(command) => {
-            main_runtime()?.block_on(cli::commands::login::run(command, master_client))
-        }
-        Command::Quota(command) => {
-            main_runtime()?.block_on(cli::commands::quotas::run(command, master_client))
-        }
-        Command::Cert(command) => {
-            main_runtime()?.block_on(cli::commands::certificates::run(command, master_client))
-        }
-        Command::Token(command) => {
-            main_runtime()?.block_on(cli::commands::tokens::run(command, master_client))
-        }
-        Command::Datacenters(command) => {
-            main_runtime()?.block_on(cli::commands::datacenters::run(command, master_client))
-        }
-        Command::Members(command) => {
-            main_runtime()?.block_on(cli::commands::members::run(command, master_client))
-        }
-        Command::Recovery(command) => {
-            main_runtime()?.block_on(cli::commands::backup::run(command, master_client))
-        }
-        Command::Explain { master, app } => {
-            main_runtime()?.block_on(cli::commands::cluster::explain(&master_client(master)?, &app))
-        }
-        Command::WhatIf { master, scenario } => {
-            main_runtime()?.block_on(cli::commands::cluster::what_if(&master_client(master)?, &scenario))
-        }
-        Command::Rebalance { master, flags } => {
-            main_runtime()?.block_on(cli::commands::cluster::rebalance(&master_client(master)?, &flags))
-        }
-        Command::Completions(shell) => cli::print_completions(shell),
-        Command::Man(dir) => cli::write_man_pages(&dir),
-        Command::Secrets(command) => {
-            main_runtime()?.block_on(cli::commands::secrets::run(command, master_client))
-        }
-        Command::SecretCreate => secrets::create(),
-        Command::SecretAgent { cluster_secret_file } => secrets::agent(&cluster_secret_file),
-        Command::Shim { dir } => std::process::exit(crate::agent::shim::main(&dir)),
-        Command::Proxy(flags) => {
-            init_server_process(&LogSettings {
-                filter: "info".to_owned(),
-                format: telemetry::LogFormat::Text,
-            })?;
-            let ingress = proxy::IngressSettings {
-                http: flags.ingress_http,
-                https: flags.ingress_https,
-                group: flags.ingress_group,
-                trusted_proxies: flags.trusted_proxies,
-            };
-            proxy::run(&flags.socket, flags.listen, ingress, stop.requested()).map_err(ExitError::from)
-        }
-        Command::Hello { port } => crate::hello::serve(port).map_err(|error| {
-            ExitError::new(exit_code::PORT, format!("cannot listen on port {port}: {error}; choose another"))
-        }),
-    }
+pub(crate) fn serve_master(settings: MasterSettings, stop: &Stop) -> Result<(), ExitError> {
+    init_server_process(&settings.log)?;
+    let (main, raft) = (main_runtime()?, raft_runtime()?);
+    run_then_exit(main, run_master(settings, &raft, stop))
 }
 
-async fn install(command: InstallCommand) -> Result<(), ExitError> {
-    match command {
-        InstallCommand::Init { datacenter, machine } => {
-            cli::commands::install::init(datacenter, &machine, run_master_briefly).await
-        }
-        InstallCommand::Join { token, master, machine } => {
-            cli::commands::install::join(&token, master, &machine).await
-        }
-        InstallCommand::Doctor { master, settings } => {
-            cli::commands::doctor::doctor(settings.as_deref(), master_client(master)).await
-        }
-    }
+pub(crate) fn serve_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(), ExitError> {
+    init_server_process(&settings.log)?;
+    run_then_exit(main_runtime()?, run_agent(settings, stop))
+}
+
+pub(crate) fn serve_dev(settings: DevSettings, stop: &Stop) -> Result<(), ExitError> {
+    init_server_process(&settings.log)?;
+    let (main, raft) = (main_runtime()?, raft_runtime()?);
+    run_then_exit(main, dev::run(settings, &raft, stop))
+}
+
+pub(crate) fn serve_proxy(flags: ProxyFlags, stop: &Stop) -> Result<(), ExitError> {
+    init_server_process(&LogSettings { filter: "info".to_owned(), format: telemetry::LogFormat::Text })?;
+    let ingress = proxy::IngressSettings {
+        http: flags.ingress_http,
+        https: flags.ingress_https,
+        group: flags.ingress_group,
+        trusted_proxies: flags.trusted_proxies,
+    };
+    let ended = proxy::run(&flags.socket, flags.listen, ingress, stop.requested());
+    ended.map_err(|error| ExitError::new(exit_code::FAILED, error.to_string()))
 }
 
 /// Uses a runtime of its own, whose end frees all ports and files of the master.
-fn run_master_briefly(settings: MasterSettings, stop: CancellationToken) -> Result<(), ExitError> {
+pub(crate) fn run_master_briefly(settings: MasterSettings, stop: CancellationToken) -> Result<(), ExitError> {
     let runtime = main_runtime()?;
     runtime.block_on(run_master(settings, runtime.handle(), &Stop(stop)))
-}
-
-fn master_client(master: cli::MasterAddress) -> Result<cli::MasterClient, ExitError> {
-    let credentials = secrets::credentials(master.http_credentials.as_deref())?;
-    let authorization = credentials.map(|credentials| credentials.authorization().to_owned());
-    master.client(authorization)
 }
 
 fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
@@ -157,7 +68,7 @@ fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
         .map_err(|why| ExitError::new(exit_code::USAGE, why))
 }
 
-fn main_runtime() -> Result<Runtime, ExitError> {
+pub(crate) fn main_runtime() -> Result<Runtime, ExitError> {
     let built = Builder::new_multi_thread()
         .enable_all()
         .thread_name("platformd")
@@ -204,7 +115,7 @@ pub(super) async fn failed(master: &RunningMaster) -> ExitError {
         Err(_) => "Raft stopped".to_owned(),
     };
     match master.permanent_failure() {
-        Some(error) => error.into(),
+        Some(error) => error.into_exit(),
         None => fatal_error(&master.data_dir, &reason),
     }
 }
@@ -213,48 +124,6 @@ fn fatal_error(data_dir: &Path, reason: &str) -> ExitError {
     let dir = data_dir.display();
     let text = format!("cannot write to data directory {dir}: {reason}; check its disk, then restart");
     ExitError::new(exit_code::FAILED, text)
-}
-
-impl From<StartError> for ExitError {
-    fn from(error: StartError) -> Self {
-        let code = match error {
-            StartError::InUse { .. }
-            | StartError::DataDir { .. }
-            | StartError::Identity { .. }
-            | StartError::Log(_)
-            | StartError::TooNew(_)
-            | StartError::Superseded(_)
-            | StartError::Snapshot { .. } => exit_code::DATA,
-            StartError::Timing(_) => exit_code::USAGE,
-            StartError::Raft(_) => exit_code::FAILED,
-        };
-        Self::new(code, error.to_string())
-    }
-}
-
-impl From<ProxyError> for ExitError {
-    fn from(error: ProxyError) -> Self {
-        Self::new(exit_code::FAILED, error.to_string())
-    }
-}
-
-impl From<DataDirError> for ExitError {
-    fn from(error: DataDirError) -> Self {
-        AgentError::DataDir(error).into()
-    }
-}
-
-impl From<AgentError> for ExitError {
-    fn from(error: AgentError) -> Self {
-        let text = telemetry::error_chain(&error);
-        match &error {
-            AgentError::Info(_) => Self::new(exit_code::USAGE, text.to_string()),
-            AgentError::DataDir(DataDirError::Io { source, .. }) | AgentError::Checkpoints { source, .. } => {
-                Self::new(exit_code::DATA, format!("failed to {text}; {}", cli::disk_advice(source)))
-            }
-            AgentError::DataDir(_) => Self::new(exit_code::DATA, format!("failed to {text}")),
-        }
-    }
 }
 
 /// Masters respond to `/ping` from the start, as Marathon does. Other requests wait for a leader.
@@ -328,7 +197,8 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         default_user: None,
         ready: Arc::new(AlwaysReady),
     };
-    let running = master::start_for_hosts(config, hosts, Arc::new(SystemClock)).await?;
+    let running =
+        master::start_for_hosts(config, hosts, Arc::new(SystemClock)).await.map_err(IntoExit::into_exit)?;
     tracing::info!(
         node = running.local_master.node,
         http = running.local_master.http,
@@ -362,7 +232,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     });
     let http = bind("--http", &settings.http).await?;
     let dns = dns::bind(settings.dns.clone()).await?;
-    let agent_dir = AgentDataDir::open(&settings.data_dir, &SystemClock)?;
+    let agent_dir = AgentDataDir::open(&settings.data_dir, &SystemClock).map_err(IntoExit::into_exit)?;
     let own_address = own_address(&settings).await;
     let publish_on = publish_on(&settings, own_address);
     let proxy = settings
@@ -427,7 +297,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     };
     let _dns = dns.zip(agent_dns.as_ref()).map(|(dns, agent_dns)| dns.start(agent_dns.catalog()));
     let parts = runtime_parts(runtimes.driver, proxy.as_ref(), agent_dns);
-    let running = agent::start(agent_dir, agent_settings, parts)?;
+    let running = agent::start(agent_dir, agent_settings, parts).map_err(IntoExit::into_exit)?;
     // The proxy outlives this process, so nothing may fail after its start.
     let proxy = proxy.map(RunningProxy::start);
     let http_shutdown = CancellationToken::new();
@@ -496,31 +366,5 @@ pub(super) fn runtime_parts(
         proxy,
         dns: dns.map(|dns| dns as Arc<dyn HostDns>),
         clock: Arc::new(SystemClock),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn suggests_fix_when_agent_cannot_start() {
-        let full = || std::io::Error::from(rustix::io::Errno::NOSPC);
-        let data_dir = AgentError::DataDir(DataDirError::Io { path: "/d".into(), source: full() });
-        let checkpoints = AgentError::Checkpoints { path: "/d".into(), source: full() };
-        for error in [data_dir, checkpoints] {
-            let ExitError { code, message } = error.into();
-            assert_eq!(code, exit_code::DATA);
-            assert!(message.contains("No space left") && message.contains("free space"), "{message}");
-        }
-        let ExitError { code, message } = AgentError::Info("has 65 roles".to_owned()).into();
-        assert_eq!((code, message.as_str()), (exit_code::USAGE, "this agent has 65 roles"));
-    }
-
-    #[test]
-    fn prints_error_cause_only_once() {
-        let source = std::io::Error::from(rustix::io::Errno::ACCESS);
-        let ExitError { message, .. } = StartError::DataDir { dir: "/d".into(), source }.into();
-        assert_eq!(message.matches("Permission denied").count(), 1, "{message}");
     }
 }

@@ -1,10 +1,10 @@
-//! Loads the secret and credential files named in settings, and prints new secrets.
+//! Loads the secret and credential files named in settings.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::api::{AuditLog, Credentials};
-use crate::cli::commands::cluster::{print, print_note};
+use crate::cli::output::print_note;
 use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::transport::{ClusterSecret, SecretError, Security};
 
@@ -33,8 +33,8 @@ pub(super) fn for_agent(file: Option<&Path>) -> Result<Security, ExitError> {
 
 pub(super) fn credentials(file: Option<&Path>) -> Result<Option<Arc<Credentials>>, ExitError> {
     let Some(path) = file else { return Ok(None) };
-    let credentials =
-        Credentials::load(path).map_err(|error| invalid_file("--http-credentials", path, &error))?;
+    let credentials = Credentials::load(path)
+        .map_err(|error| ExitError::invalid_file("--http-credentials", path, &error))?;
     warn("--http-credentials", path, credentials.warnings());
     Ok(Some(Arc::new(credentials)))
 }
@@ -46,19 +46,6 @@ pub(super) fn audit_log(file: Option<&Path>) -> Result<Option<Arc<AuditLog>>, Ex
         ExitError::new(exit_code::USAGE, text)
     })?;
     Ok(Some(Arc::new(log)))
-}
-
-pub(super) fn create() -> Result<(), ExitError> {
-    let secret = ClusterSecret::generate();
-    let secret = secret.map_err(|error| ExitError::new(exit_code::FAILED, format!("secret {error}")))?;
-    print(&format!("{secret}\n"))
-}
-
-/// Prints the agent secret for the cluster secret in `path`.
-pub(super) fn agent(path: &Path) -> Result<(), ExitError> {
-    let secret = ClusterSecret::load(path).map_err(|error| invalid_secret(path, &error))?;
-    warn("--cluster-secret-file", path, &secret.warnings());
-    print(&secret.agent_secret().map_err(|error| invalid_secret(path, &error))?)
 }
 
 /// Servers have a log. Other commands write to the standard error.
@@ -73,9 +60,5 @@ fn warn(flag: &str, path: &Path, warnings: &[String]) {
 }
 
 fn invalid_secret(path: &Path, error: &SecretError) -> ExitError {
-    invalid_file("--cluster-secret-file", path, error)
-}
-
-fn invalid_file(flag: &str, path: &Path, error: &dyn std::error::Error) -> ExitError {
-    ExitError::new(exit_code::USAGE, format!("{flag} {}: {error}", path.display()))
+    ExitError::invalid_file("--cluster-secret-file", path, error)
 }

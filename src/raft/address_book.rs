@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::level::Release;
 use super::messages::PeerInfo;
 use super::types::MasterNode;
-use crate::domain::Timestamp;
+use platformd_core::domain::Timestamp;
 
 /// Limits memory usage. Far more than any cluster has.
 const MASTERS_MAX: usize = 64;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::membership::{Member, Membership, MembershipError};
-use crate::store::MASTERS_MAX;
+use platformd_base::store::MASTERS_MAX;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

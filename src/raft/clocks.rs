@@ -1,7 +1,7 @@
 //! The clocks of the members, from what they have reported.
 
 use super::membership::Membership;
-use crate::domain::Timestamp;
+use platformd_core::domain::Timestamp;
 
 impl Membership {
     /// The address of the API and the current time of this master, and of each member that has reported its clock recently.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::{StartError, Superseded};
-use crate::env::{self, fs};
+use platformd_base::env::{self, fs};
 
 const IDENTITY: &str = "identity.json";
 const LOCK: &str = "lock";

@@ -30,10 +30,10 @@ use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
 use super::{data_dir, heartbeats, way_back};
-use crate::domain::Level;
-use crate::env::{self, Clock};
-use crate::store::{Leadership, StateStore};
-use crate::transport::Connection;
+use platformd_base::env::{self, Clock};
+use platformd_base::store::{Leadership, StateStore};
+use platformd_base::transport::Connection;
+use platformd_core::domain::Level;
 
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -22,8 +22,8 @@ use super::membership_status::{LocalState, MembershipStatus, PeerReports};
 use super::messages::LeaderRecord;
 use super::stats::Counters;
 use super::types::{MasterNode, Metrics, Raft};
-use crate::env::injected_bugs;
-use crate::store::{Leadership, Master};
+use platformd_base::env::injected_bugs;
+use platformd_base::store::{Leadership, Master};
 
 /// Added to the time until a lease or timeout ends, so that it has ended when it is checked.
 const LEASE_MARGIN: Duration = Duration::from_millis(1);

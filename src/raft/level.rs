@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
-use crate::domain::Level;
+use platformd_core::domain::Level;
 
 /// What a master reports about its binary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use super::membership_status::MembershipStatus;
 use super::messages::{LeaderRecord, PeerInfo};
 use super::state_machine::PublishedState;
 use super::types::{LogId, MasterNode, Raft};
-use crate::env::Clock;
-use crate::store::Leadership;
+use platformd_base::env::Clock;
+use platformd_base::store::Leadership;
 
 /// Number of log entries up to and including `last`. The first entry has index 0, so 0 means none.
 pub(crate) fn entries_up_to(last: Option<&LogId>) -> u64 {

@@ -21,8 +21,8 @@ use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::wal::Record;
 use super::wal::recover::{LogError, Recovered, recover};
 use super::wal::writer::{self, Append, Appender, OnDone, Writer};
-use crate::env;
-use crate::raft::data_dir::DirLock;
+use crate::data_dir::DirLock;
+use platformd_base::env;
 
 /// Maximum size of the entries in one message to a follower; a single entry may be larger. Small enough to
 /// be sent and synced between two heartbeats.

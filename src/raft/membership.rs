@@ -19,9 +19,9 @@ use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
 use super::types::{MasterNode, TypeConfig};
-use crate::domain::Level;
-use crate::store::MASTERS_MAX;
-use crate::transport::Security;
+use platformd_base::store::MASTERS_MAX;
+use platformd_base::transport::Security;
+use platformd_core::domain::Level;
 
 // The sum of these timeouts is below the timeout of an API request. A repeated request continues the change.
 

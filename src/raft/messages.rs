@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::level::Release;
 use super::records::{Blob, EntryRecord, LogIdRecord, SnapshotMetaRecord, VoteRecord};
 use super::types::{MasterNode, TypeConfig, Vote};
-use crate::domain::ClusterId;
+use platformd_core::domain::ClusterId;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RequestEnvelope {

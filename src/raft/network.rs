@@ -25,7 +25,7 @@ use super::messages::{Reply, ReplyEnvelope, Request, RequestEnvelope};
 use super::snapshots::SnapshotFile;
 use super::types::{MasterNode, TypeConfig, Vote};
 use super::{pipeline, snapshot_transfer};
-use crate::transport::{Connection, Purpose, Security};
+use platformd_base::transport::{Connection, Purpose, Security};
 
 /// Time without a reply after which an outage of a master is logged.
 const OUTAGE_LOG_DELAY: Duration = Duration::from_secs(1);

@@ -23,8 +23,8 @@ use super::local_node::LocalNode;
 use super::membership_status::{MembershipStatus, PeerReports};
 use super::messages::{PeerInfo, Reply, ReplyEnvelope, Request, RequestEnvelope};
 use super::types::{MasterNode, Raft};
-use crate::env;
-use crate::transport::{Purpose, Security};
+use platformd_base::env;
+use platformd_base::transport::{Purpose, Security};
 
 const PEER_INFO_TIMEOUT: Duration = Duration::from_secs(1);
 

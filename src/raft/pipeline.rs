@@ -17,8 +17,8 @@ use super::messages::{AppendReply, AppendRequest, Request, RequestEnvelope};
 use super::network::{Peer, unreachable};
 use super::records::entry_bytes;
 use super::types::TypeConfig;
-use crate::env;
-use crate::transport::{ConnectionReceiver, ConnectionSender};
+use platformd_base::env;
+use platformd_base::transport::{ConnectionReceiver, ConnectionSender};
 
 /// Maximum time until a follower acknowledges a batch. Long enough for a busy disk, short enough to
 /// reconnect soon after a network partition.

@@ -18,8 +18,8 @@ use super::records::SnapshotMetaRecord;
 use super::snapshot_transfer;
 use super::snapshots::{SnapshotFile, Snapshots};
 use super::types::{TypeConfig, Vote};
-use crate::env::{self, fs};
-use crate::transport::{Connection, ConnectionReceiver, Security};
+use platformd_base::env::{self, fs};
+use platformd_base::transport::{Connection, ConnectionReceiver, Security};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -7,7 +7,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::wal::recover::LogError;
 use super::wal::segment::SEGMENT_BYTES;
-use crate::transport::Security;
+use platformd_base::transport::Security;
 
 /// Advice in errors about an unusable data directory.
 pub(super) const REPLACE_MEMBER: &str = "move the data directory away, start the master with an empty one, \

@@ -11,8 +11,8 @@ use super::messages::{Chunk, Reply, ReplyEnvelope, Request, RequestEnvelope};
 use super::network::Peer;
 use super::records::{Blob, SnapshotMetaRecord};
 use super::types::Vote;
-use crate::env::{self, fs::File};
-use crate::transport::Connection;
+use platformd_base::env::{self, fs::File};
+use platformd_base::transport::Connection;
 
 const CHUNK_BYTES: usize = 1 << 20;
 

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use super::level::TooNew;
 use super::records::SnapshotMetaRecord;
 use super::stats::Counters;
-use crate::domain::Level;
-use crate::env::fs::{self, File};
-use crate::state::packed::{self, Unpacker};
-use crate::state::{ClusterState, codec};
+use platformd_base::env::fs::{self, File};
+use platformd_core::domain::Level;
+use platformd_core::state::packed::{self, Unpacker};
+use platformd_core::state::{ClusterState, codec};
 
 const MAGIC: &str = "PDSNP";
 
@@ -92,7 +92,7 @@ impl Snapshots {
 
     /// Temporary path for a snapshot from a leader.
     pub(crate) fn new_incoming_path(&self) -> PathBuf {
-        self.dir.join(format!("incoming-{:016x}", crate::env::random_u64()))
+        self.dir.join(format!("incoming-{:016x}", platformd_base::env::random_u64()))
     }
 
     /// Gives a complete file its final name and removes old snapshots. Returns the new path.

@@ -15,9 +15,9 @@ use super::level::TooNew;
 use super::records::SnapshotMetaRecord;
 use super::snapshots::{self, SnapshotFile, Snapshots};
 use super::types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::env;
-use crate::state::{Applied, ClusterState, Command, LogEntry, apply, codec};
-use crate::store::View;
+use platformd_base::env;
+use platformd_base::store::View;
+use platformd_core::state::{Applied, ClusterState, Command, LogEntry, apply, codec};
 
 /// Maximum number of entries between two published views, so that readers see progress during a long
 /// replay.

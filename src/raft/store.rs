@@ -16,10 +16,10 @@ use tracing::warn;
 
 use super::state_machine::PublishedState;
 use super::types::{CommittedLeaderId, Proposal, Raft, TypeConfig};
-use crate::domain::Timestamp;
-use crate::env::{Clock, injected_bugs};
-use crate::state::{Applied, Command, LogEntry, codec};
-use crate::store::{Leadership, PROPOSE_TIMEOUT, ProposeError, ReadError, StateStore, View};
+use platformd_base::env::{Clock, injected_bugs};
+use platformd_base::store::{Leadership, PROPOSE_TIMEOUT, ProposeError, ReadError, StateStore, View};
+use platformd_core::domain::Timestamp;
+use platformd_core::state::{Applied, Command, LogEntry, codec};
 
 /// Maximum number of uncommitted proposals. It is reached only if the disk or the other masters have
 /// stopped.

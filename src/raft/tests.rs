@@ -19,7 +19,7 @@ use super::stats::Counters;
 use super::types::{Entry, LogId, Payload, Proposal, TypeConfig, Vote};
 use super::wal::recover::LogError;
 use super::wal::segment::{self, SEGMENT_BYTES};
-use crate::env::fs;
+use platformd_base::env::fs;
 
 struct TestStoreBuilder;
 
@@ -304,5 +304,5 @@ async fn distinguishes_lost_log_from_new_log() {
 #[test]
 fn largest_proposal_fits_into_one_message() {
     // A message to a follower holds the largest proposal and a batch of smaller ones.
-    const { assert!(super::store::PROPOSAL_BYTES_MAX + (8 << 20) < crate::transport::FRAME_BYTES_MAX) };
+    const { assert!(super::store::PROPOSAL_BYTES_MAX + (8 << 20) < platformd_base::transport::FRAME_BYTES_MAX) };
 }

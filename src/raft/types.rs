@@ -10,7 +10,7 @@ use openraft::impls::leader_id_std;
 use serde::{Deserialize, Serialize};
 
 use super::state_machine::StateMachine;
-use crate::state::Applied;
+use platformd_core::state::Applied;
 
 // `leader_id_std` allows one leader per term. Agents rely on this: they compare only epochs and terms to reject
 // stale leaders.

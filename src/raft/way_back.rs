@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use super::snapshots::{self, Snapshots};
 use super::types::Raft;
 use super::wal;
-use crate::domain::Level;
-use crate::env::{self, fs};
+use platformd_base::env::{self, fs};
+use platformd_core::domain::Level;
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 

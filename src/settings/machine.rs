@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::BadSetting;
 use crate::domain::resources::{RANGES_MAX, RESOURCE_AMOUNT_MAX};
+use crate::domain::separator_warning;
 use crate::domain::{
     ANY_ROLE, AttributeValue, Attributes, HOSTNAME, PortRanges, Reserved, Resources, Scalar, agent_limits,
     role, shadowed_by,
@@ -178,14 +179,6 @@ pub(super) fn attributes(given: Option<String>) -> Result<Attributes, BadSetting
         Some(error) => Err(invalid(error)),
         None => Ok(attributes),
     }
-}
-
-/// A warning if the value seems to contain further attributes, as in `rack:r1,zone:a`.
-pub fn separator_warning(name: &str, value: &str) -> Option<String> {
-    let has_name = |part: &str| part.find([':', '=']).is_some_and(|at| at > 0);
-    let is_list = !value.starts_with(['[', '{']) && value.split([',', ' ']).skip(1).any(has_name);
-    is_list
-        .then(|| format!("{name:?} is one attribute with the value {value:?}; separate attributes with ';'"))
 }
 
 /// Warnings about attributes that constraints cannot refer to: the name has another meaning there, or is part of a value.

@@ -4,7 +4,6 @@
 //! [`MasterSettings`], [`AgentSettings`] and [`DevSettings`] checks the values.
 
 mod acme;
-mod address;
 mod agent;
 mod api_addresses;
 mod backup;
@@ -16,10 +15,11 @@ mod http_hosts;
 mod ingress;
 mod machine;
 mod master;
+mod proxy;
 mod values;
 
+pub use crate::domain::{Address, parse_duration, separator_warning};
 pub use acme::AcmeSettings;
-pub use address::Address;
 pub use agent::{AgentSettings, Allow, Runtime};
 pub use api_addresses::{CertificateFiles, HttpsSettings, ListenAddress};
 pub use backup::BackupSettings;
@@ -27,9 +27,10 @@ pub use dev::{AGENTS_MAX, DATACENTERS_MAX, DevSettings};
 pub use dns::DnsSettings;
 pub use file::{Roles, SettingsFile};
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
-pub use machine::{ResourceSettings, separator_warning, shadowed_attributes};
+pub use machine::{ResourceSettings, shadowed_attributes};
 pub use master::MasterSettings;
-pub use values::{LogSettings, parse_duration};
+pub use proxy::ProxyFlags;
+pub use values::LogSettings;
 
 /// An invalid value of a flag, or of its environment variable or key in the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{Address, BadSetting};
+use crate::domain::parse_duration;
 use crate::telemetry::LogFormat;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,36 +98,6 @@ pub(super) fn duration(
         return Err(BadSetting::new(flag, raw, expected));
     }
     Ok(value)
-}
-
-/// Reads `500ms`, `10s`, `2m`, `1h`, `1d` or a sum such as `1h30m`.
-///
-/// # Errors
-/// A description of the expected format.
-pub fn parse_duration(raw: &str) -> Result<Duration, &'static str> {
-    let (mut total, mut rest) = (Some(0_u64), raw);
-    loop {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, after) = rest.split_at_checked(digits).unwrap_or_default();
-        let length = after.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let (unit, after) = after.split_at_checked(length).unwrap_or_default();
-        let millis = match unit {
-            "ms" => Some(1),
-            "s" => Some(1000),
-            "m" => Some(60_000),
-            "h" => Some(3_600_000),
-            "d" => Some(86_400_000),
-            _ => None,
-        };
-        let part = millis.zip(number.parse::<u64>().ok());
-        let part = part.and_then(|(millis, number)| number.checked_mul(millis));
-        total = total.zip(part).and_then(|(total, part)| total.checked_add(part));
-        rest = after;
-        if rest.is_empty() || total.is_none() {
-            break;
-        }
-    }
-    total.map(Duration::from_millis).ok_or("expected a number with ms, s, m, h or d, such as 10s or 1h30m")
 }
 
 /// Rejects addresses beyond loopback without authentication, unless `--insecure` permits them.

@@ -10,18 +10,15 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::missing_panics_doc)]
 
-mod builders;
 #[cfg(not(feature = "sim"))]
 pub mod image;
-mod listeners;
 mod not_run;
 pub mod simulated_agents;
 #[cfg(not(feature = "sim"))]
 pub mod slow_clients;
-mod test_cluster;
 
-pub use crate::what_if::simulated_agent_updates;
-pub use builders::{AgentBuilder, AppBuilder, a_container, an_agent, an_app};
-pub use listeners::{assert_queues_a_burst, stop_listening};
 pub use not_run::not_run;
-pub use test_cluster::TestCluster;
+pub use platformd_base::testkit::{assert_queues_a_burst, stop_listening};
+pub use platformd_core::testkit::{
+    AgentBuilder, AppBuilder, TestCluster, a_container, an_agent, an_app, simulated_agent_updates,
+};

@@ -341,3 +341,26 @@ fn three_masters_of_getting_started_work() {
     }
     run_shell(dir.path(), &addresses[0], &commands);
 }
+
+#[test]
+fn names_modules_in_log_filters_and_lines_without_their_crates() {
+    for (format, before) in [("text", " "), ("json", r#""target":""#)] {
+        let dir = tempfile::tempdir().unwrap();
+        let [http, cluster] = free_addresses(2).try_into().unwrap();
+        let flags = [
+            ["--data-dir", dir.path().to_str().unwrap(), "--dns", "off"],
+            ["--http", &http, "--cluster", &cluster],
+            [
+                "--log",
+                "off,platformd::raft=debug,platformd::controllers::manager=info",
+                "--log-format",
+                format,
+            ],
+        ];
+        let master = Process::start(&[vec!["master"], flags.concat()].concat());
+        master.wait_for_text(&format!("{before}platformd::raft::"));
+        master.wait_for_text(&format!("{before}platformd::controllers::manager"));
+        let text = master.text();
+        assert!(!text.contains("platformd_") && !text.contains("master listening"), "{text}");
+    }
+}

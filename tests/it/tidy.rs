@@ -1,12 +1,15 @@
 //! Checks the architecture and conventions of the repository: module dependencies, pure modules, file sizes,
 //! links and documentation.
 
+mod sources;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+
+use self::sources::{Source, documents, files_below, root, sources};
 
 /// The modules that each module may use, lowest layer first, as in docs/internals/architecture.md.
-/// `top` is every file directly in `src/`, and `cli`, `settings` and `daemon`.
+/// `top` is the crate in the root, without its `testkit`.
 const LAYERS: &[(&str, &[&str])] = &[
     ("env", &[]),
     ("domain", &[]),
@@ -18,11 +21,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("scheduler", &["domain", "state"]),
     ("planner", &["domain", "state", "scheduler"]),
     ("what_if", &["domain", "state", "scheduler", "planner"]),
+    ("responses", &["domain", "api_types", "state", "scheduler", "planner"]),
     ("store", &["domain", "state", "env"]),
     ("keyring", &["domain", "state"]),
     ("transport", &["env"]),
     ("telemetry", &[]),
     ("measurements", &["domain", "state", "protocol"]),
+    ("wire", &["domain", "api_types", "state", "scheduler", "planner", "transport", "env"]),
+    (
+        "cli",
+        &["domain", "api_types", "state", "protocol", "endpoints", "planner", "wire", "transport", "env"],
+    ),
     ("raft", &["domain", "state", "store", "transport", "telemetry", "env"]),
     (
         "dispatcher",
@@ -52,6 +61,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "planner",
             "scheduler",
             "what_if",
+            "responses",
             "store",
             "keyring",
             "telemetry",
@@ -86,6 +96,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "endpoints",
             "scheduler",
             "what_if",
+            "responses",
+            "wire",
             "service",
             "store",
             "keyring",
@@ -111,6 +123,8 @@ const ALL_MODULES: &[&str] = &[
     "scheduler",
     "planner",
     "what_if",
+    "responses",
+    "wire",
     "store",
     "keyring",
     "transport",
@@ -129,12 +143,28 @@ const ALL_MODULES: &[&str] = &[
     "cli",
     "settings",
     "daemon",
+    "commands",
+    "exit",
+    "web",
     "hello",
 ];
 
+/// The crates below `src/` that have a directory for each of their modules. Every other crate is one module.
+const CRATES_OF_MODULES: &[&str] = &["core", "base", "master", "traffic"];
+
 /// Modules whose results depend on their arguments only.
-const PURE: &[&str] =
-    &["domain", "mesos", "api_types", "state", "protocol", "endpoints", "scheduler", "planner", "what_if"];
+const PURE: &[&str] = &[
+    "domain",
+    "mesos",
+    "api_types",
+    "state",
+    "protocol",
+    "endpoints",
+    "scheduler",
+    "planner",
+    "what_if",
+    "responses",
+];
 
 /// What pure modules must not use, and why.
 const IMPURE: &[(&str, &str)] = &[
@@ -161,16 +191,16 @@ const ONLY_IN_ENV: &[(&str, &str)] = &[
 
 /// Third-party crates that only some modules may use.
 const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
-    ("openraft", &["src/raft/", "src/env/"]),
-    ("turmoil", &["src/env/", "src/agent/driver/fake.rs"]),
+    ("openraft", &["src/raft/", "src/base/env/"]),
+    ("turmoil", &["src/base/env/", "src/agent/driver/fake.rs"]),
     ("bollard", &["src/agent/driver/"]),
     ("axum", &["src/api/", "src/agent/routes", "src/daemon", "src/testkit/"]),
-    ("hickory_proto", &["src/dns/"]),
-    ("prometheus_client", &["src/telemetry/"]),
-    ("pulldown_cmark", &["src/api/docs/"]),
-    ("rustls", &["src/transport/"]),
-    ("instant_acme", &["src/transport/"]),
-    ("clap", &["src/cli/", "src/settings/"]),
+    ("hickory_proto", &["src/traffic/dns/"]),
+    ("prometheus_client", &["src/base/telemetry/"]),
+    ("pulldown_cmark", &["src/web/docs/"]),
+    ("rustls", &["src/base/transport/"]),
+    ("instant_acme", &["src/base/transport/"]),
+    ("clap", &["src/cli/", "src/commands/", "src/settings/"]),
 ];
 
 /// The parts of the command line that may handle JSON without a type. All but the first handle users' files and definitions.
@@ -226,7 +256,7 @@ fn modules_depend_only_on_lower_layers() {
             violations.push(format!("{}: module `{module_name}` is missing in LAYERS", file.path));
             continue;
         };
-        for used in used_modules(&file.code) {
+        for used in file.used_modules() {
             let is_module = ALL_MODULES.contains(&used.as_str()) && used != "testkit";
             if is_module && used != module_name && !allowed.contains(&used.as_str()) {
                 violations.push(format!("{}: `{module_name}` must not use `{used}`", file.path));
@@ -240,7 +270,7 @@ fn modules_depend_only_on_lower_layers() {
 fn pure_modules_avoid_side_effects() {
     let mut violations = Vec::new();
     let is_checked =
-        |file: &Source| PURE.contains(&file.module_name()) && file.path != "src/scheduler/hash_map.rs";
+        |file: &Source| PURE.contains(&file.module_name()) && file.path != "src/core/scheduler/hash_map.rs";
     for file in sources("src").into_iter().filter(is_checked) {
         for (word, why) in IMPURE {
             violations.extend(file.lines_with(word).map(|at| format!("{at}: `{word}`: {why}")));
@@ -252,9 +282,16 @@ fn pure_modules_avoid_side_effects() {
 #[test]
 fn accesses_system_only_through_env_module() {
     let is_exempt = |path: &str| {
-        ["src/env/", "src/agent/driver/", "src/agent/proxy/", "src/agent/shim", "src/proxy/", "src/hello.rs"]
-            .iter()
-            .any(|exempt| path.starts_with(exempt))
+        [
+            "src/base/env/",
+            "src/agent/driver/",
+            "src/agent/proxy/",
+            "src/agent/shim",
+            "src/traffic/proxy/",
+            "src/hello.rs",
+        ]
+        .iter()
+        .any(|exempt| path.starts_with(exempt))
     };
     let mut violations = Vec::new();
     for file in sources("src").into_iter().filter(|file| !is_exempt(&file.path)) {
@@ -293,8 +330,10 @@ fn command_line_decodes_responses_into_types() {
         "serde_json::to_value",
     ];
     let mut violations = Vec::new();
-    for file in
-        sources("src/cli").iter().filter(|file| !UNTYPED_JSON.iter().any(|it| file.path.starts_with(it)))
+    for file in sources("src/cli")
+        .iter()
+        .chain(&sources("src/commands"))
+        .filter(|file| !UNTYPED_JSON.iter().any(|it| file.path.starts_with(it)))
     {
         let uses = untyped.iter().flat_map(|word| file.lines_with(word));
         violations.extend(
@@ -403,13 +442,37 @@ fn every_dependency_has_documented_reason() {
     let mut violations = Vec::new();
     for line in manifest.lines() {
         if line.starts_with('[') {
-            is_dependency = line.ends_with("dependencies]");
+            is_dependency = line == "[workspace.dependencies]";
         } else if let (true, Some((name, _))) = (is_dependency, line.split_once(" = "))
             && !line.starts_with('#')
             && !named.contains(name)
-            && name != "platformd"
+            && !name.starts_with("platformd")
         {
             violations.push(format!("{name}: missing in docs/internals/decisions/0005-dependencies.md"));
+        }
+    }
+    expect_none(&violations);
+}
+
+#[test]
+fn crates_take_versions_and_lints_from_the_root() {
+    let manifests = files_below(&root().join("src")).into_iter().filter(|path| path.ends_with("Cargo.toml"));
+    let mut violations = Vec::new();
+    for path in manifests.chain([root().join("Cargo.toml")]) {
+        let manifest = fs::read_to_string(&path).unwrap();
+        let tables = manifest.split("\n[").filter_map(|table| table.split_once("]\n"));
+        let tables =
+            tables.filter(|(name, _)| name.ends_with("dependencies") && !name.starts_with("workspace"));
+        let lines = tables.flat_map(|(_, lines)| lines.lines()).filter(|line| !line.is_empty());
+        let own = lines.filter(|line| {
+            !line.starts_with('#') && !line.starts_with("platformd = ") && !line.contains("workspace = true")
+        });
+        violations.extend(
+            own.map(|line| format!("{}: `{line}` belongs into [workspace.dependencies]", path.display())),
+        );
+        if !manifest.contains("[lints]\nworkspace = true") || !manifest.contains("\nversion.workspace = true")
+        {
+            violations.push(format!("{}: has a version or lints of its own", path.display()));
         }
     }
     expect_none(&violations);
@@ -448,140 +511,7 @@ fn top_level_contains_only_expected_files() {
     }
 }
 
-struct Source {
-    path: String,
-    text: String,
-    /// Without comments and unit tests.
-    code: String,
-}
-
-impl Source {
-    fn module_name(&self) -> &str {
-        let inside = self.path.strip_prefix("src/").unwrap_or(&self.path);
-        match inside.split_once('/') {
-            None | Some(("cli" | "settings" | "daemon", _)) => "top",
-            Some((module_name, _)) => module_name,
-        }
-    }
-
-    fn is_tests(&self) -> bool {
-        self.path.ends_with("/tests.rs") || self.path.contains("/tests/")
-    }
-
-    fn lines_with<'a>(&'a self, word: &'a str) -> impl Iterator<Item = String> + 'a {
-        let found = self.code.lines().enumerate().filter(move |(_, line)| contains_word(line, word));
-        found.map(|(number, _)| format!("{}:{}", self.path, number + 1))
-    }
-}
-
-/// Whether `line` contains `word` as a whole word.
-fn contains_word(line: &str, word: &str) -> bool {
-    let is_part = |c: char| c.is_alphanumeric() || c == '_';
-    line.match_indices(word).any(|(at, _)| {
-        let before = line.get(..at).and_then(|text| text.chars().next_back());
-        let after = line.get(at + word.len()..).and_then(|text| text.chars().next());
-        let opens = before.is_none_or(|c| !is_part(c));
-        let closes = word.ends_with(':') || after.is_none_or(|c| !is_part(c));
-        opens && closes
-    })
-}
-
-/// Modules in `crate::module` and `use crate::{module, ...}`.
-fn used_modules(code: &str) -> BTreeSet<String> {
-    let mut used = BTreeSet::new();
-    for (at, _) in code.match_indices("crate::") {
-        let rest = code.get(at + "crate::".len()..).unwrap_or_default();
-        match rest.strip_prefix('{') {
-            None => drop(used.insert(leading_word(rest))),
-            Some(list) => used.extend(first_words(list)),
-        }
-    }
-    used
-}
-
-/// The first word of each item in a list that ends with a closing brace.
-fn first_words(list: &str) -> Vec<String> {
-    let (mut depth, mut start, mut words) = (0_usize, 0, Vec::new());
-    for (at, c) in list.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => {
-                words.push(leading_word(list.get(start..at).unwrap_or_default()));
-                return words;
-            }
-            '}' => depth -= 1,
-            ',' if depth == 0 => {
-                words.push(leading_word(list.get(start..at).unwrap_or_default()));
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    words
-}
-
-fn leading_word(text: &str) -> String {
-    text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
-}
-
-fn sources(dir: &str) -> Vec<Source> {
-    let paths = files_below(&root().join(dir)).into_iter();
-    let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == "rs"));
-    paths
-        .map(|path| {
-            let text = fs::read_to_string(&path).unwrap();
-            let relative = path.strip_prefix(root()).unwrap().to_string_lossy().into_owned();
-            let is_tests = relative.ends_with("/tests.rs") || relative.contains("/tests/");
-            let code = if is_tests { String::new() } else { strip_comments_and_tests(&text) };
-            Source { path: relative, text, code }
-        })
-        .collect()
-}
-
-/// Removes comments and the test module at the end of a file. Keeps line numbers.
-fn strip_comments_and_tests(text: &str) -> String {
-    let tests = text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len());
-    let code = text.get(..tests).unwrap_or_default().lines();
-    let code: Vec<&str> = code.map(|line| line.split("//").next().unwrap_or_default()).collect();
-    code.join("\n")
-}
-
-fn documents() -> Vec<(PathBuf, String)> {
-    let mut paths = files_below(&root().join("docs"));
-    paths.extend([root().join("README.md"), root().join("CHANGELOG.md")]);
-    paths.extend(["shop", "vagrant"].map(|name| root().join("examples").join(name).join("README.md")));
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
-}
-
-fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir).into_iter().flatten().filter(|_| !dir.ends_with(".vagrant")) {
-        let path = entry.unwrap().path();
-        if path.is_dir() { files.extend(files_below(&path)) } else { files.push(path) }
-    }
-    files.sort();
-    files
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
 #[track_caller]
 fn expect_none(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
-}
-
-#[test]
-fn source_checks_detect_known_violations() {
-    assert_eq!(
-        used_modules("use crate::{store::{View, X}, env};\nfn f(_: crate::api::Y) {}")
-            .into_iter()
-            .collect::<Vec<_>>(),
-        ["api", "env", "store"]
-    );
-    assert!(contains_word("let x: HashMap<u8, u8>;", "HashMap") && !contains_word("MyHashMap", "HashMap"));
-    assert!(contains_word("use axum::Router;", "axum::") && !contains_word("relaxum::x", "axum::"));
-    assert_eq!(strip_comments_and_tests("a // b\n#[cfg(test)]\nmod tests {\n}"), "a ");
 }

@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 if command -v node >/dev/null; then
-    for file in src/api/ui/*.js src/api/ui/views/*.js; do
+    for file in src/web/ui/*.js src/web/ui/views/*.js; do
         node --input-type=module --check <"$file" || { echo "error: $file" >&2; exit 1; }
     done
 fi

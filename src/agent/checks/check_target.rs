@@ -12,12 +12,12 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::http_probe::{self, authority};
-use crate::agent::core::record::TaskRecord;
-use crate::agent::driver::{TaskDriver, TaskHandle};
-use crate::agent::{Listener, PortProbe};
-use crate::domain::{LaunchCheck, LaunchReadinessCheck, PortBinding, TaskLaunch};
-use crate::env;
-use crate::env::net::TcpStream;
+use crate::core::record::TaskRecord;
+use crate::driver::{TaskDriver, TaskHandle};
+use crate::{Listener, PortProbe};
+use platformd_base::env;
+use platformd_base::env::net::TcpStream;
+use platformd_core::domain::{LaunchCheck, LaunchReadinessCheck, PortBinding, TaskLaunch};
 
 /// The engine's proxy closes a connection within this time if the container does not listen.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(300);

@@ -9,11 +9,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::check_target::CheckTarget;
 use super::http_probe::{self, HttpResponse, HttpTarget};
-use crate::agent::core::effect::Input;
-use crate::agent::core::health_evaluation::ProbeResult;
-use crate::agent::driver::{DriverError, TaskDriver, TaskHandle};
-use crate::domain::evidence::RESPONSE_BYTES_MAX;
-use crate::domain::{HealthProtocol, LaunchCheck, TaskId};
+use crate::core::effect::Input;
+use crate::core::health_evaluation::ProbeResult;
+use crate::driver::{DriverError, TaskDriver, TaskHandle};
+use platformd_core::domain::evidence::RESPONSE_BYTES_MAX;
+use platformd_core::domain::{HealthProtocol, LaunchCheck, TaskId};
 
 /// Concurrent probes of one agent, as in Marathon.
 pub(crate) const PROBES_MAX: usize = 256;

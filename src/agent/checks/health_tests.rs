@@ -10,16 +10,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::check_target::{CheckContext, CheckPort, CheckTarget, TaskNetwork};
 use super::health::{HealthProbe, probe_repeatedly};
-use crate::agent::core::core_tests::{a_handle, a_launch};
-use crate::agent::core::effect::Input;
-use crate::agent::core::health_evaluation::ProbeResult;
-use crate::agent::driver::TaskDriver;
-use crate::agent::driver::fake::{FakeDriver, FakeMachine};
-use crate::domain::{HealthCheck, HealthProtocol, LaunchCheck, PortBinding, PortProtocol, TaskId};
-use crate::env;
-use crate::env::net::TcpListener;
-use crate::testkit::stop_listening;
-use crate::transport::test_server;
+use crate::core::core_tests::{a_handle, a_launch};
+use crate::core::effect::Input;
+use crate::core::health_evaluation::ProbeResult;
+use crate::driver::TaskDriver;
+use crate::driver::fake::{FakeDriver, FakeMachine};
+use platformd_base::env;
+use platformd_base::env::net::TcpListener;
+use platformd_base::testkit::stop_listening;
+use platformd_base::transport::test_server;
+use platformd_core::domain::{HealthCheck, HealthProtocol, LaunchCheck, PortBinding, PortProtocol, TaskId};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -10,8 +10,8 @@ use hyper::{Request, Response, StatusCode};
 use tokio::time::timeout;
 
 use super::check_target::{CheckTarget, Connection};
-use crate::env::net::TcpStream;
-use crate::transport::{Io, connect_unverified, send_http};
+use platformd_base::env::net::TcpStream;
+use platformd_base::transport::{Io, connect_unverified, send_http};
 
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::check_target::CheckTarget;
 use super::http_probe::{self, HttpResponse, HttpTarget};
-use crate::agent::core::effect::Input;
-use crate::domain::{ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId};
+use crate::core::effect::Input;
+use platformd_core::domain::{ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId};
 
 /// Interval of the probes during the first `EARLY_TIME`, so that deployments need not wait for the check's own interval.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);

@@ -11,9 +11,9 @@ use super::core_tests::{a_fence, a_handle, a_launch, an_agent};
 use super::effect::{Effect, Input, Timer};
 use super::record::TaskRecord;
 use super::{AgentCore, on_input};
-use crate::agent::driver::{DriverError, Ended, Started};
-use crate::domain::{Exit, TaskId, TaskState, Timestamp, UpdateId};
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken};
+use crate::driver::{DriverError, Ended, Started};
+use platformd_core::domain::{Exit, TaskId, TaskState, Timestamp, UpdateId};
+use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken};
 
 /// Rounds without faults until the agent must have converged.
 const RECOVERY_ROUNDS: usize = 60;

@@ -6,13 +6,13 @@ use super::effect::{Effect, Input, PortInUse, Timer};
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
 use super::{AgentCore, on_input};
-use crate::agent::driver::{DriverError, Ended, Started, TaskHandle};
-use crate::domain::{
+use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use platformd_core::domain::{
     AgentId, AgentInfo, Attributes, ClusterId, Exit, HealthCheck, HealthProtocol, Incarnation, LaunchCheck,
     PortBinding, PortProtocol, PortRanges, Resources, TaskId, TaskLaunch, Timestamp, UpdateId,
 };
-use crate::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask};
-use crate::testkit::a_container;
+use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, IdentityToken, OrphanedTask};
+use platformd_core::testkit::a_container;
 
 mod conditions;
 mod evidence;
@@ -42,7 +42,7 @@ pub(crate) fn an_agent(boot: &str) -> AgentInfo {
         has_docker: false,
         has_proxy: false,
         version: String::new(),
-        level: crate::domain::Level::LATEST,
+        level: platformd_core::domain::Level::LATEST,
         refuses_processes: false,
     }
 }
@@ -194,7 +194,7 @@ fn describe(effect: &Effect) -> String {
         Effect::SaveRecord(record) => format!("save {} {:?}", record.task(), record.status.state),
         Effect::DeleteRecord(task) => format!("delete record {task}"),
         Effect::Send(FromAgent::Status { updates }) => {
-            let one = |update: &crate::protocol::StatusUpdate| {
+            let one = |update: &platformd_core::protocol::StatusUpdate| {
                 format!("{}.{} {:?}", update.id.task, update.id.seq, update.status.state)
             };
             format!("send {}", updates.iter().map(one).collect::<Vec<_>>().join(", "))

@@ -7,14 +7,16 @@ use std::time::Duration;
 use super::executors::ExecutorCall;
 use super::health_evaluation::ProbeResult;
 use super::record::TaskRecord;
-use crate::agent::checks::check_target::TaskNetwork;
-use crate::agent::driver::{DriverError, Ended, Started, TaskHandle};
-use crate::domain::{
+use crate::checks::check_target::TaskNetwork;
+use crate::driver::{DriverError, Ended, Started, TaskHandle};
+use platformd_core::domain::{
     Evidence, FailedResponse, InstanceId, LaunchCheck, LaunchReadinessCheck, PortRanges, ReadinessResult,
     StoredVolume, TaskId, TaskLaunch, UnusedImage, VolumeAction,
 };
-use crate::mesos::executor::Event;
-use crate::protocol::{CatalogChanges, Fence, FromAgent, FromMaster, ImageReport, Routes, RoutesApplied};
+use platformd_core::mesos::executor::Event;
+use platformd_core::protocol::{
+    CatalogChanges, Fence, FromAgent, FromMaster, ImageReport, Routes, RoutesApplied,
+};
 
 #[derive(Debug)]
 pub(crate) enum Input {

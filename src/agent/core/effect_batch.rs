@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::effect::{Effect, Timer};
 use super::record::TaskRecord;
 use super::task::Task;
-use crate::agent::driver::TaskHandle;
-use crate::domain::{ImageDigests, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp};
-use crate::protocol::{Fence, FromAgent, ImageReport, StatusUpdate};
+use crate::driver::TaskHandle;
+use platformd_core::domain::{ImageDigests, TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp};
+use platformd_core::protocol::{Fence, FromAgent, ImageReport, StatusUpdate};
 
 /// Keeps a message at about 256 KiB, or 32 MiB if all updates are the largest that executors may send.
 const UPDATES_PER_MESSAGE_MAX: usize = 512;

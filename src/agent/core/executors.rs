@@ -14,12 +14,12 @@ use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::record::TaskRecord;
 use super::task::Task;
-use crate::domain::{
-    ExecutorLaunch, ExecutorUpdate, FileContent, Level, TaskId, TaskLaunch, TaskState, TaskStatus,
+use platformd_core::domain::{
+    ExecutorLaunch, ExecutorUpdate, FileContent, Level, TaskId, TaskState, TaskStatus,
 };
-use crate::mesos::executor::{self, Event, EventType};
-use crate::mesos::{self, Encoding, Id, Message};
-use crate::protocol::FromAgent;
+use platformd_core::mesos::executor::{self, Event, EventType};
+use platformd_core::mesos::{self, Encoding, Id, Message};
+use platformd_core::protocol::FromAgent;
 
 /// Time from the start of an executor until it must have subscribed. Source: Mesos.
 const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,24 +53,6 @@ pub(crate) enum ExecutorCall {
     Message(Bytes),
     /// Its stream was closed.
     Disconnect,
-}
-
-impl TaskLaunch {
-    /// The ids that an executor names in its calls: that of its framework, and its own.
-    pub(crate) fn executor_ids(&self) -> Option<(&str, &str)> {
-        match self.executor.as_deref()? {
-            ExecutorLaunch::Executor { framework_id, executor_id, .. } => Some((framework_id, executor_id)),
-            ExecutorLaunch::Task { .. } => None,
-        }
-    }
-
-    /// If an executor runs this task: that executor, and the framework's id of the task.
-    pub(crate) fn in_executor(&self) -> Option<(&TaskId, &str)> {
-        match self.executor.as_deref()? {
-            ExecutorLaunch::Executor { .. } => None,
-            ExecutorLaunch::Task { executor, task_id, .. } => Some((executor, task_id)),
-        }
-    }
 }
 
 /// The leader has decoded it before.

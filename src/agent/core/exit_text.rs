@@ -1,7 +1,7 @@
 //! Describes how a task ended.
 
-use crate::agent::driver::Ended;
-use crate::domain::{Exit, TaskLaunch};
+use crate::driver::Ended;
+use platformd_core::domain::{Exit, TaskLaunch};
 
 pub(crate) const HOST_REBOOTED: &str = "the host was rebooted";
 

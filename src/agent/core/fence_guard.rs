@@ -2,8 +2,8 @@
 //!
 //! Every message from a leader contains a [`Fence`]. The agent rejects fences with a lower (epoch, term) than the latest.
 
-use crate::env::injected_bugs;
-use crate::protocol::Fence;
+use platformd_base::env::injected_bugs;
+use platformd_core::protocol::Fence;
 
 #[derive(Debug)]
 pub(crate) struct FenceGuard {
@@ -75,7 +75,7 @@ impl FenceGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ClusterId;
+    use platformd_core::domain::ClusterId;
 
     fn fence(epoch: u64, term: u64, index: u64) -> Fence {
         Fence { cluster: ClusterId::new("c"), epoch, term, index }

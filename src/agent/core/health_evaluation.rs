@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::{HealthCheck, HealthResult, LaunchCheck, TaskLaunch, Timestamp};
+use platformd_core::domain::{HealthCheck, HealthResult, LaunchCheck, TaskLaunch, Timestamp};
 
 /// Number of consecutive failures that are reported individually. After that, only the 16th, 32nd, 64th and so on are
 /// reported, to limit the load on the masters.
@@ -96,8 +96,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::agent::core::core_tests::a_launch;
-    use crate::domain::{HealthProtocol, PodContainer};
+    use crate::core::core_tests::a_launch;
+    use platformd_core::domain::{HealthProtocol, PodContainer};
 
     fn a_check(protocol: HealthProtocol, max_consecutive_failures: u32, grace: u64) -> HealthCheck {
         HealthCheck {

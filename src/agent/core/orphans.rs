@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::AgentCore;
 use super::effect::Timer;
 use super::effect_batch::EffectBatch;
-use crate::agent::driver::{DriverError, TaskHandle};
-use crate::domain::TaskId;
-use crate::protocol::{FromAgent, OrphanedTask};
+use crate::driver::{DriverError, TaskHandle};
+use platformd_core::domain::TaskId;
+use platformd_core::protocol::{FromAgent, OrphanedTask};
 
 /// Interval at which the agent searches for tasks without a record.
 const LIST_INTERVAL: Duration = Duration::from_secs(20);

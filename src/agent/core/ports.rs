@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::AgentCore;
-use crate::domain::PortRanges;
+use platformd_core::domain::PortRanges;
 
 impl AgentCore {
     pub(crate) fn task_ports(&self) -> PortRanges {

@@ -12,8 +12,8 @@ use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::health_evaluation::executed_checks;
 use super::task::Task;
-use crate::agent::checks::check_target::{CheckContext, CheckTarget, TaskNetwork};
-use crate::domain::{PortProtocol, ReadinessResult, TaskState};
+use crate::checks::check_target::{CheckContext, CheckTarget, TaskNetwork};
+use platformd_core::domain::{PortProtocol, ReadinessResult, TaskState};
 
 /// Minimum and maximum delay before the ports of a task are checked again. In between, the delay is a tenth of the time
 /// that the task has run, since many tasks never listen.
@@ -106,10 +106,10 @@ pub(crate) async fn is_listening(context: &CheckContext, network: &TaskNetwork, 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
-    use crate::agent::checks::health_tests::{a_context, a_network};
-    use crate::env;
-    use crate::env::net::TcpListener;
-    use crate::testkit::stop_listening;
+    use crate::checks::health_tests::{a_context, a_network};
+    use platformd_base::env;
+    use platformd_base::env::net::TcpListener;
+    use platformd_base::testkit::stop_listening;
 
     #[tokio::test]
     async fn detects_ports_that_do_not_accept_connections() {

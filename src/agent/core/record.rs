@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::executors::ExecutorProgress;
-use crate::agent::driver::TaskHandle;
-use crate::domain::{TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
-use crate::protocol::{StatusUpdate, TaskReport};
+use crate::driver::TaskHandle;
+use platformd_core::domain::{TaskId, TaskLaunch, TaskState, TaskStatus, Timestamp, UpdateId};
+use platformd_core::protocol::{StatusUpdate, TaskReport};
 
 /// Maximum number of unacknowledged updates of a task whose executor sends them.
 const EXECUTOR_UPDATES_MAX: usize = 16;

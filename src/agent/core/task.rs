@@ -10,9 +10,9 @@ use super::effect_batch::{EffectBatch, next_status};
 use super::exit_text;
 use super::health_evaluation::{self, ProbeResult};
 use super::record::TaskRecord;
-use crate::agent::checks::check_target::TaskNetwork;
-use crate::agent::driver::{DriverError, Ended, TaskHandle};
-use crate::domain::{Exit, FailedResponse, TaskLaunch, TaskState, TaskStatus};
+use crate::checks::check_target::TaskNetwork;
+use crate::driver::{DriverError, Ended, TaskHandle};
+use platformd_core::domain::{Exit, FailedResponse, TaskLaunch, TaskState, TaskStatus};
 
 /// First delay after a failed driver call. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);

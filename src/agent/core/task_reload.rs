@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::effect::{Effect, Timer};
 use super::effect_batch::EffectBatch;
 use super::task::Task;
-use crate::agent::driver::DriverError;
-use crate::domain::TaskLaunch;
+use crate::driver::DriverError;
+use platformd_core::domain::TaskLaunch;
 
 /// Time for a new process to install its signal handler. Without one, SIGHUP ends it.
 const SIGNAL_DELAY: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::effect::{Effect, PortInUse, Timer};
 use super::effect_batch::EffectBatch;
 use super::task::Task;
-use crate::agent::driver::{DriverError, Started};
-use crate::domain::{TaskId, TaskState};
+use crate::driver::{DriverError, Started};
+use platformd_core::domain::{TaskId, TaskState};
 
 /// Time after which a start is reported as `TASK_STARTING`. Usually an image is being pulled.
 const SLOW_START_DELAY: Duration = Duration::from_secs(1);

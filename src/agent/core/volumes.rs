@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::AgentCore;
 use super::effect::Effect;
 use super::effect_batch::EffectBatch;
-use crate::domain::{InstanceId, Level, StoredVolume, VolumeAction};
-use crate::protocol::FromAgent;
+use platformd_core::domain::{InstanceId, Level, StoredVolume, VolumeAction};
+use platformd_core::protocol::FromAgent;
 
 impl AgentCore {
     /// Instances with a task here, with or without a record.

@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use super::DriverError;
 use super::download::{self, CANCEL_INTERVAL, STOPPED};
 use super::task_dir::{self, create_parents, create_task_dir, resolve_in_sandbox, task_dir};
-use crate::agent::shim::user::User;
-use crate::domain::artifact::is_archive;
-use crate::domain::{Artifact, TaskLaunch};
-use crate::env::{self, Clock as _, SystemClock};
+use crate::shim::user::User;
+use platformd_base::env::{self, Clock as _, SystemClock};
+use platformd_core::domain::artifact::is_archive;
+use platformd_core::domain::{Artifact, TaskLaunch};
 
 /// Maximum total size of the cached artifacts. The least recently used ones are deleted first.
 const CACHE_BYTES_MAX: u64 = 2 << 30;
@@ -311,7 +311,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::domain::TaskId;
+    use platformd_core::domain::TaskId;
 
     /// Answers every request with `body`, or with 404 if the path contains `missing`. Returns its URL and the number of
     /// requests.
@@ -363,7 +363,7 @@ mod tests {
         async fn fetch(&self, task: &str, fetch: Vec<Artifact>) -> Result<PathBuf, String> {
             let task = TaskId::new(task);
             let record =
-                crate::agent::TaskRecord::with_id_only(&task, "", crate::domain::Timestamp::default());
+                crate::TaskRecord::with_id_only(&task, "", platformd_core::domain::Timestamp::default());
             let launch = TaskLaunch { fetch, ..record.launch };
             let fetched = self.fetcher.fetch(&launch, &CancellationToken::new()).await;
             let dir = task_dir(&self.fetcher.tasks, &task).unwrap();

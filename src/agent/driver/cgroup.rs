@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::v2::move_out_of_unit;
 use super::limits::Limits;
-use crate::agent::host::process_identity;
-use crate::domain::TaskId;
+use platformd_base::env::process_identity;
+use platformd_core::domain::TaskId;
 
 /// Parent group of all tasks, at the top of a hierarchy.
 const TASKS_GROUP: &str = "platformd";
@@ -249,7 +249,7 @@ fn create_dir(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{ResourceLimits, Resources, Scalar};
+    use platformd_core::domain::{ResourceLimits, Resources, Scalar};
 
     fn limits() -> Limits {
         let half = Scalar::from_thousandths(500);

@@ -20,10 +20,10 @@ use super::kept_output::KeptOutput;
 #[cfg(not(feature = "sim"))]
 use super::task_inputs::TaskInputs;
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
-use crate::domain::TaskLaunch;
+use platformd_core::domain::TaskLaunch;
 #[cfg(not(feature = "sim"))]
-use crate::domain::{InstanceId, TaskId, VolumeContent};
-use crate::protocol::ExecRequest;
+use platformd_core::domain::{InstanceId, TaskId, VolumeContent};
+use platformd_core::protocol::ExecRequest;
 
 /// A task is considered still running if `wait` does not return within this time.
 #[cfg(not(feature = "sim"))]
@@ -327,14 +327,14 @@ impl TaskDriver for CombinedDriver {
     fn list_volumes(&self) -> BoxFuture<'_, Vec<InstanceId>> {
         let Some(inputs) = &self.inputs else { return std::future::ready(Vec::new()).boxed() };
         let volumes = inputs.volumes.clone();
-        crate::env::blocking(move || volumes.list()).boxed()
+        platformd_base::env::blocking(move || volumes.list()).boxed()
     }
 
     #[cfg(not(feature = "sim"))]
     fn measure_volumes<'a>(&'a self, instance: &'a InstanceId) -> BoxFuture<'a, VolumeContent> {
         let Some(inputs) = &self.inputs else { return std::future::ready(VolumeContent::default()).boxed() };
         let (volumes, instance) = (inputs.volumes.clone(), instance.clone());
-        crate::env::blocking(move || volumes.measure(&instance)).boxed()
+        platformd_base::env::blocking(move || volumes.measure(&instance)).boxed()
     }
 
     #[cfg(not(feature = "sim"))]
@@ -347,7 +347,7 @@ impl TaskDriver for CombinedDriver {
         let (volumes, from, to) = (inputs.volumes.clone(), from.clone(), to.clone());
         let rename =
             move || volumes.rename(&from, &to).map_err(|error| DriverError::Failed(error.to_string()));
-        crate::env::blocking(rename).boxed()
+        platformd_base::env::blocking(rename).boxed()
     }
 
     #[cfg(not(feature = "sim"))]
@@ -355,7 +355,7 @@ impl TaskDriver for CombinedDriver {
         let Some(inputs) = &self.inputs else { return std::future::ready(Ok(())).boxed() };
         let (volumes, instance) = (inputs.volumes.clone(), instance.clone());
         async move {
-            let Some(dir) = crate::env::blocking(move || volumes.find(&instance)).await else {
+            let Some(dir) = platformd_base::env::blocking(move || volumes.find(&instance)).await else {
                 return Ok(());
             };
             super::task_dir::remove_with(self, dir).await
@@ -367,9 +367,9 @@ impl TaskDriver for CombinedDriver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::driver::fake::FakeMachine;
-    use crate::domain::{LaunchContainer, Process, TaskId};
-    use crate::testkit::a_container;
+    use crate::driver::fake::FakeMachine;
+    use platformd_core::domain::{LaunchContainer, Process, TaskId};
+    use platformd_core::testkit::a_container;
 
     fn launch(task: &str, is_container: bool) -> TaskLaunch {
         let container = LaunchContainer { host_network: true, ..a_container("web:1") };

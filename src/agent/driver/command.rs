@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use tokio::io::AsyncWrite;
 
 use super::DriverError;
-use crate::protocol::{ExecOutput, TerminalSize};
+use platformd_core::protocol::{ExecOutput, TerminalSize};
 
 /// Chunks of output: [`ExecOutput::Stdout`] and [`ExecOutput::Stderr`].
 pub type CommandOutput = BoxStream<'static, io::Result<ExecOutput>>;

@@ -77,7 +77,7 @@ pub(super) fn request(uri: &str) -> Result<impl Read + use<>, String> {
     // Use the host's root certificates, since many artifacts are on internal servers.
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(crate::transport::crypto_provider())
+        .unversioned_rustls_crypto_provider(platformd_base::transport::crypto_provider())
         .build();
     let config = ureq::Agent::config_builder()
         .tls_config(tls)
@@ -89,7 +89,7 @@ pub(super) fn request(uri: &str) -> Result<impl Read + use<>, String> {
         .build();
     let (uri, authorization) = split_credentials(uri);
     let mut request =
-        ureq::Agent::new_with_config(config).get(uri).header(crate::protocol::FETCH_HEADER, "?1");
+        ureq::Agent::new_with_config(config).get(uri).header(platformd_core::protocol::FETCH_HEADER, "?1");
     if let Some(authorization) = authorization {
         request = request.header("authorization", authorization);
     }

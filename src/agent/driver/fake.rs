@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{DriverError, Ended, Started, TaskDriver, TaskHandle};
-use crate::domain::{Exit, InstanceId, Process, TaskId, TaskLaunch, VolumeContent, VolumeSource};
-use crate::env::{Clock, SystemClock};
+use platformd_base::env::{Clock, SystemClock};
+use platformd_core::domain::{Exit, InstanceId, Process, TaskId, TaskLaunch, VolumeContent, VolumeSource};
 
 const FIRST_PID: i32 = 1000;
 const SIGTERM: i32 = 15;
@@ -165,7 +165,7 @@ impl FakeMachine {
     }
 
     fn ended(&self, exit: Exit, message: &str) -> Ended {
-        let at = crate::domain::Timestamp::from_millis(SystemClock.now_millis());
+        let at = platformd_core::domain::Timestamp::from_millis(SystemClock.now_millis());
         Ended { exit, at: Some(at), message: message.to_owned() }
     }
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 
-use crate::domain::{PullProgress, UnusedImage};
+use platformd_core::domain::{PullProgress, UnusedImage};
 
 /// Percentage of the runtime's disk above which unused images are deleted, unless `--image-gc-threshold` overrides it.
 /// Source: `imageGCHighThresholdPercent` of Kubernetes.

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::task_dir::task_dir;
 use super::{OutputLine, OutputRange, OutputStream};
-use crate::domain::{TaskId, Timestamp};
-use crate::env;
+use platformd_base::env;
+use platformd_core::domain::{TaskId, Timestamp};
 
 /// Number of most recent tasks per app whose output never expires, and is deleted last when a limit is exceeded.
 const TASKS_PER_APP: usize = 5;
@@ -214,7 +214,7 @@ fn disk_bytes(metadata: &std::fs::Metadata) -> u64 {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
-    use crate::agent::driver::KEPT_OUTPUT_BYTES;
+    use crate::driver::KEPT_OUTPUT_BYTES;
 
     fn line(at: i64, text: &str) -> OutputLine {
         let text = Bytes::copy_from_slice(text.as_bytes());

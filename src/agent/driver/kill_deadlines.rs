@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::domain::TaskId;
+use platformd_core::domain::TaskId;
 
 #[derive(Debug, Default)]
 pub(crate) struct KillDeadlines(Mutex<BTreeMap<TaskId, Instant>>);

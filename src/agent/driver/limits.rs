@@ -1,6 +1,6 @@
 //! Resource limits of a task in the units of the kernel, for containers and plain processes.
 
-use crate::domain::{Limit, ResourceLimits, Resources, Scalar};
+use platformd_core::domain::{Limit, ResourceLimits, Resources, Scalar};
 
 /// The same as in Docker and Mesos.
 const SHARES_PER_CPU: u64 = 1024;

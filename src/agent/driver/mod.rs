@@ -61,8 +61,10 @@ use tokio_util::sync::CancellationToken;
 
 use self::command::RunningCommand;
 use self::image_store::ImageStore;
-use crate::domain::{AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp, VolumeContent};
-use crate::protocol::ExecRequest;
+use platformd_core::domain::{
+    AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp, VolumeContent,
+};
+use platformd_core::protocol::ExecRequest;
 
 /// Disk space for the output of all ended tasks, unless `--log-budget` overrides it.
 pub const KEPT_OUTPUT_BYTES: u64 = 256 << 20;

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{OutputLine, OutputRange, OutputStream};
-use crate::domain::Timestamp;
+use platformd_core::domain::Timestamp;
 
 /// Longer lines are cut. Loki refuses lines above twice this size by default.
 const LINE_BYTES_MAX: usize = 128 << 10;

@@ -21,9 +21,9 @@ use super::{
     DriverError, Ended, OutputRange, OutputStream, PodHandle, Started, TaskDriver, TaskHandle, Usage,
     pod_output,
 };
-use crate::agent::core::exit_text::describe_exit;
-use crate::domain::{InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
-use crate::protocol::ExecRequest;
+use crate::core::exit_text::describe_exit;
+use platformd_core::domain::{InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
+use platformd_core::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -338,9 +338,9 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::agent::core::record::TaskRecord;
-    use crate::agent::driver::fake::FakeMachine;
-    use crate::domain::{TaskId, Timestamp};
+    use crate::core::record::TaskRecord;
+    use crate::driver::fake::FakeMachine;
+    use platformd_core::domain::{TaskId, Timestamp};
 
     #[tokio::test(start_paused = true)]
     async fn completes_start_that_runtime_failure_has_interrupted() {

@@ -90,7 +90,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::domain::Timestamp;
+    use platformd_core::domain::Timestamp;
 
     fn line(at: i64) -> OutputLine {
         let text = Bytes::from(format!("{at}\n"));

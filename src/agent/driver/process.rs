@@ -26,13 +26,13 @@ use super::{
     DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage, process_command,
     process_output, process_usage,
 };
-use crate::agent::host::process_identity;
-use crate::agent::shim::output::OUTPUT_BYTES_MAX;
-use crate::agent::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
-use crate::agent::shim::running::{AGENT_VARIABLE, find_shims};
-use crate::domain::{self, AgentId, Process, TaskId, TaskLaunch};
-use crate::env;
-use crate::protocol::ExecRequest;
+use crate::shim::output::OUTPUT_BYTES_MAX;
+use crate::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
+use crate::shim::running::{AGENT_VARIABLE, find_shims};
+use platformd_base::env;
+use platformd_base::env::process_identity;
+use platformd_core::domain::{self, AgentId, Process, TaskId, TaskLaunch};
+use platformd_core::protocol::ExecRequest;
 
 /// Maximum time for a shim to start its task or report an error.
 const START_TIMEOUT: Duration = Duration::from_secs(10);

@@ -21,12 +21,12 @@ use tokio_util::codec::{BytesCodec, FramedRead};
 use super::command::{CommandOutput, RunningCommand};
 use super::task_dir::SANDBOX;
 use super::{DriverError, command};
-use crate::agent::host::process_identity::{self, ProcessIdentity};
-use crate::agent::shim::records::{self, LaunchRecord};
-use crate::agent::shim::switch_user;
-use crate::agent::shim::user::User;
-use crate::env;
-use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
+use crate::shim::records::{self, LaunchRecord};
+use crate::shim::switch_user;
+use crate::shim::user::User;
+use platformd_base::env;
+use platformd_base::env::process_identity::{self, ProcessIdentity};
+use platformd_core::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
 /// Starts the command through the program `shim`, which enters the environment of the task in `dir`.
 pub(super) fn start(shim: &Path, dir: &Path, request: &ExecRequest) -> Result<RunningCommand, DriverError> {

@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::output_lines::LineJoiner;
 use super::{OutputLine, OutputRange, OutputStream};
-use crate::agent::shim::output::{MARK_BYTES, Mark, marks_path, rotated_path};
-use crate::agent::shim::records;
-use crate::domain::Timestamp;
-use crate::env;
+use crate::shim::output::{MARK_BYTES, Mark, marks_path, rotated_path};
+use crate::shim::records;
+use platformd_base::env;
+use platformd_core::domain::Timestamp;
 
 /// Approximate size of the parts that are sent.
 const PART_BYTES: usize = 64 << 10;
@@ -257,7 +257,7 @@ impl MarkedFile {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
-    use crate::agent::shim::output::RotatingFile;
+    use crate::shim::output::RotatingFile;
 
     fn text(lines: &[OutputLine]) -> String {
         lines.iter().map(|line| std::str::from_utf8(&line.text).unwrap()).collect()

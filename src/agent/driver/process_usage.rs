@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use super::Usage;
 use super::cgroup::{counter_in, v2_mount};
-use crate::agent::host::process_identity;
-use crate::domain::TaskId;
+use platformd_base::env::process_identity;
+use platformd_base::env::process_identity::SessionUsage;
+use platformd_core::domain::TaskId;
 
 /// `pid` is the first process of the task, and so the id of its Unix session.
 pub(super) fn of_task(task: &TaskId, pid: i32) -> Option<Usage> {
@@ -17,7 +18,10 @@ pub(super) fn of_task(task: &TaskId, pid: i32) -> Option<Usage> {
         own.lines().find_map(|line| line.strip_prefix("0::/")).filter(|path| path.ends_with(task.as_str()));
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let dir = group.zip(v2_mount(&mounts)).map(|(path, mount)| mount.join(path));
-    dir.and_then(|dir| of_cgroup(&dir)).or_else(|| process_identity::session_usage(pid))
+    dir.and_then(|dir| of_cgroup(&dir)).or_else(|| {
+        let SessionUsage { cpu_time, memory_bytes } = process_identity::session_usage(pid)?;
+        Some(Usage { cpu_time, memory_bytes, ..Usage::default() })
+    })
 }
 
 /// Reads the accounting of cgroup version 2. Like `kubectl top`, does not count file caches that the kernel can drop.

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::task_dir::create_task_dir;
-use crate::domain::{TaskLaunch, VolumeSource, secret_name};
-use crate::env::text;
+use platformd_base::env::text;
+use platformd_core::domain::{TaskLaunch, VolumeSource, secret_name};
 
 /// Subdirectory of a task's directory, for secret files. They are outside the sandbox because the API exposes the
 /// sandbox.

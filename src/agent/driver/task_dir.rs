@@ -7,8 +7,8 @@ use std::path::{Component, Path, PathBuf};
 
 pub(crate) use super::SANDBOX;
 use super::{DriverError, TaskDriver};
-use crate::domain::TaskId;
-use crate::env;
+use platformd_base::env;
+use platformd_core::domain::TaskId;
 
 /// File names are limited to 255 bytes, including suffixes.
 const TASK_ID_BYTES_MAX: usize = 240;

@@ -9,9 +9,9 @@ use super::artifacts::Fetcher;
 use super::task_dir::{self, task_dir};
 use super::volumes::{self, VolumeDirs};
 use super::{DriverError, secrets};
-use crate::agent::shim::records;
-use crate::domain::{TaskLaunch, Volume};
-use crate::env;
+use crate::shim::records;
+use platformd_base::env;
+use platformd_core::domain::{TaskLaunch, Volume};
 
 #[derive(Debug)]
 pub struct TaskInputs {

@@ -11,8 +11,8 @@ use std::path::{Component, Path, PathBuf};
 use tar::{Archive, Builder, Entry, EntryType};
 
 use super::task_dir::{self, PRIVATE, walk};
-use crate::domain::VOLUME_PATHS_MAX;
-use crate::env::fs::{free_bytes, sync_dir};
+use platformd_base::env::fs::{free_bytes, sync_dir};
+use platformd_core::domain::VOLUME_PATHS_MAX;
 
 /// Beside the volumes, the directory of an unfinished import.
 const STAGING: &str = ".import";

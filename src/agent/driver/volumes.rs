@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::secrets::{self, SECRETS};
 use super::task_dir::{create_parents, create_task_dir, walk};
-use crate::agent::shim::user::User;
-use crate::domain::{
+use crate::shim::user::User;
+use platformd_core::domain::{
     HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
 };
 
@@ -140,7 +140,7 @@ impl VolumeDirs {
     pub(super) fn rename(&self, from: &InstanceId, to: &InstanceId) -> io::Result<()> {
         let (from, to) = self.parent(from).zip(self.parent(to)).ok_or_else(invalid)?;
         fs::rename(from, to)?;
-        crate::env::fs::sync_dir(&self.persistent)
+        platformd_base::env::fs::sync_dir(&self.persistent)
     }
 }
 
@@ -236,9 +236,9 @@ pub(super) fn link(task_dir: &Path, source: &Path, container_path: &str) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::TaskRecord;
-    use crate::domain::{FileContent, TaskId, Timestamp};
-    use crate::testkit::a_container;
+    use crate::TaskRecord;
+    use platformd_core::domain::{FileContent, TaskId, Timestamp};
+    use platformd_core::testkit::a_container;
 
     fn launch(task: &str, volumes: &[(&str, VolumeSource)]) -> TaskLaunch {
         let mut launch = TaskRecord::with_id_only(&TaskId::new(task), "", Timestamp::default()).launch;

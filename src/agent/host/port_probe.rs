@@ -10,10 +10,10 @@ use netlink_packet_sock_diag::constants::{IPPROTO_TCP, IPPROTO_UDP};
 use netlink_packet_sock_diag::inet::StateFlags;
 
 use super::{sock_diag, task_processes};
-use crate::agent::driver::TaskHandle;
-use crate::agent::{Listener, PortProbe};
-use crate::domain::PortRanges;
-use crate::env::process;
+use crate::driver::TaskHandle;
+use crate::{Listener, PortProbe};
+use platformd_base::env::process;
+use platformd_core::domain::PortRanges;
 
 /// Reads the kernel's socket tables.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,7 +92,7 @@ fn ports_in(table: &str, state: &str) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::stop_listening;
+    use platformd_base::testkit::stop_listening;
 
     #[test]
     fn filters_sockets_by_state() {

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::domain::{PortRanges, Resources, Scalar};
+use platformd_core::domain::{PortRanges, Resources, Scalar};
 
 /// Memory reserved for the system, in MiB.
 const SYSTEM_MEM: u64 = 1024;

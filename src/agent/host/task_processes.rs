@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use super::process_identity::all_pids;
-use crate::agent::Listener;
-use crate::agent::driver::docker::SANDBOX_INSIDE;
-use crate::agent::driver::{SANDBOX, TaskHandle};
-use crate::domain::TaskId;
-use crate::env::process::process_on_port;
+use crate::Listener;
+use crate::driver::docker::SANDBOX_INSIDE;
+use crate::driver::{SANDBOX, TaskHandle};
+use platformd_base::env::process::process_on_port;
+use platformd_base::env::process_identity::all_pids;
+use platformd_core::domain::TaskId;
 
 /// Only the container of a task has that task's sandbox at this mount point, whatever the engine.
 pub(crate) fn is_in_container(pid: i32, task: &TaskId) -> bool {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::domain::Timestamp;
+use platformd_core::domain::Timestamp;
 
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 /// Approximate memory usage of a line in bytes, excluding its text.

@@ -9,9 +9,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use super::buffer::{Buffer, LogLine, Source};
-use crate::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
-use crate::agent::view::AgentView;
-use crate::domain::{TaskId, Timestamp};
+use crate::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
+use crate::view::AgentView;
+use platformd_core::domain::{TaskId, Timestamp};
 
 /// Pause after an output has ended early, for example because the container engine was restarted.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

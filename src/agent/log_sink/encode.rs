@@ -124,7 +124,7 @@ mod tests {
 
     use super::super::buffer::Source;
     use super::*;
-    use crate::domain::Timestamp;
+    use platformd_core::domain::Timestamp;
 
     fn lines() -> Vec<LogLine> {
         let source = Arc::new(Source { app: "/team/web".to_owned(), instance: "i-1".to_owned() });

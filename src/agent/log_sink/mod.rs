@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use self::buffer::Buffer;
 use super::driver::TaskDriver;
 use super::view::AgentView;
-use crate::domain::Timestamp;
-use crate::telemetry::{Samples, metrics};
+use platformd_base::telemetry::{Samples, metrics};
+use platformd_core::domain::Timestamp;
 
 pub use self::target::LogTarget;
 

@@ -14,8 +14,8 @@ use tokio_util::either::Either;
 use super::buffer::{Buffer, LogLine};
 use super::encode;
 use super::target::{Kind, LogTarget};
-use crate::env::net::TcpStream;
-use crate::transport::send_http;
+use platformd_base::env::net::TcpStream;
+use platformd_base::transport::send_http;
 
 /// Pause between batches, unless lines for a full batch are waiting.
 const BATCH_DELAY: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use percent_encoding::percent_decode_str;
 
-use crate::transport::HttpsConnector;
+use platformd_base::transport::HttpsConnector;
 
 /// Where output is sent.
 #[derive(Clone, PartialEq, Eq)]

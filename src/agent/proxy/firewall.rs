@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::ResolverClient;
-use crate::domain::fingerprint;
-use crate::protocol::ContainerNetwork;
+use platformd_core::domain::fingerprint;
+use platformd_core::protocol::ContainerNetwork;
 
 /// Exists while the table may exist.
 const MARKER_FILE: &str = "proxy.firewall";

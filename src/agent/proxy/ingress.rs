@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::{AcmeChallenge, HostCertificate, IngressChanges};
+use platformd_core::protocol::{AcmeChallenge, HostCertificate, IngressChanges};
 
 /// Keeps messages far below the maximum frame size.
 const CERTIFICATES_PER_MESSAGE_MAX: usize = 200;

@@ -34,16 +34,16 @@ use self::recent_traffic::TrafficHistory;
 pub use self::resolver::ResolverClient;
 use self::table::RouteTable;
 use super::IngressSettings;
-use super::host::process_identity::{self, ProcessIdentity};
 use super::{HostProxy, KernelPorts, PortProbe as _};
-use crate::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
-use crate::env;
-use crate::protocol::{
+use platformd_base::env;
+use platformd_base::env::process_identity::{self, ProcessIdentity};
+use platformd_base::telemetry::{SampledHistogram, Samples, metrics};
+use platformd_base::transport::Connection;
+use platformd_core::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
+use platformd_core::protocol::{
     ProxyReport, REQUEST_RESULTS, RecentTraffic, RequestTotals, Routes, RoutesApplied, Traffic,
     resolver_socket,
 };
-use crate::telemetry::{SampledHistogram, Samples, metrics};
-use crate::transport::Connection;
 
 const SOCKET_FILE: &str = "proxy.sock";
 const LOG_FILE: &str = "proxy.log";

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::{AppId, ErrorRate, TaskId};
-use crate::protocol::{
+use platformd_core::domain::{AppId, ErrorRate, TaskId};
+use platformd_core::protocol::{
     AppTraffic, DurationHistogram, REQUEST_RESULTS, RecentTraffic, RequestTotals, ServiceTraffic, Traffic,
 };
 
@@ -102,7 +102,8 @@ impl TrafficHistory {
         for service in self.latest().into_iter().flat_map(|traffic| &traffic.services) {
             let Some(app) = app_of(service.service_port) else { continue };
             let sum = apps.entry(app.clone()).or_insert_with(|| AppTraffic { app, ..AppTraffic::default() });
-            sum.add(
+            add_increase(
+                sum,
                 service,
                 before.get(&service.service_port).copied().unwrap_or(&ServiceTraffic::default()),
             );
@@ -112,31 +113,29 @@ impl TrafficHistory {
     }
 }
 
-impl AppTraffic {
-    fn add(&mut self, now: &ServiceTraffic, before: &ServiceTraffic) {
-        for (result, count) in &now.results {
-            let previous =
-                before.results.iter().find(|(previous, _)| previous == result).map_or(0, |(_, count)| *count);
-            let count = increase(*count, previous);
-            match result.as_str() {
-                "connected" => self.connections += count,
-                "5xx" | "failed" => {
-                    self.requests += count;
-                    self.errors += count;
-                }
-                _ => self.requests += count,
+fn add_increase(sum: &mut AppTraffic, now: &ServiceTraffic, before: &ServiceTraffic) {
+    for (result, count) in &now.results {
+        let previous =
+            before.results.iter().find(|(previous, _)| previous == result).map_or(0, |(_, count)| *count);
+        let count = increase(*count, previous);
+        match result.as_str() {
+            "connected" => sum.connections += count,
+            "5xx" | "failed" => {
+                sum.requests += count;
+                sum.errors += count;
             }
+            _ => sum.requests += count,
         }
-        let bounds = now.durations.buckets.iter().enumerate().map(|(at, (bound, count))| {
-            let previous = before.durations.buckets.get(at).map_or(0, |(_, count)| *count);
-            (*bound, increase(*count, previous))
-        });
-        self.durations.add(&DurationHistogram {
-            buckets: bounds.collect(),
-            beyond: increase(now.durations.beyond, before.durations.beyond),
-            sum_micros: increase(now.durations.sum_micros, before.durations.sum_micros),
-        });
     }
+    let bounds = now.durations.buckets.iter().enumerate().map(|(at, (bound, count))| {
+        let previous = before.durations.buckets.get(at).map_or(0, |(_, count)| *count);
+        (*bound, increase(*count, previous))
+    });
+    sum.durations.add(&DurationHistogram {
+        buckets: bounds.collect(),
+        beyond: increase(now.durations.beyond, before.durations.beyond),
+        sum_micros: increase(now.durations.sum_micros, before.durations.sum_micros),
+    });
 }
 
 /// Treats a decrease as a counter reset: a restarted proxy counts from 0.

@@ -16,12 +16,12 @@ use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::agent::storage::checksummed_file;
-use crate::env;
-use crate::protocol::{
+use crate::storage::checksummed_file;
+use platformd_base::env;
+use platformd_base::transport::Connection;
+use platformd_core::protocol::{
     CatalogChanges, ContainerNetwork, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
 };
-use crate::transport::Connection;
 
 const NETWORKS_FILE: &str = "proxy.networks";
 /// Longest delay of a container's start. Covers the start of the proxy.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ingress::IngressState;
-use crate::agent::IngressSettings;
-use crate::domain::{AgentId, AppId, PortRanges, is_in_ingress_group};
-use crate::protocol::{ClosedPort, Fence, IngressReport, Routes, RoutesApplied, ServiceRoutes};
+use crate::IngressSettings;
+use platformd_core::domain::{AgentId, AppId, PortRanges, is_in_ingress_group};
+use platformd_core::protocol::{ClosedPort, Fence, IngressReport, Routes, RoutesApplied, ServiceRoutes};
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
 const OUTDATED_REASON: &str = "the agent could not replace an earlier proxy; see its log, and restart it";
@@ -240,8 +240,8 @@ impl RouteTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{ClusterId, TaskId};
-    use crate::protocol::{Endpoint, TrafficMode};
+    use platformd_core::domain::{ClusterId, TaskId};
+    use platformd_core::protocol::{Endpoint, TrafficMode};
 
     fn fence(term: u64, index: u64) -> Fence {
         Fence { cluster: ClusterId::new("c"), epoch: 1, term, index }

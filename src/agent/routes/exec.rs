@@ -11,11 +11,11 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::agent::driver::command::{CommandControl, RunningCommand};
-use crate::agent::driver::{DriverError, TaskDriver};
-use crate::agent::view::AgentView;
-use crate::protocol::{ExecInput, ExecOutput, ExecRequest};
-use crate::transport::{Connection, ConnectionReceiver, ConnectionSender, Security};
+use crate::driver::command::{CommandControl, RunningCommand};
+use crate::driver::{DriverError, TaskDriver};
+use crate::view::AgentView;
+use platformd_base::transport::{Connection, ConnectionReceiver, ConnectionSender, Security};
+use platformd_core::protocol::{ExecInput, ExecOutput, ExecRequest};
 
 /// Concurrent commands.
 const COMMANDS_MAX: usize = 64;
@@ -95,7 +95,7 @@ async fn relay(connection: Connection, command: RunningCommand) {
 
 async fn send_output(
     mut sender: ConnectionSender,
-    mut output: crate::agent::driver::command::CommandOutput,
+    mut output: crate::driver::command::CommandOutput,
     control: &dyn CommandControl,
 ) -> io::Result<()> {
     while let Some(part) = output.next().await.transpose()? {

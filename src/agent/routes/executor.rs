@@ -18,15 +18,15 @@ use futures_util::stream;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::agent::core::executors::{ExecutorCall, reported_state};
-use crate::agent::executors::{EVENTS_MAX, EventStream, ExecutorHost, ExecutorRequest};
-use crate::agent::host::task_processes::find_client;
-use crate::agent::view::AgentView;
-use crate::domain::TaskId;
-use crate::domain::framework::{ENCODED_BYTES_MAX, MESSAGE_BYTES_MAX};
-use crate::env::{self, ClientSocket};
-use crate::mesos::executor::{Call, CallType, Event, EventType};
-use crate::mesos::{self, Encoding, RequestError, Source};
+use crate::core::executors::{ExecutorCall, reported_state};
+use crate::executors::{EVENTS_MAX, EventStream, ExecutorHost, ExecutorRequest};
+use crate::host::task_processes::find_client;
+use crate::view::AgentView;
+use platformd_base::env::{self, ClientSocket};
+use platformd_core::domain::TaskId;
+use platformd_core::domain::framework::{ENCODED_BYTES_MAX, MESSAGE_BYTES_MAX};
+use platformd_core::mesos::executor::{Call, CallType, Event, EventType};
+use platformd_core::mesos::{self, Encoding, RequestError, Source};
 
 /// A subscription lists whole tasks.
 const BODY_BYTES_MAX: usize = 8 << 20;

@@ -11,8 +11,8 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 use serde::Serialize;
 
-use crate::domain::Timestamp;
-use crate::env;
+use platformd_base::env;
+use platformd_core::domain::Timestamp;
 
 /// Maximum number of entries in a directory listing.
 const ENTRIES_MAX: usize = 10_000;

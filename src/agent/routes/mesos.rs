@@ -14,16 +14,16 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::{files, read_range};
-use crate::agent::core::record::TaskRecord;
-use crate::agent::driver::limits::Limits;
-use crate::agent::driver::{SANDBOX, TaskDriver};
-use crate::agent::executors::ExecutorHost;
-use crate::agent::view::AgentView;
-use crate::domain::{ExecutorLaunch, Owner, ResourceKind, Resources, TaskId, TaskState, Timestamp};
-use crate::env::{self, Clock as _, SystemClock};
-use crate::mesos::endpoints::{self, fields, merged};
-use crate::mesos::{self, Encoding, Id};
-use crate::telemetry::Registry;
+use crate::core::record::TaskRecord;
+use crate::driver::limits::Limits;
+use crate::driver::{SANDBOX, TaskDriver};
+use crate::executors::ExecutorHost;
+use crate::view::AgentView;
+use platformd_base::env::{self, Clock as _, SystemClock};
+use platformd_base::telemetry::Registry;
+use platformd_core::domain::{ExecutorLaunch, Owner, ResourceKind, Resources, TaskId, TaskState, Timestamp};
+use platformd_core::mesos::endpoints::{self, fields, merged};
+use platformd_core::mesos::{self, Encoding, Id};
 
 /// Maximum number of tasks that are measured concurrently.
 const CONCURRENT_MAX: usize = 16;

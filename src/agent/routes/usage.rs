@@ -8,10 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::agent::HostProxy;
-use crate::agent::driver::{TaskDriver, TaskHandle, Usage};
-use crate::agent::view::AgentView;
-use crate::domain::{TaskId, TaskState};
+use crate::HostProxy;
+use crate::driver::{TaskDriver, TaskHandle, Usage};
+use crate::view::AgentView;
+use platformd_core::domain::{TaskId, TaskState};
 
 /// Time between the two measurements from which CPU usage is computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);

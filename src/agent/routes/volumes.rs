@@ -14,11 +14,10 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::{Context, not_found};
-use crate::agent::driver::volume_archive;
-use crate::domain::InstanceId;
-use crate::env;
-use crate::transport::MasterPeer;
+use super::{Context, FromMaster, not_found};
+use crate::driver::volume_archive;
+use platformd_base::env;
+use platformd_core::domain::InstanceId;
 
 const EXPORTS_MAX: usize = 4;
 
@@ -50,7 +49,7 @@ fn refuse(status: StatusCode, text: &str) -> Response {
 
 /// A failure after the start of the response aborts its body.
 pub(super) async fn export(
-    _: MasterPeer,
+    _: FromMaster,
     State(context): State<Context>,
     Path(id): Path<String>,
 ) -> Response {
@@ -78,7 +77,7 @@ pub(super) async fn export(
 
 /// Creates a volume that no instance has yet.
 pub(super) async fn import(
-    _: MasterPeer,
+    _: FromMaster,
     State(context): State<Context>,
     Path(id): Path<String>,
     body: Body,

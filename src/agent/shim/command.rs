@@ -9,7 +9,7 @@ use std::process::Command;
 use super::records::{self, LaunchRecord};
 use super::user::User;
 use super::{limit_open_files, reset_signals, start_error, switch_user};
-use crate::agent::driver::task_dir::SANDBOX;
+use crate::driver::task_dir::SANDBOX;
 
 /// Exit codes that shells use for commands that cannot be run.
 const NOT_EXECUTABLE: i32 = 126;

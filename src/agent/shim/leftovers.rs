@@ -10,8 +10,8 @@ use std::time::Duration;
 use rustix::process::{Signal, WaitOptions, wait};
 
 use super::records;
-use crate::agent::driver::cgroup::TaskCgroups;
-use crate::agent::host::process_identity::{self, ProcessIdentity};
+use crate::driver::cgroup::TaskCgroups;
+use platformd_base::env::process_identity::{self, ProcessIdentity};
 
 /// Limits the wait to about 5 s. A process that is blocked on a device does not end before the device answers.
 const POLLS_MAX: usize = 2500;

@@ -30,12 +30,12 @@ pub use self::command::run_command;
 use self::oom::{OomKills, OomWatch};
 use self::records::{ExitRecord, LaunchRecord, RunRecord};
 use self::user::User;
-use super::host::process_identity::ProcessIdentity;
-use crate::agent::driver::Ended;
-use crate::agent::driver::task_dir::SANDBOX;
-use crate::domain;
-use crate::domain::Timestamp;
-use crate::env::{self, Clock, SystemClock};
+use crate::driver::Ended;
+use crate::driver::task_dir::SANDBOX;
+use platformd_base::env::process_identity::ProcessIdentity;
+use platformd_base::env::{self, Clock, SystemClock};
+use platformd_core::domain;
+use platformd_core::domain::Timestamp;
 
 const THREAD_STACK_BYTES: usize = 128 << 10;
 /// Longest wait for the rest of the output after all processes of the task were killed.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::agent::driver::cgroup::TaskCgroups;
+use crate::driver::cgroup::TaskCgroups;
 
 /// A kill is recent for one to two intervals. A large process needs a moment to release its memory.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(3);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::event::{PollFd, PollFlags, poll};
 
-use crate::env::{Clock as _, SystemClock};
+use platformd_base::env::{Clock as _, SystemClock};
 
 /// Size at which a file is rotated, including its marks. One rotated file per stream is kept.
 pub const OUTPUT_BYTES_MAX: u64 = 10 << 20;

@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::driver::Ended;
-use crate::agent::driver::cgroup::TaskCgroups;
-use crate::agent::host::process_identity::ProcessIdentity;
-use crate::domain::TaskId;
-use crate::env;
+use crate::driver::Ended;
+use crate::driver::cgroup::TaskCgroups;
+use platformd_base::env;
+use platformd_base::env::process_identity::ProcessIdentity;
+use platformd_core::domain::TaskId;
 
 pub(crate) const LAUNCH: &str = "launch";
 pub(crate) const LOCK: &str = "lock";
@@ -111,7 +111,7 @@ pub(crate) fn write<T: Serialize>(dir: &Path, name: &str, record: &T) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain;
+    use platformd_core::domain;
 
     #[test]
     fn writes_exit_record_despite_full_disk() {

@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use super::records::RunRecord;
-use crate::agent::host::process_identity::{ProcessIdentity, all_pids, first_child_of};
-use crate::domain::{AgentId, TaskId};
+use platformd_base::env::process_identity::{ProcessIdentity, all_pids, first_child_of};
+use platformd_core::domain::{AgentId, TaskId};
 
 /// Environment variable of a shim: the id of the agent that started it.
 pub(crate) const AGENT_VARIABLE: &str = "PLATFORMD_AGENT";

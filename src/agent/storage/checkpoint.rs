@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::checksummed_file;
-use crate::agent::core::record::TaskRecord;
-use crate::domain::TaskId;
-use crate::env::fs;
+use crate::core::record::TaskRecord;
+use platformd_base::env::fs;
+use platformd_core::domain::TaskId;
 
 const DIRECTORY: &str = "checkpoints";
 const SUFFIX: &str = ".task";
@@ -121,7 +121,7 @@ fn read_record(file: &Path) -> Option<TaskRecord> {
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
-    use crate::domain::Timestamp;
+    use platformd_core::domain::Timestamp;
 
     fn a_record(name: &str) -> TaskRecord {
         TaskRecord::with_id_only(&TaskId::new(name), "boot", Timestamp::from_millis(1))

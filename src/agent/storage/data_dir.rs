@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::checksummed_file;
-use crate::domain::{AgentId, Incarnation, Timestamp};
-use crate::env::{self, Clock, fs};
-use crate::protocol::{Fence, IdentityToken};
+use platformd_base::env::{self, Clock, fs};
+use platformd_core::domain::{AgentId, Incarnation, Timestamp};
+use platformd_core::protocol::{Fence, IdentityToken};
 
 const STATE_FILE: &str = "agent.state";
 const BACKUP_FILE: &str = "agent.state.copy";
@@ -178,8 +178,8 @@ fn file_id(lock: &std::fs::File) -> io::Result<String> {
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
-    use crate::domain::ClusterId;
-    use crate::env::ManualClock;
+    use platformd_base::env::ManualClock;
+    use platformd_core::domain::ClusterId;
 
     #[test]
     fn keeps_agent_id_and_counts_restarts() {

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::checksummed_file;
-use crate::agent::driver::TaskDriver;
-use crate::domain::{AGENT_VOLUMES_MAX, InstanceId, StoredVolume, VolumeAction, VolumeContent};
-use crate::env::{self, fs};
+use crate::driver::TaskDriver;
+use platformd_base::env::{self, fs};
+use platformd_core::domain::{AGENT_VOLUMES_MAX, InstanceId, StoredVolume, VolumeAction, VolumeContent};
 
 /// In the data directory: for how long each released volume has been retained.
 const RETENTION_FILE: &str = "retained-volumes";

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode, header};
 
-use crate::api::error::ApiError;
-use crate::api::server::headers::{FETCH_MODE, FETCH_SITE, HOST_CHECKED};
+use crate::error::ApiError;
+use crate::server::headers::{FETCH_MODE, FETCH_SITE, HOST_CHECKED};
 
 /// Nobody can register these names in the public DNS.
 const RESERVED: [&str; 4] = ["localhost", "*.localhost", "*.mesos", "*.consul"];

@@ -14,11 +14,11 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
 
-use crate::api::context::Context;
-use crate::api::route::Route;
-use crate::api::router::Resolved;
-use crate::domain::violation::truncated;
-use crate::service::{Caller, TOKEN_PREFIX};
+use crate::context::Context;
+use crate::route::Route;
+use crate::router::Resolved;
+use platformd_core::domain::violation::truncated;
+use platformd_master::service::{Caller, TOKEN_PREFIX};
 
 const FILE_MODE: u32 = 0o600;
 
@@ -75,7 +75,7 @@ fn open_private(path: &Path) -> io::Result<File> {
 
 /// The extension of a response that refuses the caller.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::api) struct Refused;
+pub(crate) struct Refused;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -101,7 +101,7 @@ struct Line<'a> {
 }
 
 /// A request that may need a line. Writes it when dropped, so that a client cannot avoid it by disconnecting.
-pub(in crate::api) struct AuditEntry {
+pub(crate) struct AuditEntry {
     context: Context,
     caller: Caller,
     route: &'static Route,
@@ -114,7 +114,7 @@ pub(in crate::api) struct AuditEntry {
 
 impl AuditEntry {
     /// `None` without an audit log.
-    pub(in crate::api) fn begin(context: &Context, request: &Request) -> Option<Box<Self>> {
+    pub(crate) fn begin(context: &Context, request: &Request) -> Option<Box<Self>> {
         context.access.audit_log.as_ref()?;
         let Resolved { route, resource } = request.extensions().get::<Resolved>()?;
         let object = match (resource.id.as_str(), resource.item.as_str()) {
@@ -134,7 +134,7 @@ impl AuditEntry {
     }
 
     /// Writes the line, if the request needs one.
-    pub(in crate::api) fn end(entry: Option<Box<Self>>, response: &Response) {
+    pub(crate) fn end(entry: Option<Box<Self>>, response: &Response) {
         let Some(mut entry) = entry else { return };
         entry.status = Some(response.status());
         entry.result = match response.status() {

@@ -14,13 +14,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::credentials::{PasswordDigest, Presented, Rejection};
-use crate::api::consul;
-use crate::api::context::Context;
-use crate::api::server::leader_proxy;
-use crate::domain::Level;
-use crate::env;
-use crate::service::{Caller, token_digest};
-use crate::state::TokenRow;
+use crate::consul;
+use crate::context::Context;
+use crate::server::leader_proxy;
+use platformd_base::env;
+use platformd_core::domain::Level;
+use platformd_core::state::TokenRow;
+use platformd_master::service::{Caller, token_digest};
 
 /// How long a standby relies on a confirmation, and so the longest time for which it accepts a revoked token.
 const CONFIRMATION_VALIDITY: Duration = Duration::from_millis(800);
@@ -37,7 +37,7 @@ const USE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// With what a request was authenticated. An extension of the request, unless it had no credentials.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::api) enum Credential {
+pub(crate) enum Credential {
     Password(PasswordDigest),
     /// Its digest.
     Token(String),

@@ -12,31 +12,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::{SHA256, digest};
 
-use crate::api::ApiError;
-use crate::api_types::error::ErrorCode;
-use crate::domain::Timestamp;
-use crate::env::private_file::{PrivateFileError, read_private};
-use crate::env::text;
-use crate::service::TOKEN_PREFIX;
-
-/// Maximum number of users per file. Larger organizations need a proxy with a user directory.
-const USERS_MAX: usize = 100;
+use crate::ApiError;
+use platformd_base::env::credentials_file::{CredentialsError, CredentialsFile};
+use platformd_base::env::private_file::read_private;
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::domain::Timestamp;
+use platformd_master::service::TOKEN_PREFIX;
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"platformd\", charset=\"UTF-8\"");
-
-/// Why a credentials file is invalid. The message is printed after the flag and the file's path.
-#[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    #[error(transparent)]
-    File(#[from] PrivateFileError),
-    /// The message must not contain the line, which may be a password.
-    #[error("line {0} is not NAME:PASSWORD; neither may be empty")]
-    Line(usize),
-    #[error("contains no credentials; add a line NAME:PASSWORD for each user")]
-    Empty,
-    #[error("has more than {USERS_MAX} users; use a proxy with a user directory instead")]
-    TooMany,
-}
 
 /// The digest of `NAME:PASSWORD`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,33 +56,14 @@ impl Credentials {
     /// # Errors
     /// [`CredentialsError`].
     pub fn parse(text: &str) -> Result<Self, CredentialsError> {
-        let (mut pairs, mut warnings) = (Vec::new(), Vec::new());
-        let as_written: Vec<&str> = text.lines().collect();
-        for (number, line) in text::lines(text) {
-            let pair =
-                line.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty());
-            let (name, password) = pair.ok_or(CredentialsError::Line(number))?;
-            if name.ends_with([' ', '\t']) || password.starts_with([' ', '\t']) {
-                warnings
-                    .push(format!("line {number}: the blank next to ':' is part of the name or password"));
-            }
-            if password.contains(" #") || password.contains("\t#") {
-                warnings.push(format!(
-                    "line {number}: '#' and what follows are part of the password; give a comment its own line"
-                ));
-            }
-            pairs.push((line, as_written.get(number - 1).copied().unwrap_or(line)));
-        }
-        let first = pairs.first().map(|(first, _)| BASE64.encode(first)).ok_or(CredentialsError::Empty)?;
-        if pairs.len() > USERS_MAX {
-            return Err(CredentialsError::TooMany);
-        }
-        let user = |(pair, written): (&str, &str)| {
-            let name = pair.split(':').next().unwrap_or_default();
-            (name.into(), [pair, written].map(|it| PasswordDigest::of(it.as_bytes())))
+        let CredentialsFile { users, authorization, warnings } = CredentialsFile::parse(text)?;
+        let user = |forms: [String; 2]| {
+            let [pair, _] = &forms;
+            let name = pair.split(':').next().unwrap_or_default().into();
+            (name, forms.map(|it| PasswordDigest::of(it.as_bytes())))
         };
-        let users = RwLock::new(pairs.into_iter().map(user).collect());
-        Ok(Self { users, text: RwLock::new(text.to_owned()), first: format!("Basic {first}"), warnings })
+        let users = RwLock::new(users.into_iter().map(user).collect());
+        Ok(Self { users, text: RwLock::new(text.to_owned()), first: authorization, warnings })
     }
 
     /// Describes lines that probably do not mean what they say.

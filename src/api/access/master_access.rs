@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{FromRequestParts, Request};
-use axum::http::request::Parts;
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -27,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use super::credentials::{Credentials, require_credentials};
-use crate::env::{self, open_files};
-use crate::protocol::FETCH_HEADER;
-use crate::transport::{MasterPeer, Security};
+use platformd_base::env::{self, open_files};
+use platformd_base::transport::{MasterPeer, Security};
+use platformd_core::protocol::FETCH_HEADER;
 
 pub(crate) const MASTER_PATH: &str = "/v1/master";
 pub(crate) const MASTER_PROTOCOL: &str = "platformd-master";
@@ -40,8 +39,6 @@ pub(crate) const AGENT_DIGEST: HeaderName = HeaderName::from_static("x-platformd
 
 /// Maximum duration of an HTTP exchange between a master and an agent, such as following the output of a task.
 pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-
-const NOT_A_MASTER: &str = "only the masters of this agent may send this request; send it to a master\n";
 
 /// Who besides masters may use the HTTP server of an agent.
 pub enum AgentClients {
@@ -55,7 +52,7 @@ pub enum AgentClients {
 #[derive(Clone)]
 pub struct MasterAccess {
     pub security: Security,
-    /// See [`crate::protocol::IdentityToken::digest`].
+    /// See [`platformd_core::protocol::IdentityToken::digest`].
     pub token_digest: Option<String>,
 }
 
@@ -104,7 +101,7 @@ impl MasterServer {
     fn upgrade(self: Arc<Self>, mut request: Request) -> Response {
         let headers = request.headers();
         if headers.get(header::UPGRADE).is_none_or(|it| it != MASTER_PROTOCOL) || !self.admits(headers) {
-            return (StatusCode::FORBIDDEN, NOT_A_MASTER).into_response();
+            return (StatusCode::FORBIDDEN, MasterPeer::REQUIRED).into_response();
         }
         let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
             let text = "too many requests of masters are running; try again\n";
@@ -142,13 +139,5 @@ impl MasterServer {
         let serving =
             http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
         serving.with_upgrades().await.map_err(io::Error::other)
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for MasterPeer {
-    type Rejection = (StatusCode, &'static str);
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
-        parts.extensions.get().copied().ok_or((StatusCode::FORBIDDEN, NOT_A_MASTER))
     }
 }

@@ -16,8 +16,8 @@ use tokio::time::sleep;
 
 use super::authentication::{Credential, check_again, confirm};
 use super::credentials::Rejection;
-use crate::api::context::Context;
-use crate::env;
+use crate::context::Context;
+use platformd_base::env;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -38,7 +38,7 @@ fn watched(context: &Context) -> MutexGuard<'_, Watched> {
 }
 
 /// Completes when `credential` is no longer valid; never for `None`.
-pub(in crate::api) async fn revoked(context: Context, credential: Option<Credential>) -> Rejection {
+pub(crate) async fn revoked(context: Context, credential: Option<Credential>) -> Rejection {
     let Some(credential) = credential else { return std::future::pending().await };
     let mut receiver = {
         let mut watched = watched(&context);
@@ -52,7 +52,7 @@ pub(in crate::api) async fn revoked(context: Context, credential: Option<Credent
 }
 
 /// Breaks off a streamed body, so that the client cannot take it for complete.
-pub(in crate::api) fn end_on_revocation(
+pub(crate) fn end_on_revocation(
     context: &Context,
     credential: Option<Credential>,
     response: Response,

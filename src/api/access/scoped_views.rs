@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use crate::api::v2::{AppLists, EncodedApps};
-use crate::domain::Scope;
-use crate::env;
-use crate::state::ScopedState;
-use crate::store::View;
+use crate::v2::{AppLists, EncodedApps};
+use platformd_base::env;
+use platformd_base::store::View;
+use platformd_core::domain::Scope;
+use platformd_core::state::ScopedState;
 
 /// A view that was not used for this long is dropped, because it keeps the rows of an old state in memory.
 const UNUSED_MAX: Duration = Duration::from_secs(60);

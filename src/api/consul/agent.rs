@@ -11,13 +11,14 @@ use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
 use super::query::json_response;
 use super::records::{self, NodeRecord, ServiceRecord};
-use crate::api::context::Context;
-use crate::api::server::extract::Query;
-use crate::endpoints::Catalog;
-use crate::protocol::EndpointStatus;
-use crate::service::Caller;
-use crate::state::ClusterState;
-use crate::store::View;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::server::extract::Query;
+use platformd_base::store::View;
+use platformd_core::endpoints::Catalog;
+use platformd_core::protocol::EndpointStatus;
+use platformd_core::state::ClusterState;
+use platformd_master::service::Caller;
 
 /// The reported Consul version, which clients use to detect features. This API is a subset of that version's API.
 const CONSUL_VERSION: &str = "1.7.0";
@@ -36,7 +37,11 @@ async fn read(context: &Context, caller: &Caller) -> Result<(std::sync::Arc<Cata
 }
 
 /// `GET /v1/agent/self`
-pub(super) async fn agent_self(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+pub(super) async fn agent_self(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
     let node = records::master_node(context.local_master.node, &catalog, &view);
     let config = json!({
@@ -93,7 +98,11 @@ fn member_json(node: &NodeRecord, is_master: bool) -> Value {
 }
 
 /// `GET /v1/agent/members`
-pub(super) async fn members(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+pub(super) async fn members(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
     let masters = records::service(records::CONSUL, &catalog, &view);
     let masters: BTreeSet<&str> = masters.iter().map(|master| master.node.id.as_str()).collect();
@@ -111,7 +120,11 @@ fn local_services(query: &Query, catalog: &Catalog, state: &ClusterState) -> Vec
 }
 
 /// `GET /v1/agent/services`
-pub(super) async fn services(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+pub(super) async fn services(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let services: Map<String, Value> =
@@ -122,7 +135,7 @@ pub(super) async fn services(State(context): State<Context>, caller: Caller, que
 /// `GET /v1/agent/service/ID`
 pub(super) async fn service(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
@@ -132,7 +145,11 @@ pub(super) async fn service(
 }
 
 /// `GET /v1/agent/checks`
-pub(super) async fn checks(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+pub(super) async fn checks(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
     let services = local_services(&query, &catalog, &view).into_iter();
     let checks: Map<String, Value> =
@@ -143,7 +160,7 @@ pub(super) async fn checks(State(context): State<Context>, caller: Caller, query
 /// `GET /v1/agent/health/service/name/NAME`: the worst health of the instances. The status code reflects it, too.
 pub(super) async fn service_health(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
     query: Query,
 ) -> ConsulResult {
@@ -158,7 +175,7 @@ pub(super) async fn service_health(
 /// `GET /v1/agent/health/service/id/ID`: as [`service_health`] for one instance.
 pub(super) async fn instance_health(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
@@ -200,9 +217,13 @@ pub(super) async fn leader(State(context): State<Context>, query: Query) -> Cons
 }
 
 /// `GET /v1/status/peers`: the addresses of the masters, in the same format as in [`leader`].
-pub(super) async fn peers(State(context): State<Context>, caller: Caller, query: Query) -> ConsulResult {
+pub(super) async fn peers(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    query: Query,
+) -> ConsulResult {
     let (catalog, _) = read(&context, &caller).await?;
-    let address = |master: &crate::protocol::MasterAddress| match master.host.contains(':') {
+    let address = |master: &platformd_core::protocol::MasterAddress| match master.host.contains(':') {
         true => format!("[{}]:{}", master.host, master.port),
         false => format!("{}:{}", master.host, master.port),
     };
@@ -215,7 +236,7 @@ pub(super) async fn peers(State(context): State<Context>, caller: Caller, query:
 /// themselves keep working. Other registrations are refused, since they would never appear in the catalog.
 pub(super) async fn register(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     request: Request,
 ) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
@@ -234,7 +255,7 @@ pub(super) async fn register(
 /// `PUT /v1/agent/service/deregister/ID`
 pub(super) async fn deregister(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
 ) -> ConsulResult {
     let (catalog, view) = read(&context, &caller).await?;
@@ -243,7 +264,7 @@ pub(super) async fn deregister(
 
 /// `PUT /v1/agent/check/...`: accepted without effect, so that clients that report their health keep working.
 /// The checks in the app definition determine health.
-pub(super) async fn update_check(caller: Caller) -> Response {
+pub(super) async fn update_check(Admitted(caller): Admitted) -> Response {
     caller.note_unchanged();
     accepted()
 }

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::endpoints::SharedCatalog;
-use crate::env;
-use crate::state::ClusterState;
-use crate::store::{StateStore, View};
+use platformd_base::env;
+use platformd_base::store::{StateStore, View};
+use platformd_core::endpoints::SharedCatalog;
+use platformd_core::state::ClusterState;
 
 /// What a request waits for. A spurious wakeup is harmless, but costs time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,10 +163,7 @@ impl BlockingQueries {
 
     /// Returns the leader's log index, fetched after this call began. Concurrent calls share one request to the
     /// leader, so that many clients can reconnect at once after a change of leader.
-    pub(in crate::api) async fn leader_index<E>(
-        &self,
-        ask: impl Future<Output = Result<u64, E>>,
-    ) -> Result<u64, E> {
+    pub(crate) async fn leader_index<E>(&self, ask: impl Future<Output = Result<u64, E>>) -> Result<u64, E> {
         let arrived_at = Instant::now();
         let mut cached = self.leader_index.lock().await;
         if let Some(cached) = cached.filter(|cached| cached.asked_at > arrived_at) {
@@ -184,9 +181,9 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::env::ManualClock;
-    use crate::state::{Command, KvOperation, KvWrite};
-    use crate::store::in_memory::InMemoryStore;
+    use platformd_base::env::ManualClock;
+    use platformd_base::store::in_memory::InMemoryStore;
+    use platformd_core::state::{Command, KvOperation, KvWrite};
 
     #[tokio::test]
     async fn change_wakes_only_requests_for_its_topic() {

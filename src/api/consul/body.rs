@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 
 use super::duration::parse_duration;
 use super::error::ConsulError;
-use crate::api::server::decoding::decode_bytes;
-use crate::api::server::extract::read_body;
-use crate::api::wire::decode::{BodyError, parse_json};
+use crate::server::decoding::decode_bytes;
+use crate::server::extract::read_body;
+use crate::wire::decode::{BodyError, parse_json};
 
 /// Largest JSON body. The values of a transaction have at most 512 KiB, and a third more in base64.
 const JSON_BYTES_MAX: usize = 2 << 20;

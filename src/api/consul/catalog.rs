@@ -11,12 +11,12 @@ use super::blocking_queries::Topic;
 use super::error::{ConsulError, ConsulResult};
 use super::query::ReadQuery;
 use super::records::{self, CONSUL, NodeRecord, ServiceRecord};
-use crate::api::context::Context;
-use crate::api::server::extract::JSON;
-use crate::api_types::datacenters::DatacenterInfo;
-use crate::domain::Scope;
-use crate::endpoints::{Catalog, SharedCatalog};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::server::extract::JSON;
+use platformd_core::api_types::datacenters::DatacenterInfo;
+use platformd_core::domain::Scope;
+use platformd_core::endpoints::{Catalog, SharedCatalog};
+use platformd_core::state::ClusterState;
 
 /// The catalog for one request. The index in a response must match its content, so both come from the same catalog.
 struct CatalogReader<'a> {

@@ -4,12 +4,12 @@ use axum::Extension;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::api::access::Refused;
-use crate::api::error::ApiError;
-use crate::domain::Denial;
-use crate::domain::violation::truncated;
-use crate::service::ServiceError;
-use crate::store::ReadError;
+use crate::access::Refused;
+use crate::error::ApiError;
+use platformd_base::store::ReadError;
+use platformd_core::domain::Denial;
+use platformd_core::domain::violation::truncated;
+use platformd_master::service::ServiceError;
 
 pub(super) type ConsulResult = Result<Response, ConsulError>;
 

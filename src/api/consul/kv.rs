@@ -13,11 +13,14 @@ use super::blocking_queries::Topic;
 use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{Content, ReadQuery, json_response};
-use crate::api::context::Context;
-use crate::api::server::extract::{JSON, Query, declared_length, read_body};
-use crate::domain::{Object as AccessObject, Permission, Scope, authorize};
-use crate::service::{Caller, KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
-use crate::state::{ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::server::extract::{JSON, Query, declared_length, read_body};
+use platformd_core::domain::{Object as AccessObject, Permission, Scope, authorize};
+use platformd_core::state::{
+    ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite,
+};
+use platformd_master::service::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 
 /// Increases with each new holder of a lock. A resource that the lock protects can reject requests with smaller tokens.
 const FENCING_TOKEN: HeaderName = HeaderName::from_static("x-platformd-fencing-token");
@@ -121,7 +124,11 @@ fn keys(query: &ReadQuery, kv: &KvStore, prefix: &str, listed: &str) -> Content 
 }
 
 /// `PUT /v1/kv/KEY`: writes a value; with `cas`, `acquire` or `release` only under a condition.
-pub(super) async fn put(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
+pub(super) async fn put(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    request: Request,
+) -> ConsulResult {
     let query = Query::of(request.uri());
     let key = parse_key(request.uri())?;
     if key.is_empty() {
@@ -164,7 +171,11 @@ pub(super) async fn put(State(context): State<Context>, caller: Caller, request:
 }
 
 /// `DELETE /v1/kv/KEY`, with `recurse` for all keys with a prefix.
-pub(super) async fn delete(State(context): State<Context>, caller: Caller, uri: Uri) -> ConsulResult {
+pub(super) async fn delete(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    uri: Uri,
+) -> ConsulResult {
     let query = Query::of(&uri);
     let key = parse_key(&uri)?;
     let operation = match (query.has("recurse"), parse_number(&query, "cas")?) {
@@ -222,7 +233,7 @@ fn success_response(outcome: &KvOutcome) -> Response {
 /// `PUT /v1/txn`: several operations, all or none.
 pub(super) async fn transaction(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     request: Request,
 ) -> ConsulResult {
     let query = Query::of(request.uri());

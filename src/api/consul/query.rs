@@ -22,16 +22,16 @@ use tokio_util::sync::CancellationToken;
 use super::blocking_queries::{Topic, Wakeup};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
-use crate::api::access::caller_of;
-use crate::api::context::Context;
-use crate::api::datacenters::LastCopy;
-use crate::api::server::connections::{BlockingQueryGuard, Connection};
-use crate::api::server::extract::{JSON, Query};
-use crate::api::server::leader_proxy;
-use crate::domain::Access;
-use crate::env;
-use crate::state::ClusterState;
-use crate::store::{Leadership, View};
+use crate::access::caller_of;
+use crate::context::Context;
+use crate::datacenters::LastCopy;
+use crate::server::connections::{BlockingQueryGuard, Connection};
+use crate::server::extract::{JSON, Query};
+use crate::server::leader_proxy;
+use platformd_base::env;
+use platformd_base::store::{Leadership, View};
+use platformd_core::domain::Access;
+use platformd_core::state::ClusterState;
 
 /// How long a query blocks if it has no `wait` parameter.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5 * 60);
@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     fn parse(target: &str) -> Result<ReadQuery, ConsulError> {
-        let request = Request::get(target).extension(crate::service::Caller::default());
+        let request = Request::get(target).extension(platformd_master::service::Caller::default());
         ReadQuery::of(&request.body(()).unwrap().into_parts().0)
     }
 

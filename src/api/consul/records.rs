@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::domain::{AgentId, DatacenterName, dns_label};
-use crate::endpoints::{Catalog, CatalogApp, ServiceEndpoint};
-use crate::protocol::{EndpointStatus, MasterAddress, Node};
-use crate::state::ClusterState;
+use platformd_core::domain::{AgentId, DatacenterName, dns_label};
+use platformd_core::endpoints::{Catalog, CatalogApp, ServiceEndpoint};
+use platformd_core::protocol::{EndpointStatus, MasterAddress, Node};
+use platformd_core::state::ClusterState;
 
 /// Name of the service whose instances are the masters.
 pub(super) const CONSUL: &str = "consul";

@@ -3,10 +3,10 @@
 use axum::http::{Method, Uri};
 
 use super::{acl_disabled, agent, catalog, kv, session};
-use crate::api::route::Permission::{Deploy, View};
-use crate::api::route::Scoping::{Handler, Open};
-use crate::api::route::{BYTES, Route, route, unlisted};
-use crate::api::router::{Resource, Selection, Unmatched, Wildcard, find};
+use crate::route::Permission::{Deploy, View};
+use crate::route::Scoping::{Handler, Open};
+use crate::route::{BYTES, Route, route, unlisted};
+use crate::router::{Resource, Selection, Unmatched, Wildcard, find};
 
 const BLOCKING_QUERY: &str = "index wait stale";
 const KEY_QUERY: &str = "raw recurse keys separator index wait stale";
@@ -16,10 +16,10 @@ const SERVICE_QUERY: &str = "tag node-meta index wait stale";
 const UNKNOWN: &str = "There is no such instance";
 const CRITICAL: &str = "An instance is not healthy";
 
-pub(in crate::api) const WILDCARDS: &[Wildcard] =
+pub(crate) const WILDCARDS: &[Wildcard] =
     &[Wildcard { prefix: "/v1/kv/", patterns: &["/v1/kv/", "/v1/kv/{*key}"], select: below_kv }];
 
-pub(in crate::api) fn all() -> Vec<Route> {
+pub(crate) fn all() -> Vec<Route> {
     vec![
         route("GET /v1/kv/{key}", View, kv::get, "Read a key, or all with this prefix")
             .scoped(Handler)

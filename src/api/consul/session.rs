@@ -13,13 +13,14 @@ use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
 use super::query::{ReadQuery, json_response};
 use super::records::{self, NODE_CHECK};
-use crate::api::context::Context;
-use crate::api::server::extract::Query;
-use crate::domain::AgentId;
-use crate::env;
-use crate::service::{Caller, can_use_session, find_agent};
-use crate::state::kv::LOCK_DELAY_MAX;
-use crate::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::server::extract::Query;
+use platformd_base::env;
+use platformd_core::domain::AgentId;
+use platformd_core::state::kv::LOCK_DELAY_MAX;
+use platformd_core::state::{AgentAvailability, ClusterState, Session, SessionBehavior};
+use platformd_master::service::{can_use_session, find_agent};
 
 const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -63,7 +64,11 @@ fn session_json(session: &Session) -> SessionJson<'_> {
 }
 
 /// `PUT /v1/session/create`.
-pub(super) async fn create(State(context): State<Context>, caller: Caller, request: Request) -> ConsulResult {
+pub(super) async fn create(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    request: Request,
+) -> ConsulResult {
     let query = Query::of(request.uri());
     let fields = Object::of(read_json(request.into_body()).await?)?;
     let view = context.read(/* stale */ false).await?;
@@ -165,7 +170,7 @@ fn watched_agent(
 /// `PUT /v1/session/renew/ID`.
 pub(super) async fn renew(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
@@ -178,7 +183,7 @@ pub(super) async fn renew(
 /// `PUT /v1/session/destroy/ID`.
 pub(super) async fn destroy(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
 ) -> ConsulResult {
@@ -226,7 +231,7 @@ async fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::TestCluster;
+    use platformd_core::testkit::TestCluster;
 
     fn create(body: &serde_json::Value) -> Result<Session, ConsulError> {
         let cluster = TestCluster::with_agents(1);

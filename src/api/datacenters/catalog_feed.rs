@@ -19,14 +19,14 @@ use tokio::time::{Instant, timeout};
 
 use super::client::{LinkClient, link_refusal};
 use super::delegation::Delegation;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JSON, Query};
-use crate::domain::{Access, AccessRole, DatacenterName};
-use crate::endpoints::ExportedCatalog;
-use crate::env;
-use crate::protocol::CatalogExport;
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JSON, Query};
+use platformd_base::env;
+use platformd_core::domain::{Access, AccessRole, DatacenterName};
+use platformd_core::endpoints::ExportedCatalog;
+use platformd_core::protocol::CatalogExport;
 
 /// How long a request waits for a change. Short, since each response shows that the link works.
 const WAIT: Duration = Duration::from_secs(1);
@@ -83,7 +83,7 @@ impl Cursors {
 
 pub(super) async fn serve(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     query: Query,
 ) -> Result<Response, ApiError> {
     let started_at = Instant::now();

@@ -10,10 +10,10 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
-use crate::env::net::TcpStream;
-use crate::service::TOKEN_PREFIX;
-use crate::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
+use platformd_base::env::net::TcpStream;
+use platformd_base::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
+use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
+use platformd_master::service::TOKEN_PREFIX;
 
 /// Longest time to connect, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

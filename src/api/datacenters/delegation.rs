@@ -6,12 +6,12 @@
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use crate::api::access::Credential;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api_types::error::ErrorCode;
-use crate::domain::{Access, AccessRole, DatacenterName, Level, Permission, Scope};
-use crate::service::Caller;
+use crate::access::Credential;
+use crate::context::Context;
+use crate::error::ApiError;
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::domain::{Access, AccessRole, DatacenterName, Level, Permission, Scope};
+use platformd_master::service::Caller;
 
 /// In the form of a query: `datacenter=dc1&role=deployer&scope=%2Fshop&user=ann`.
 const ON_BEHALF_OF: HeaderName = HeaderName::from_static("x-platformd-on-behalf-of");
@@ -50,13 +50,13 @@ impl Delegation {
 }
 
 /// Whether the request comes from another datacenter.
-pub(in crate::api) fn is_delegated(headers: &HeaderMap) -> bool {
+pub(crate) fn is_delegated(headers: &HeaderMap) -> bool {
     headers.contains_key(ON_BEHALF_OF)
 }
 
 /// If the request comes from another datacenter, leaves `caller` only the rights that both the link's token and the caller
 /// over there have.
-pub(in crate::api) fn narrow(
+pub(crate) fn narrow(
     context: &Context,
     request: &Request,
     permission: Permission,

@@ -20,20 +20,20 @@ use tokio_util::sync::CancellationToken;
 use super::client::link_refusal;
 use super::delegation::{Delegation, is_delegated};
 use super::links::Link;
-use crate::api::access::{self, Credential};
-use crate::api::consul;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::{Dialect, Permission, Route};
-use crate::api::server::connections::{Connection, OpenStream};
-use crate::api::server::extract::Query;
-use crate::api::server::headers::VIA;
-use crate::api::server::leader_proxy::{RESPONSE_TIMEOUT, copy_if_repeatable, end_to_end, latest_view};
-use crate::api::server::response_memory;
-use crate::api_types::error::ErrorCode;
-use crate::endpoints::Catalog;
-use crate::env;
-use crate::service::{Caller, token_digest};
+use crate::access::{self, Credential};
+use crate::consul;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::{Dialect, Permission, Route};
+use crate::server::connections::{Connection, OpenStream};
+use crate::server::extract::Query;
+use crate::server::headers::VIA;
+use crate::server::leader_proxy::{RESPONSE_TIMEOUT, copy_if_repeatable, end_to_end, latest_view};
+use crate::server::response_memory;
+use platformd_base::env;
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::endpoints::Catalog;
+use platformd_master::service::{Caller, token_digest};
 
 /// Longest wait for a response, beyond the time that the other side may take.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(15);
@@ -57,20 +57,20 @@ const PASSED_HEADERS: [HeaderName; 8] = [
 
 /// The extension of a read of the catalog that could not be passed on.
 #[derive(Clone)]
-pub(in crate::api) struct LastCopy {
-    pub(in crate::api) catalog: Arc<Catalog>,
+pub(crate) struct LastCopy {
+    pub(crate) catalog: Arc<Catalog>,
     /// When the request arrived.
-    pub(in crate::api) asked_at: Instant,
+    pub(crate) asked_at: Instant,
     link: Arc<Link>,
 }
 
 impl LastCopy {
-    pub(in crate::api) fn age(&self) -> Duration {
+    pub(crate) fn age(&self) -> Duration {
         self.link.contact().map_or(Duration::MAX, |(at, _)| at.elapsed())
     }
 
     /// Completes when the link is worth another try.
-    pub(in crate::api) async fn link_recovered(&self) {
+    pub(crate) async fn link_recovered(&self) {
         self.link.recovered().await;
     }
 }
@@ -85,7 +85,7 @@ enum Failure {
 }
 
 /// The value of `dc`, unless the request is for this datacenter.
-pub(in crate::api) fn other_datacenter(context: &Context, route: &Route, uri: &Uri) -> Option<String> {
+pub(crate) fn other_datacenter(context: &Context, route: &Route, uri: &Uri) -> Option<String> {
     // The caller of a public route is not identified.
     if uri.query().is_none() || route.permission == Permission::Public || route.ignores_datacenter {
         return None;
@@ -97,7 +97,7 @@ pub(in crate::api) fn other_datacenter(context: &Context, route: &Route, uri: &U
 }
 
 /// The caller must have passed the checks of this datacenter.
-pub(in crate::api) async fn forward(
+pub(crate) async fn forward(
     context: &Context,
     route: &'static Route,
     name: &str,

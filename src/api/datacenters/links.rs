@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::catalog_feed::{Cursors, FeedClient, FeedUpdate};
 use super::client::LinkClient;
-use crate::api_types::datacenters::{DatacenterInfo, DatacenterStatus};
-use crate::domain::{DatacenterName, Timestamp};
-use crate::endpoints::{Catalog, SharedCatalog};
-use crate::env::{self, open_files};
-use crate::service::ClusterService;
-use crate::state::LinkRow;
+use platformd_base::env::{self, open_files};
+use platformd_core::api_types::datacenters::{DatacenterInfo, DatacenterStatus};
+use platformd_core::domain::{DatacenterName, Timestamp};
+use platformd_core::endpoints::{Catalog, SharedCatalog};
+use platformd_core::state::LinkRow;
+use platformd_master::service::ClusterService;
 
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,26 +11,27 @@ use tokio::time::timeout;
 use super::catalog_feed::{self, FeedClient};
 use super::client::LinkClient;
 use super::delegation::is_delegated;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::Permission::{Admin, View};
-use crate::api::route::Scoping::{Handler, Open};
-use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable};
-use crate::api::route::{Route, STRING, route};
-use crate::api::server::extract::JsonBytes;
-use crate::api::v1::invalid;
-use crate::api_types::datacenters::{
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::Permission::{Admin, View};
+use crate::route::Scoping::{Handler, Open};
+use crate::route::ServedBy::{AnyMaster, LeaderIfReachable};
+use crate::route::{Route, STRING, route};
+use crate::server::extract::JsonBytes;
+use crate::v1::invalid;
+use platformd_base::env;
+use platformd_core::api_types::datacenters::{
     DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,
 };
-use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::DatacenterName;
-use crate::env;
-use crate::service::{Caller, check_new_link};
+use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
+use platformd_core::domain::DatacenterName;
+use platformd_master::service::{Caller, check_new_link};
 
 /// Longest wait for the first attempt of new links. Less than a standby waits for the leader's list.
 const CONNECTING_WAIT: Duration = Duration::from_secs(2);
 
-pub(in crate::api) fn all() -> Vec<Route> {
+pub(crate) fn all() -> Vec<Route> {
     vec![
         route("GET /v1/datacenters", View, list, "List this datacenter and the linked ones")
             .scoped(Open)
@@ -75,7 +76,7 @@ async fn list(State(context): State<Context>) -> Json<DatacenterList> {
 /// Stores a link only if it works, so that a mistake does not replace one that does.
 async fn add(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<DatacenterInfo>, ApiError> {
@@ -102,7 +103,7 @@ async fn add(
 
 async fn remove(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<RemovedLink>, ApiError> {
     let name = parse_name(&caller, &name)?;
@@ -112,7 +113,7 @@ async fn remove(
 
 async fn disconnect(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Result<Json<DatacenterInfo>, ApiError> {
@@ -127,7 +128,7 @@ async fn disconnect(
 
 async fn reconnect(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<DatacenterInfo>, ApiError> {
     let name = parse_name(&caller, &name)?;
@@ -148,7 +149,7 @@ async fn show(context: &Context, name: &DatacenterName) -> Result<Json<Datacente
 }
 
 /// The links that are down.
-pub(in crate::api) fn problems(context: &Context) -> Vec<Problem> {
+pub(crate) fn problems(context: &Context) -> Vec<Problem> {
     let problem = |info: DatacenterInfo| {
         let (code, subject) = (ProblemCode::DatacenterUnreachable, Subject::Datacenter(info.name));
         Some(Problem { since: info.last_contact_at, ..Problem::new(code, subject, info.problem?) })

@@ -4,9 +4,9 @@ use axum::http::{Method, Uri};
 use percent_encoding::percent_decode_str;
 
 use super::{JobRequest as Job, without_prefix};
-use crate::api::route::Permission::{Deploy, View};
-use crate::api::route::{Route, Scoping, route, unlisted};
-use crate::api::router::{Resource, Selection, Unmatched, Wildcard};
+use crate::route::Permission::{Deploy, View};
+use crate::route::{Route, Scoping, route, unlisted};
+use crate::router::{Resource, Selection, Unmatched, Wildcard};
 
 const PATTERNS: &[&str] = &[
     "/v0/scheduled-jobs",
@@ -21,9 +21,9 @@ const PATTERNS: &[&str] = &[
     "/service/metronome/{*rest}",
 ];
 
-pub(in crate::api) const WILDCARDS: &[Wildcard] = &[Wildcard { prefix: "/", patterns: PATTERNS, select }];
+pub(crate) const WILDCARDS: &[Wildcard] = &[Wildcard { prefix: "/", patterns: PATTERNS, select }];
 
-pub(in crate::api) fn all() -> Vec<Route> {
+pub(crate) fn all() -> Vec<Route> {
     vec![
         route("GET /v1/jobs", View, Job::list, "List jobs")
             .scoped(Scoping::Filtered)

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 
 use super::wire::MesosError;
-use crate::api::context::Context;
-use crate::mesos;
+use crate::context::Context;
+use platformd_core::mesos;
 
 /// `GET /version`
 pub(super) async fn version() -> Response {

@@ -15,14 +15,14 @@ use axum::response::{IntoResponse, Response};
 
 use self::cluster::{Cluster, describe};
 use super::wire::{MesosError, accepted_encoding, read_call};
-use crate::api::context::Context;
-use crate::mesos::operator::{self, Call, CallType, ResponseType};
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::context::Context;
+use platformd_core::mesos::operator::{self, Call, CallType, ResponseType};
 
 /// `POST /api/v1`
 pub(super) async fn call(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     request: Request,
 ) -> Result<Response, MesosError> {
     let (request, body) = request.into_parts();
@@ -71,7 +71,8 @@ fn answer(kind: ResponseType, cluster: &Cluster, metrics: metrics::Metrics) -> o
         ResponseType::GetHealth => response.get_health = Some(operator::Health { healthy: true }),
         ResponseType::GetFlags => response.get_flags = Some(operator::Flags::default()),
         ResponseType::GetVersion => {
-            response.get_version = Some(operator::Version { version_info: crate::mesos::version_info() });
+            response.get_version =
+                Some(operator::Version { version_info: platformd_core::mesos::version_info() });
         }
         ResponseType::GetMetrics => {
             let metrics =

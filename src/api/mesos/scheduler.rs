@@ -19,19 +19,19 @@ use futures_util::{StreamExt as _, stream};
 
 use super::master::redirect_to_leader;
 use super::wire::{MesosError, accepted_encoding, master_info};
-use crate::api::access::{Credential, caller_of};
-use crate::api::context::Context;
-use crate::api::server::connections::Connection;
-use crate::api::server::extract::read_body;
-use crate::api::server::headers::VIA;
-use crate::api::server::leader_proxy::forward_to_leader;
-use crate::api::v1::logs::Streaming;
-use crate::domain::FrameworkId;
-use crate::env::random_uuid;
-use crate::mesos::Encoding;
-use crate::mesos::scheduler::{Call, CallType};
-use crate::service::Caller;
-use crate::service::frameworks::{CallError, CallOrigin, FrameworkCall};
+use crate::access::{Credential, caller_of};
+use crate::context::Context;
+use crate::server::connections::Connection;
+use crate::server::extract::read_body;
+use crate::server::headers::VIA;
+use crate::server::leader_proxy::forward_to_leader;
+use crate::v1::logs::Streaming;
+use platformd_base::env::random_uuid;
+use platformd_core::domain::FrameworkId;
+use platformd_core::mesos::Encoding;
+use platformd_core::mesos::scheduler::{Call, CallType};
+use platformd_master::service::Caller;
+use platformd_master::service::frameworks::{CallError, CallOrigin, FrameworkCall};
 
 const STREAM_ID: HeaderName = HeaderName::from_static("mesos-stream-id");
 

@@ -6,12 +6,12 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::api::error::ApiError;
-use crate::api::server::extract::read_body;
-use crate::mesos::{self, Encoding, Message, RequestError};
-use crate::service::ServiceError;
-use crate::state::ClusterState;
-use crate::store::Master;
+use crate::error::ApiError;
+use crate::server::extract::read_body;
+use platformd_base::store::Master;
+use platformd_core::mesos::{self, Encoding, Message, RequestError};
+use platformd_core::state::ClusterState;
+use platformd_master::service::ServiceError;
 
 /// An error as Mesos sends it: a status and plain text.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ pub(super) fn master_pid(master: &Master) -> String {
 pub(super) fn master_info(master: &Master, state: &ClusterState) -> mesos::MasterInfo {
     let (host, port) = mesos::split_address(&master.http);
     let ip = host.parse::<IpAddr>().ok();
-    let cluster = state.cluster.as_ref().map_or("", crate::domain::ClusterId::as_str);
+    let cluster = state.cluster.as_ref().map_or("", platformd_core::domain::ClusterId::as_str);
     mesos::MasterInfo {
         id: format!("{cluster}-M{}", master.node),
         ip: host.parse::<Ipv4Addr>().map_or(0, |ip| u32::from_le_bytes(ip.octets())),

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use super::connections::{AwaitingBody, Connection};
-use crate::transport::Io;
+use platformd_base::transport::Io;
 
 /// A connection fails if a write makes no progress for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);

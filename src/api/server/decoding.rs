@@ -4,15 +4,15 @@ use axum::body::Bytes;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use crate::api::error::ApiError;
-use crate::api::wire::decode::parse_body;
-use crate::env::blocking;
+use crate::error::ApiError;
+use crate::wire::decode::parse_body;
+use platformd_base::env::blocking;
 
 /// Bodies up to this size are decoded at once, which usually takes less time than a change of threads.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
 /// The memory for decoding grows with the size of a body, up to about this size. Beyond it, the limits of
-/// [`crate::api::wire::limits`] apply.
+/// [`crate::wire::limits`] apply.
 const COUNTED_BYTES_MAX: u32 = 1 << 20;
 
 /// One permit for each byte that is being decoded.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use axum::body::Bytes;
 use tokio::sync::watch;
 
-use crate::env;
-use crate::state::EventId;
-use crate::store::StateStore;
+use platformd_base::env;
+use platformd_base::store::StateStore;
+use platformd_core::state::EventId;
 
 /// After waking all readers, the feed pauses this long for each of them. With many readers, events are thus sent in
 /// batches.

@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use super::connections::{Connection, OpenStream};
 use super::event_feed::{EncodedEvents, EventFeed};
 use super::headers::{FORWARDED_FOR, VIA};
-use crate::api::access::caller_of;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::domain::Scope;
-use crate::env::ClientSocket;
-use crate::state::{ClusterState, EventId, PastEvent};
-use crate::store::StateStore;
+use crate::access::caller_of;
+use crate::context::Context;
+use crate::error::ApiError;
+use platformd_base::env::ClientSocket;
+use platformd_base::store::StateStore;
+use platformd_core::domain::Scope;
+use platformd_core::state::{ClusterState, EventId, PastEvent};
 
 /// Media type of server-sent events.
 const EVENT_STREAM: &str = "text/event-stream";

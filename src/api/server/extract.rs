@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
 use super::body_memory::{BodyBuffer, Evicted};
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 pub const JSON: &str = "application/json";
 

@@ -2,8 +2,8 @@
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::api::context::Context;
-use crate::store::Master;
+use crate::context::Context;
+use platformd_base::store::Master;
 
 /// Base URL of the leader.
 pub const LEADER: HeaderName = HeaderName::from_static("x-marathon-leader");

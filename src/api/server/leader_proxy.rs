@@ -21,14 +21,14 @@ use tokio::time::Instant;
 use super::event_stream;
 use super::extract::{Query, incomplete};
 use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::{Route, ServedBy};
-use crate::domain::Level;
-use crate::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
-use crate::service::ServiceError;
-use crate::store::{Leadership, Master, View};
-use crate::transport::{Connection, Io, Purpose, send_http};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::{Route, ServedBy};
+use platformd_base::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
+use platformd_base::store::{Leadership, Master, View};
+use platformd_base::transport::{Connection, Io, Purpose, send_http};
+use platformd_core::domain::Level;
+use platformd_master::service::ServiceError;
 
 /// Longest wait for a leader, or for the next one after a leader was lost. Source: Marathon tries 10 times,
 /// 250 ms apart.

@@ -9,10 +9,10 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use tokio::sync::mpsc;
 
 use super::headers::{HOST_CHECKED, HTTPS, VIA};
-use crate::domain::Level;
-use crate::env::net::{TcpListener, TcpStream};
-use crate::store::StateStore;
-use crate::transport::{HttpsAcceptor, Io};
+use platformd_base::env::net::{TcpListener, TcpStream};
+use platformd_base::store::StateStore;
+use platformd_base::transport::{HttpsAcceptor, Io};
+use platformd_core::domain::Level;
 
 /// What a master tells the leader about a client. `X-Forwarded-For` counts only together with [`VIA`].
 const FORWARDING_HEADERS: [HeaderName; 3] = [VIA, HOST_CHECKED, HTTPS];

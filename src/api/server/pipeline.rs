@@ -15,15 +15,15 @@ use tokio::time::Instant;
 use super::connections::Connection;
 use super::extract::{self, BODY_BYTES_MAX, Query};
 use super::{headers, leader_proxy, response_memory, write_request};
-use crate::api::access::cross_origin;
-use crate::api::access::{self, AuditEntry, Credential};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::{Dialect, Route, ServedBy};
-use crate::api::router::Resolved;
-use crate::api::{consul, datacenters};
-use crate::env::ClientSocket;
-use crate::service::ServiceError;
+use crate::access::cross_origin;
+use crate::access::{self, AuditEntry, Credential};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::{Dialect, Route, ServedBy};
+use crate::router::Resolved;
+use crate::{consul, datacenters};
+use platformd_base::env::ClientSocket;
+use platformd_master::service::ServiceError;
 
 /// Responds to a request, and counts it under the `pattern` that its path has matched.
 pub(crate) async fn handle(

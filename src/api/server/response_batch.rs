@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::transport::Io;
+use platformd_base::transport::Io;
 
 /// Further responses wait until these bytes are written.
 const HELD_BYTES_MAX: usize = 16 * 1024;

@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 
 use super::connections::Connection;
-use crate::api::error::ApiError;
+use crate::error::ApiError;
 
 /// Memory for the responses that clients are reading. A single response may be larger.
 const TOTAL_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -119,7 +119,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::api::server::connections::Connections;
+    use crate::server::connections::Connections;
 
     #[tokio::test(start_paused = true)]
     async fn disconnects_slow_readers_when_memory_is_exhausted() {

@@ -26,11 +26,11 @@ use super::connections::{Connection, Connections};
 use super::headers::VIA;
 use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
 use super::response_batch::ResponseBatch;
-use crate::api::access::allowed_hosts::AllowedHosts;
-use crate::api::error::ApiError;
-use crate::env::net::{TcpListener, peek_byte};
-use crate::env::{self, ClientSocket, IdleTimer};
-use crate::transport::{HttpsAcceptor, Io};
+use crate::access::allowed_hosts::AllowedHosts;
+use crate::error::ApiError;
+use platformd_base::env::net::{TcpListener, peek_byte};
+use platformd_base::env::{self, ClientSocket, IdleTimer};
+use platformd_base::transport::{HttpsAcceptor, Io};
 
 /// Longest time to receive the headers of a request, and longest time a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -228,5 +228,5 @@ async fn respond(
 
 /// Whether a request is handled even under overload: requests from other masters, and monitoring requests.
 fn is_reserved(request: &Request<Incoming>) -> bool {
-    crate::api::router::is_reserved(request.uri().path()) || request.headers().contains_key(VIA)
+    crate::router::is_reserved(request.uri().path()) || request.headers().contains_key(VIA)
 }

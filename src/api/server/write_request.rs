@@ -14,14 +14,14 @@ use serde_json::Value;
 
 use super::extract::{JSON, Query, is_boolean, is_json, read_body};
 use super::headers::{DEPLOYMENT, INDEX, is_https};
-use crate::api::access::{Credential, caller_of};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::{Dialect, Route};
-use crate::api::router::Resolved;
-use crate::domain::{SpecVersion, Timestamp};
-use crate::service::{Caller, Edit, StartedDeployment, WriteOptions};
-use crate::state::RequestKey;
+use crate::access::{Credential, caller_of};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::{Dialect, Route};
+use crate::router::Resolved;
+use platformd_core::domain::{SpecVersion, Timestamp};
+use platformd_core::state::RequestKey;
+use platformd_master::service::{Caller, Edit, StartedDeployment, WriteOptions};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 

@@ -14,15 +14,15 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{sleep, timeout};
 
-use crate::api::access::credentials::Presented;
-use crate::api::access::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::domain::{AgentInfo, Level, TaskId};
-use crate::env::net::TcpStream;
-use crate::service::{Caller, authorize_output, authorize_task};
-use crate::state::{AgentAvailability, ClusterState};
-use crate::transport::{Io, send_http};
+use crate::access::credentials::Presented;
+use crate::access::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
+use crate::context::Context;
+use crate::error::ApiError;
+use platformd_base::env::net::TcpStream;
+use platformd_base::transport::{Io, send_http};
+use platformd_core::domain::{AgentInfo, Level, TaskId};
+use platformd_core::state::{AgentAvailability, ClusterState};
+use platformd_master::service::{Caller, authorize_output, authorize_task};
 
 /// Longest wait for the agent to respond.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,7 +119,7 @@ pub(super) async fn authenticate(
     context: &Context,
     agent: &AgentInfo,
     stream: hyper::upgrade::Upgraded,
-) -> std::io::Result<crate::transport::Connection> {
+) -> std::io::Result<platformd_base::transport::Connection> {
     let own_key = context.store().snapshot().joins.public_key(&agent.id).map(str::parse).transpose();
     context.security.authenticate_agent(TokioIo::new(stream), own_key.map_err(std::io::Error::other)?).await
 }
@@ -291,7 +291,7 @@ fn http_address(agent: &AgentInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::an_agent;
+    use platformd_core::testkit::an_agent;
 
     #[test]
     fn reaches_agent_on_all_interfaces_by_host_name() {

@@ -15,13 +15,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::{agent_client, logs};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::extract::Query;
-use crate::api::server::write_request;
-use crate::domain::{AppId, TaskId, TaskState, Timestamp};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::extract::Query;
+use crate::server::write_request;
+use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
+use platformd_core::state::ClusterState;
 
 /// Maximum number of instances whose output is streamed at the same time.
 const INSTANCES_MAX: usize = 50;
@@ -34,7 +34,7 @@ const LINE_BYTES_MAX: usize = (128 << 10) + 64;
 type Line = (Option<Timestamp>, Bytes);
 type Lines = BoxStream<'static, Result<Line, axum::Error>>;
 
-pub(in crate::api) async fn stream(
+pub(crate) async fn stream(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,

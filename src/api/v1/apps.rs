@@ -4,12 +4,12 @@ use axum::Json;
 use axum::extract::State;
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::apps::{AppSummaries, AppSummary};
-use crate::env::blocking;
-use crate::service::app_health;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::api_types::apps::{AppSummaries, AppSummary};
+use platformd_master::service::app_health;
 
 pub(super) async fn list(
     State(context): State<Context>,

@@ -3,15 +3,15 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::authority::AuthorityInfo;
-use crate::state::AuthorityRow;
-use crate::transport::Fingerprint;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::transport::Fingerprint;
+use platformd_core::api_types::authority::AuthorityInfo;
+use platformd_core::state::AuthorityRow;
 
 /// `GET /v1/ca`
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<AuthorityInfo>, ApiError> {
@@ -22,7 +22,7 @@ pub(in crate::api) async fn show(
 }
 
 /// `GET /v1/ca/hosts`
-pub(in crate::api) async fn show_for_hosts(
+pub(crate) async fn show_for_hosts(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<AuthorityInfo>, ApiError> {

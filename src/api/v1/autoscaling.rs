@@ -4,15 +4,16 @@ use axum::Json;
 use axum::extract::State;
 
 use super::{invalid, invalid_fields, read_for_optional_app};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::decode::parse_body;
-use crate::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
-use crate::domain::{AppId, AutoscalePolicy, AutoscaleState};
-use crate::service::Caller;
-use crate::state::ClusterState;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::decode::parse_body;
+use platformd_core::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
+use platformd_core::domain::{AppId, AutoscalePolicy, AutoscaleState};
+use platformd_core::state::ClusterState;
+use platformd_master::service::Caller;
 
 pub(super) async fn list(
     State(context): State<Context>,
@@ -34,7 +35,7 @@ pub(super) async fn list(
 
 pub(super) async fn put(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Resource { id, .. }: Resource,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<AutoscaledApps>, ApiError> {
@@ -49,7 +50,7 @@ pub(super) async fn put(
 
 pub(super) async fn delete(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Resource { id, .. }: Resource,
 ) -> Result<Json<AutoscaledApps>, ApiError> {
     set(&context, &caller, &id, None).await

@@ -4,14 +4,11 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
 
-pub(in crate::api) async fn download(
-    State(context): State<Context>,
-    query: Query,
-) -> Result<Response, ApiError> {
+pub(crate) async fn download(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     if view.cluster.is_none() {
         return Err(ApiError::new(StatusCode::CONFLICT, "The cluster has no state yet. Try again."));

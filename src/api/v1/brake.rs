@@ -3,14 +3,14 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
-use crate::env::blocking;
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
 
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<CurrentBrake>, ApiError> {
@@ -18,9 +18,9 @@ pub(in crate::api) async fn show(
     Ok(Json(CurrentBrake { brake: blocking(move || BrakeStatus::of(&view)).await }))
 }
 
-pub(in crate::api) async fn release(
+pub(crate) async fn release(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
 ) -> Result<Json<BrakeRelease>, ApiError> {
     let before = context.service.release_brake(&caller).await?;
     Ok(Json(BrakeRelease { released: blocking(move || BrakeStatus::of(&before)).await }))

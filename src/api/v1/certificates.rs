@@ -5,22 +5,23 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api_types::certificates::{
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JsonBytes, Query};
+use platformd_base::env::blocking;
+use platformd_base::transport::PemCertificate;
+use platformd_core::api_types::certificates::{
     CertificateList, CertificateReasonKind, CertificateRequest, CertificateResult, CertificateSourceKind,
     HostCertificateInfo, OwnCertificateInfo,
 };
-use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::{AppId, Timestamp};
-use crate::env::blocking;
-use crate::keyring::Plaintext;
-use crate::service::{
-    Caller, CertificateReason, CertificateSource, HostStatus, NewCertificate, ServiceError, host_statuses,
+use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
+use platformd_core::domain::{AppId, Timestamp};
+use platformd_core::state::ClusterState;
+use platformd_master::keyring::Plaintext;
+use platformd_master::service::{
+    CertificateReason, CertificateSource, HostStatus, NewCertificate, ServiceError, host_statuses,
 };
-use crate::state::ClusterState;
-use crate::transport::PemCertificate;
 
 const HOSTS_MAX: usize = 10_000;
 
@@ -30,7 +31,7 @@ const NOTED_MAX: usize = 20;
 /// `GET /v1/certificates`
 pub(super) async fn list(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     query: Query,
 ) -> Result<Json<CertificateList>, ApiError> {
     let (visible, app) = read_for_optional_app(&context, &query).await?;
@@ -93,7 +94,7 @@ fn host_info(status: &HostStatus<'_>) -> HostCertificateInfo {
 /// `POST /v1/certificates`
 pub(super) async fn add(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<(StatusCode, Json<CertificateResult>), ApiError> {
     // The message of the decoder could repeat a key.
@@ -127,7 +128,7 @@ pub(super) async fn add(
 /// `DELETE /v1/certificates/NAME`
 pub(super) async fn delete(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<CertificateResult>, ApiError> {
     let name = name.to_ascii_lowercase();
@@ -138,7 +139,7 @@ pub(super) async fn delete(
 }
 
 /// Why hosts of an app have no trusted certificate. The caller must be allowed to see the app.
-pub(in crate::api) fn notes(context: &Context, app: &AppId) -> Vec<String> {
+pub(crate) fn notes(context: &Context, app: &AppId) -> Vec<String> {
     let state = context.store().snapshot();
     let mut hosts = host_statuses(&state, [app], context.now());
     hosts.sort_by_key(|status| !status.needs_attention());

@@ -10,28 +10,29 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::{invalid, read_for_optional_app};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::Query;
-use crate::api::server::write_request::{WriteRequest, deployment_response};
-use crate::api::wire::decode::AppError;
-use crate::api::wire::definitions::{Decoder, changes_of, minimal_json, with_warnings};
-use crate::api::wire::limits::check_listed;
-use crate::api_types::definitions::{
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::decode_json;
+use crate::server::extract::Query;
+use crate::server::write_request::{WriteRequest, deployment_response};
+use crate::wire::changes::changes_of;
+use crate::wire::decode::AppError;
+use crate::wire::definitions::{Decoder, minimal_json, with_warnings};
+use crate::wire::limits::check_listed;
+use platformd_base::env::blocking;
+use platformd_base::store::View;
+use platformd_core::api_types::definitions::{
     DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome, Warning,
 };
-use crate::domain::{AppId, DeploymentId};
-use crate::env::blocking;
-use crate::service::{ServiceError, unsuccessful_versions};
-use crate::state::ClusterState;
-use crate::store::View;
+use platformd_core::domain::{AppId, DeploymentId};
+use platformd_core::state::ClusterState;
+use platformd_master::service::{ServiceError, unsuccessful_versions};
 
 /// Maximum number of warnings about missing secrets in one response.
 const APP_WARNINGS_MAX: usize = 100;
 
 /// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment.
-pub(in crate::api) async fn deploy(
+pub(crate) async fn deploy(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
@@ -113,17 +114,14 @@ async fn read_for_app(context: &Context, query: &Query) -> Result<(View, AppId),
 }
 
 /// `GET /v1/definitions`: the definition of an app or pod, without defaults.
-pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_app(&context, &query).await?;
     let work = move || view.current(&app).map(|current| minimal_json(&app, &current.spec));
     Ok(Json(DefinitionList { definitions: Vec::from_iter(blocking(work).await) }).into_response())
 }
 
 /// `GET /v1/versions`: the stored versions of an app or pod, and which of them did not work.
-pub(in crate::api) async fn versions(
-    State(context): State<Context>,
-    query: Query,
-) -> Result<Response, ApiError> {
+pub(crate) async fn versions(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_app(&context, &query).await?;
     let unsuccessful = unsuccessful_versions(&view, &app);
     let secrets = view.current(&app).map(|current| &current.spec.secret_revisions);

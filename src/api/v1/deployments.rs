@@ -5,18 +5,18 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::deployments::{Deployment, DeploymentList};
-use crate::api_types::failure::FailedTask;
-use crate::domain::{DeploymentId, Timestamp};
-use crate::env::blocking;
-use crate::service::Caller;
-use crate::state::{ClusterState, DeploymentRow};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::api_types::deployments::{Deployment, DeploymentList};
+use platformd_core::api_types::failure::FailedTask;
+use platformd_core::domain::{DeploymentId, Timestamp};
+use platformd_core::state::{ClusterState, DeploymentRow};
 
 /// `GET /v1/deployments`: running deployments, or with `ended=true` the latest that have ended.
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let (now, are_ended) = (context.now().max(view.now), query.flag("ended", false));
     let work = move || {
@@ -31,7 +31,7 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
 }
 
 /// `GET /v1/deployments/{id}`: a running deployment, or one of the latest that have ended.
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Path(id): Path<String>,
     query: Query,
@@ -43,9 +43,9 @@ pub(in crate::api) async fn show(
 }
 
 /// `POST /v1/deployments/{id}/promote`: promotes a canary, or stops the old instances that a blue-green upgrade still keeps.
-pub(in crate::api) async fn promote(
+pub(crate) async fn promote(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     context.service.promote(&caller, &DeploymentId::new(&*id)).await?;
@@ -53,9 +53,9 @@ pub(in crate::api) async fn promote(
 }
 
 /// `POST /v1/deployments/{id}/pause`: stops the upgrade until it is resumed.
-pub(in crate::api) async fn pause(
+pub(crate) async fn pause(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     context.service.set_paused(&caller, &DeploymentId::new(&*id), true).await?;
@@ -63,9 +63,9 @@ pub(in crate::api) async fn pause(
 }
 
 /// `POST /v1/deployments/{id}/resume`
-pub(in crate::api) async fn resume(
+pub(crate) async fn resume(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {
     context.service.set_paused(&caller, &DeploymentId::new(&*id), false).await?;

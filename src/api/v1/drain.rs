@@ -5,20 +5,21 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 
 use super::{agents_json, invalid};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::drain::DrainRequest;
-use crate::api::wire::join::UnregisteredAgent;
-use crate::domain::AgentId;
-use crate::service::{Caller, ServiceError, find_agent, find_unregistered_agent};
-use crate::store::View;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::decode_json;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::drain::DrainRequest;
+use crate::wire::join::UnregisteredAgent;
+use platformd_base::store::View;
+use platformd_core::domain::AgentId;
+use platformd_master::service::{ServiceError, find_agent, find_unregistered_agent};
 
 /// `POST`: drains an agent, or changes the deadline of an agent that is already draining.
-pub(in crate::api) async fn start(
+pub(crate) async fn start(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
@@ -32,7 +33,7 @@ pub(in crate::api) async fn start(
 }
 
 /// `GET`: progress, and reasons why instances cannot move.
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Path(name): Path<String>,
     query: Query,
@@ -43,9 +44,9 @@ pub(in crate::api) async fn show(
 }
 
 /// `DELETE`: ends the drain. The agent gets new tasks again, and instances that have not moved yet stay.
-pub(in crate::api) async fn end(
+pub(crate) async fn end(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
     let agent = context.service.activate_agent(&caller, &name).await?;
@@ -53,9 +54,9 @@ pub(in crate::api) async fn end(
 }
 
 /// `DELETE /v1/agents/{id}`: removes an agent that is permanently lost. Responds with its last state.
-pub(in crate::api) async fn remove(
+pub(crate) async fn remove(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
     query: Query,
 ) -> Result<Response, ApiError> {

@@ -7,14 +7,14 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::endpoints::{self as body, EndpointList, Service};
-use crate::domain::{AgentId, AppId, DatacenterName};
-use crate::endpoints::{AppHosts, ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
-use crate::env::blocking;
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::api_types::endpoints::{self as body, EndpointList, Service};
+use platformd_core::domain::{AgentId, AppId, DatacenterName};
+use platformd_core::endpoints::{AppHosts, ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
+use platformd_core::state::ClusterState;
 
 /// Maximum number of agents that are listed per service port.
 const NOT_LISTENING_MAX: usize = 100;
@@ -22,7 +22,7 @@ const NOT_LISTENING_MAX: usize = 100;
 /// Agents whose proxies do not listen on a service port, with the reason.
 type ClosedPorts = BTreeMap<u16, Vec<(AgentId, String)>>;
 
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_optional_app(&context, &query).await?;
     let closed = context.closed_ports().map(by_port);
     let ingresses = context.ingresses(&view).unwrap_or_default();
@@ -103,7 +103,7 @@ fn service(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&ClosedP
 
 /// Notes on service ports that another app uses or on which proxies do not listen, and on instances that cannot
 /// stop because a proxy may still send them requests. A standby reports only the port conflicts.
-pub(in crate::api) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
+pub(crate) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
     let ports = state
         .current(app)
         .map(|app_version| app_version.spec.routed_ports(state.level()))

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::context::Context;
-use crate::api_types::deployments::AppDeployment;
-use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::{
+use crate::context::Context;
+use platformd_core::api_types::deployments::AppDeployment;
+use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
+use platformd_core::domain::{
     AppId, ERRORS_MIN, ErrorRate, MAX_ERROR_PERCENT, RolloutPhase, SpecVersion, VersionErrorRates,
 };
-use crate::service::rollback_target;
-use crate::state::ClusterState;
+use platformd_core::state::ClusterState;
+use platformd_master::service::rollback_target;
 
 /// Those with the most errors are listed.
 const PROBLEMS_MAX: usize = 20;

@@ -10,14 +10,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::api::access::caller_of;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::event_stream::{self, Subscription};
-use crate::api::server::extract::Query;
-use crate::api::wire::event::{EventKind, event_json, is_about};
-use crate::domain::{AppId, Scope, Timestamp};
-use crate::state::{ClusterState, EventId, PastEvent};
+use crate::access::caller_of;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::event_stream::{self, Subscription};
+use crate::server::extract::Query;
+use crate::wire::event::{EventKind, event_json, is_about};
+use platformd_core::domain::{AppId, Scope, Timestamp};
+use platformd_core::state::{ClusterState, EventId, PastEvent};
 
 /// Number of events in a list if the request has no `limit`.
 const LIMIT_DEFAULT: usize = 200;
@@ -85,7 +85,7 @@ impl Filter {
     }
 }
 
-pub(in crate::api) async fn list_or_stream(
+pub(crate) async fn list_or_stream(
     State(context): State<Context>,
     request: Request,
 ) -> Result<Response, ApiError> {

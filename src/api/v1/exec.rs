@@ -16,14 +16,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::agent_client;
-use crate::api::access::{Credential, revoked};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::domain::TaskId;
-use crate::env;
-use crate::protocol::{EXEC_PROTOCOL, ExecRequest};
-use crate::service::Caller;
-use crate::transport::Connection;
+use crate::access::Admitted;
+use crate::access::{Credential, revoked};
+use crate::context::Context;
+use crate::error::ApiError;
+use platformd_base::env;
+use platformd_base::transport::Connection;
+use platformd_core::domain::TaskId;
+use platformd_core::protocol::{EXEC_PROTOCOL, ExecRequest};
 
 /// Maximum number of concurrent commands. Each one uses two connections.
 const COMMANDS_MAX: usize = 256;
@@ -34,9 +34,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 static COMMANDS: Semaphore = Semaphore::const_new(COMMANDS_MAX);
 
-pub(in crate::api) async fn run(
+pub(crate) async fn run(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     mut request: Request,
 ) -> Result<Response, ApiError> {

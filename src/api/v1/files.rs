@@ -6,15 +6,15 @@ use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
 
 use super::{agent_client, logs};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::domain::TaskId;
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_core::domain::TaskId;
 
-pub(in crate::api) async fn read(
+pub(crate) async fn read(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,

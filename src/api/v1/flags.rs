@@ -6,19 +6,19 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::ops::accept_header;
-use crate::api::server::accept;
-use crate::api::server::decoding::decode_bytes;
-use crate::api::server::extract::{JSON, Query};
-use crate::api::server::write_request::WriteRequest;
-use crate::api::wire::decode::parse_body;
-use crate::service::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::ops::accept_header;
+use crate::server::accept;
+use crate::server::decoding::decode_bytes;
+use crate::server::extract::{JSON, Query};
+use crate::server::write_request::WriteRequest;
+use crate::wire::decode::parse_body;
+use platformd_master::service::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 
 /// `GET /v1/flags`: all flags. The plain text format has one line per flag: name, type and JSON value.
 /// With `user`, the JSON format also says whether each flag of type `share` is on for this user.
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,
@@ -42,7 +42,7 @@ pub(in crate::api) async fn list(
 }
 
 /// `GET /v1/flags/NAME`: a flag with its history, even if the flag was deleted.
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Path(name): Path<String>,
     query: Query,
@@ -54,7 +54,7 @@ pub(in crate::api) async fn show(
 }
 
 /// `PUT /v1/flags/NAME`: creates or changes a flag. Like `/v1/kv`, it ignores the content type.
-pub(in crate::api) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     Path(name): Path<String>,
     request: WriteRequest,
@@ -72,7 +72,7 @@ pub(in crate::api) async fn put(
 }
 
 /// `DELETE /v1/flags/NAME`. The history stays.
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     State(context): State<Context>,
     Path(name): Path<String>,
     request: WriteRequest,

@@ -6,24 +6,24 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api_types::frameworks::{
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use platformd_core::api_types::frameworks::{
     Amounts, Executor, Framework, FrameworkDetails, FrameworkExplanation, FrameworkList, FrameworkStatus,
     FrameworkTask,
 };
-use crate::domain::framework::TaskUpdate;
-use crate::domain::{AgentId, FrameworkId, Resources};
-use crate::service::Caller;
-use crate::service::frameworks::Activity;
-use crate::state::ClusterState;
-use crate::state::frameworks::{FrameworkRow, RemovalCause, TaskSummary};
+use platformd_core::domain::framework::TaskUpdate;
+use platformd_core::domain::{AgentId, FrameworkId, Resources};
+use platformd_core::state::ClusterState;
+use platformd_core::state::frameworks::{FrameworkRow, RemovalCause, TaskSummary};
+use platformd_master::service::frameworks::Activity;
 
 /// Maximum number of tasks, and of executors, in a response.
 const TASKS_MAX: usize = 1_000;
 
 /// Removed frameworks come last.
-pub(in crate::api) async fn list(State(context): State<Context>) -> Result<Json<FrameworkList>, ApiError> {
+pub(crate) async fn list(State(context): State<Context>) -> Result<Json<FrameworkList>, ApiError> {
     let view = context.read(/* stale */ false).await?;
     let summaries = Summaries::new(&context, &view);
     let mut rows: Vec<&FrameworkRow> = view.frameworks.rows.values().map(|row| &**row).collect();
@@ -31,7 +31,7 @@ pub(in crate::api) async fn list(State(context): State<Context>) -> Result<Json<
     Ok(Json(FrameworkList { frameworks: rows.into_iter().map(|row| summaries.of(row)).collect() }))
 }
 
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Json<FrameworkDetails>, ApiError> {
@@ -61,18 +61,18 @@ pub(in crate::api) async fn show(
     }))
 }
 
-pub(in crate::api) async fn explain(
+pub(crate) async fn explain(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<FrameworkExplanation>, ApiError> {
     let view = context.read(/* stale */ false).await?;
     Ok(Json(context.service.frameworks().explain(find(&view, &name)?, &caller.access)?))
 }
 
-pub(in crate::api) async fn tear_down(
+pub(crate) async fn tear_down(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<Framework>, ApiError> {
     let view = context.read(/* stale */ false).await?;

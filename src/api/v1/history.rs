@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api::wire::rollout::status_and_reason;
-use crate::api_types::deployments::DeploymentStatus;
-use crate::domain::{AppId, Scalar, Timestamp};
-use crate::env::blocking;
-use crate::measurements::{HISTORY, Measurements, Point, Rates, STEP};
-use crate::state::{AppChangeRecord, ClusterState, DeploymentRow};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use crate::wire::rollout::status_and_reason;
+use platformd_base::env::blocking;
+use platformd_core::api_types::deployments::DeploymentStatus;
+use platformd_core::domain::{AppId, Scalar, Timestamp};
+use platformd_core::state::{AppChangeRecord, ClusterState, DeploymentRow};
+use platformd_master::measurements::{HISTORY, Measurements, Point, Rates, STEP};
 
 /// The latest ones are listed.
 const DEPLOYMENTS_MAX: usize = 200;

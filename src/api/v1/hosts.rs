@@ -5,14 +5,14 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::domain::{AppId, Level, PortProtocol, RunSpec, validate};
-use crate::endpoints::{HostList, HostProblemCode, Ingresses};
-use crate::env::blocking;
-use crate::service::ServiceError;
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppId, Level, PortProtocol, RunSpec, validate};
+use platformd_core::endpoints::{HostList, HostProblemCode, Ingresses};
+use platformd_core::state::ClusterState;
+use platformd_master::service::ServiceError;
 
 /// Maximum number of notes of each kind about one app, and of hosts in the status of the cluster.
 const NOTES_MAX: usize = 10;
@@ -20,7 +20,7 @@ const NOTES_MAX: usize = 10;
 /// Labels of marathon-lb that the proxies follow, without `HAPROXY_{n}_`.
 const KNOWN_LB_LABELS: [&str; 6] = ["GROUP", "VHOST", "PATH", "REDIRECT_TO_HTTPS", "MODE", "ENABLED"];
 
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_optional_app(&context, &query).await?;
     let ingresses = context.ingresses(&view).ok_or(ServiceError::NotLeader)?;
     let work = move || match &app {
@@ -31,7 +31,7 @@ pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -
 }
 
 /// For `explain`. A standby knows nothing about the ingresses.
-pub(in crate::api) fn host_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
+pub(crate) fn host_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
     let Some(spec) = state.current(app).map(|current| &current.spec) else { return Vec::new() };
     let ingresses = context.ingresses(state);
     let hosts = ingresses.as_ref().map(|it| it.hosts_of(state, app)).unwrap_or_default();

@@ -5,16 +5,16 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
 use super::read_for_optional_app;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::images::{ImageList, Pull, VersionImage};
-use crate::domain::{AppId, AppVersion, PullProgress, SpecVersion, TaskState};
-use crate::env::blocking;
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::api_types::images::{ImageList, Pull, VersionImage};
+use platformd_core::domain::{AppId, AppVersion, PullProgress, SpecVersion, TaskState};
+use platformd_core::state::ClusterState;
 
 /// Lists all stored versions of one app, or else the current version of each app.
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_optional_app(&context, &query).await?;
     let pulls = context.availability.pulls();
     let work = move || {

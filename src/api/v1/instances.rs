@@ -11,13 +11,13 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::etag::ETag;
-use crate::api::server::extract::{JSON, Query};
-use crate::domain::Timestamp;
-use crate::env::blocking;
-use crate::state::{ClusterState, InstanceState};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::etag::ETag;
+use crate::server::extract::{JSON, Query};
+use platformd_base::env::blocking;
+use platformd_core::domain::Timestamp;
+use platformd_core::state::{ClusterState, InstanceState};
 
 /// Follows the names of [`InstanceState::ALL`].
 const NOT_LISTENING: &str = "not_listening";
@@ -32,7 +32,7 @@ struct Instances<'a> {
     instances: Vec<(usize, Option<usize>, usize)>,
 }
 
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,

@@ -7,26 +7,27 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 
-use crate::api::access::credentials::Credentials;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::join::{
+use crate::access::Admitted;
+use crate::access::credentials::Credentials;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::join::{
     CreatedJoinToken, JoinRequest, JoinResponse, JoinToken, JoinTokenInfo, JoinTokenList, JoinTokenRequest,
     MasterFiles,
 };
-use crate::domain::agent_limits::NAME_BYTES_MAX;
-use crate::service::{Caller, JOIN_TOKEN_TTL, secret_digest};
-use crate::state::joins::{JoinRefusal, JoinRole, JoiningMachine};
-use crate::store::{MASTERS_MAX, Master};
-use crate::transport::{Fingerprint, MasterList, random_text};
+use platformd_base::store::{MASTERS_MAX, Master};
+use platformd_base::transport::{Fingerprint, MasterList, random_text};
+use platformd_core::domain::agent_limits::NAME_BYTES_MAX;
+use platformd_core::state::joins::{JoinRefusal, JoinRole, JoiningMachine};
+use platformd_master::service::{JOIN_TOKEN_TTL, secret_digest};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// `POST /v1/join-tokens`
-pub(in crate::api) async fn create_token(
+pub(crate) async fn create_token(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<(StatusCode, Json<CreatedJoinToken>), ApiError> {
     let JoinTokenRequest { role, ttl_seconds } = decode(&bytes)?;
@@ -51,7 +52,7 @@ pub(in crate::api) async fn create_token(
 }
 
 /// `GET /v1/join-tokens`: those that have not expired, oldest first.
-pub(in crate::api) async fn list_tokens(
+pub(crate) async fn list_tokens(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<JoinTokenList>, ApiError> {
@@ -62,18 +63,18 @@ pub(in crate::api) async fn list_tokens(
 }
 
 /// `DELETE /v1/join-tokens/{name}`
-pub(in crate::api) async fn revoke_token(
+pub(crate) async fn revoke_token(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Json<JoinTokenInfo>, ApiError> {
     Ok(Json(JoinTokenInfo::from(&context.service.revoke_join_token(&caller, &name).await?)))
 }
 
 /// `POST /v1/join`. The token in the body is the only credential. A machine may repeat its request.
-pub(in crate::api) async fn join(
+pub(crate) async fn join(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<JoinResponse>, ApiError> {
     let JoinRequest { secret, role, agent, hostname, public_key, proof } = decode(&bytes)?;
@@ -105,7 +106,7 @@ pub(in crate::api) async fn join(
     Ok(Json(JoinResponse { masters: MasterList { addresses, keys: context.security.master_keys() }, files }))
 }
 
-pub(in crate::api) fn refusal(refusal: &JoinRefusal) -> ApiError {
+pub(crate) fn refusal(refusal: &JoinRefusal) -> ApiError {
     let status = match refusal {
         JoinRefusal::UnknownToken
         | JoinRefusal::Expired(_)

@@ -13,11 +13,12 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::agent_client;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::domain::TaskId;
-use crate::service::{Caller, authorize_output};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_core::domain::TaskId;
+use platformd_master::service::authorize_output;
 
 /// Maximum number of concurrent responses. Each one uses two connections.
 const STREAMS_MAX: usize = 256;
@@ -25,14 +26,9 @@ static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// Marks responses that continue while the task runs. Compression would delay them.
 #[derive(Clone, Copy)]
-pub(in crate::api) struct Streaming;
+pub(crate) struct Streaming;
 
-pub(in crate::api) fn is_compressible(
-    _: StatusCode,
-    _: Version,
-    _: &HeaderMap,
-    extensions: &Extensions,
-) -> bool {
+pub(crate) fn is_compressible(_: StatusCode, _: Version, _: &HeaderMap, extensions: &Extensions) -> bool {
     extensions.get::<Streaming>().is_none()
 }
 
@@ -56,9 +52,9 @@ pub(super) fn agent_query(query: &Query) -> String {
     encoded.finish()
 }
 
-pub(in crate::api) async fn stream(
+pub(crate) async fn stream(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(id): Path<String>,
     query: Query,
     headers: HeaderMap,

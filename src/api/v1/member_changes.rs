@@ -6,16 +6,16 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use crate::api::context::{Context, ReplaceError};
-use crate::api::error::ApiError;
-use crate::api::server::extract::JsonBytes;
-use crate::api_types::members::MemberIds;
+use crate::context::{Context, ReplaceError};
+use crate::error::ApiError;
+use crate::server::extract::JsonBytes;
+use platformd_core::api_types::members::MemberIds;
 
 /// More than a cluster has.
 const IDS_MAX: usize = 16;
 
 /// `POST /v1/members/add`. Repeating the request is harmless.
-pub(in crate::api) async fn add(
+pub(crate) async fn add(
     State(context): State<Context>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
@@ -23,7 +23,7 @@ pub(in crate::api) async fn add(
 }
 
 /// `POST /v1/members/remove`
-pub(in crate::api) async fn remove(
+pub(crate) async fn remove(
     State(context): State<Context>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {

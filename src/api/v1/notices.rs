@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::wire::job::waiting_for_agent;
-use crate::api_types::status::{Problem, ProblemCode, Subject};
-use crate::domain::{AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp};
-use crate::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
-use crate::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow};
+use crate::wire::job::waiting_for_agent;
+use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
+use platformd_core::domain::{AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp};
+use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
+use platformd_core::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow};
 
 /// Maximum number of notices of one kind.
 const NOTICES_MAX: usize = 20;
@@ -56,7 +56,7 @@ pub(super) fn unused_keys(state: &ClusterState) -> Vec<Problem> {
             format!("has joined but never registered; start it, or run 'platformd agents remove {id}'");
         Problem::new(ProblemCode::AgentUnregistered, Subject::Agent(hostname.to_owned()), message)
     };
-    crate::service::unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
+    platformd_master::service::unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
 }
 
 pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {

@@ -10,24 +10,24 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::images::awaited_pulls;
 use super::invalid;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::JsonBytes;
-use crate::api::wire::rollout::{current_actions, status_and_reason};
-use crate::api_types::deployments::{AppDeployment, DeploymentStatus};
-use crate::api_types::explain::Explanation;
-use crate::api_types::failure::{FailedTask, TaskFailure};
-use crate::api_types::progress::{
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::decode_json;
+use crate::server::extract::JsonBytes;
+use crate::wire::rollout::{current_actions, status_and_reason};
+use platformd_base::env::blocking;
+use platformd_core::api_types::deployments::{AppDeployment, DeploymentStatus};
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::api_types::failure::{FailedTask, TaskFailure};
+use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use crate::domain::{AppId, DeploymentId, Timestamp};
-use crate::env::blocking;
-use crate::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
-use crate::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
-use crate::service::rollback_target;
-use crate::state::{ClusterState, FailedStarts, InstanceRow};
+use platformd_core::domain::{AppId, DeploymentId, Timestamp};
+use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
+use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
+use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
+use platformd_master::service::rollback_target;
 
 /// Shortest time between two evaluations for one client, however fast the state changes.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -7,12 +7,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::Serialize;
 
-use crate::api::context::{Context, Member};
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::domain::TaskState;
-use crate::env::blocking;
-use crate::state::{AgentAvailability, ClusterState, InstanceRow};
+use crate::context::{Context, Member};
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_core::domain::TaskState;
+use platformd_core::state::{AgentAvailability, ClusterState, InstanceRow};
 
 const KINDS: [&str; 3] = ["master", "agent", "app"];
 

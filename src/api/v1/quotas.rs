@@ -4,14 +4,14 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use super::{invalid, invalid_fields};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::decode::parse_body;
-use crate::api_types::quotas::{Amounts, QuotaList, QuotaRequest, RoleQuota};
-use crate::domain::{Quota, ResourceKind, Scalar, Scope, Violation, role_and_parents};
-use crate::service::Caller;
-use crate::state::ClusterState;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::decode::parse_body;
+use platformd_core::api_types::quotas::{Amounts, QuotaList, QuotaRequest, RoleQuota};
+use platformd_core::domain::{Quota, ResourceKind, Scalar, Scope, Violation, role_and_parents};
+use platformd_core::state::ClusterState;
 
 pub(super) async fn list(State(context): State<Context>, query: Query) -> Result<Json<QuotaList>, ApiError> {
     let view = context.read(query.is_stale()).await?;
@@ -29,7 +29,7 @@ fn applies_to(scope: &Scope, role: &str) -> bool {
 
 pub(super) async fn put(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(role): Path<String>,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<RoleQuota>, ApiError> {
@@ -42,7 +42,7 @@ pub(super) async fn put(
 
 pub(super) async fn delete(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(role): Path<String>,
 ) -> Result<Json<RoleQuota>, ApiError> {
     caller.note_object(role.as_str());

@@ -6,18 +6,19 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::decode_bytes;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::deprecated::{self, MoveLimitsBody};
-use crate::api::wire::what_if::agent_name;
-use crate::api_types::what_if::{CancelledMoves, Move, MovePlan};
-use crate::service::{Caller, MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
-use crate::what_if::{MoveLimits, RebalancePlan, Relocation};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::decode_bytes;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::deprecated::{self, MoveLimitsBody};
+use crate::wire::what_if::agent_name;
+use platformd_core::api_types::what_if::{CancelledMoves, Move, MovePlan};
+use platformd_core::what_if::{MoveLimits, RebalancePlan, Relocation};
+use platformd_master::service::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 
 /// `GET`: plans moves.
-pub(in crate::api) async fn plan(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn plan(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let limits = limits(&query, &MoveLimitsBody::default())?;
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
@@ -26,9 +27,9 @@ pub(in crate::api) async fn plan(State(context): State<Context>, query: Query) -
 }
 
 /// `POST`: plans moves and starts them.
-pub(in crate::api) async fn apply(
+pub(crate) async fn apply(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     query: Query,
     JsonBytes(body): JsonBytes,
 ) -> Result<Response, ApiError> {
@@ -39,9 +40,9 @@ pub(in crate::api) async fn apply(
 }
 
 /// `DELETE`: cancels moves that are not finished.
-pub(in crate::api) async fn cancel(
+pub(crate) async fn cancel(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
 ) -> Result<Response, ApiError> {
     let cancelled = context.service.cancel_rebalance(&caller).await?;
     let mut body = json!(CancelledMoves { cancelled });

@@ -8,14 +8,14 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api::wire::deprecated;
-use crate::domain::AppId;
-use crate::what_if::CriticalAgent;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use crate::wire::deprecated;
+use platformd_core::domain::AppId;
+use platformd_core::what_if::CriticalAgent;
 
-pub(in crate::api) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn show(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let ineligible_agents = context.ineligible_agents(&view);
     let started = Instant::now();

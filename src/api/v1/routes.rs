@@ -4,24 +4,24 @@ use super::{
     app_logs, backup, brake, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
     instances, logs, member_changes, rebalance, resilience, status, tokens, usage, what_if,
 };
-use crate::api::route::Permission::{Admin, Deploy, Public, View};
-use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
-use crate::api::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
-use crate::api::route::{BYTES, FLAG, Route, STRING, TEXT, route};
-use crate::api::router::{Wildcard, by_suffix};
-use crate::api::v1::{
+use crate::route::Permission::{Admin, Deploy, Public, View};
+use crate::route::Scoping::{Filtered, Handler, Open, Path};
+use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
+use crate::route::{BYTES, FLAG, Route, STRING, TEXT, route};
+use crate::router::{Wildcard, by_suffix};
+use crate::v1::{
     apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, volumes,
 };
-use crate::api_types::volumes::TAR;
+use platformd_core::api_types::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
 
-pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
+pub(crate) const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix },
     secrets::WILDCARD,
 ];
 
-pub(in crate::api) fn all() -> Vec<Route> {
+pub(crate) fn all() -> Vec<Route> {
     vec![
         route("GET /v1/agents", View, super::agents, "List agents")
             .scoped(Filtered)

@@ -5,20 +5,21 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::route::Route;
-use crate::api::router::{Resource, Selection, Unmatched, Wildcard};
-use crate::api::server::extract::{Query, path_after};
-use crate::api::server::write_request::WriteRequest;
-use crate::api_types::secrets::{
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::route::Route;
+use crate::router::{Resource, Selection, Unmatched, Wildcard};
+use crate::server::extract::{Query, path_after};
+use crate::server::write_request::WriteRequest;
+use platformd_base::env::blocking;
+use platformd_core::api_types::secrets::{
     NewRecoveryKey, SecretInfo, SecretList, SecretResult, SecretResultKind, SecretStorage,
 };
-use crate::domain::{Object, secret_name};
-use crate::env::blocking;
-use crate::keyring::{KeyringError, Plaintext};
-use crate::service::{Caller, Replace, SecretOutcome, SecretUser, secret_users};
-use crate::state::ClusterState;
+use platformd_core::domain::{Object, secret_name};
+use platformd_core::state::ClusterState;
+use platformd_master::keyring::{KeyringError, Plaintext};
+use platformd_master::service::{Caller, Replace, SecretOutcome, SecretUser, secret_users};
 
 /// Maximum number of apps and jobs that are listed for one secret.
 const USERS_MAX: usize = 20;
@@ -32,9 +33,9 @@ fn select(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
 }
 
 /// `GET /v1/secrets`
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     query: Query,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
@@ -107,7 +108,7 @@ fn storage_warning(
 }
 
 /// `PUT /v1/secrets/NAME`. The body is the value, whatever its content type.
-pub(in crate::api) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     resource: Resource,
     request: WriteRequest,
@@ -130,7 +131,7 @@ pub(in crate::api) async fn put(
 }
 
 /// `DELETE /v1/secrets/NAME`
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     State(context): State<Context>,
     resource: Resource,
     request: WriteRequest,
@@ -141,7 +142,7 @@ pub(in crate::api) async fn delete(
 }
 
 /// `POST /v1/recovery-key`
-pub(in crate::api) async fn create_recovery_key(
+pub(crate) async fn create_recovery_key(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {

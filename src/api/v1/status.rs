@@ -10,18 +10,18 @@ use axum::extract::State;
 
 use super::endpoints::closed_port_notes;
 use super::{certificates, notices, secrets, unreachable_since, volumes};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::brake::BrakeStatus;
-use crate::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
-use crate::api_types::usage::CpusAndMemory;
-use crate::domain::{Scalar, Timestamp};
-use crate::env::blocking;
-use crate::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
-use crate::service::{AppHealth, app_health};
-use crate::state::ClusterState;
-use crate::telemetry::metrics;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env::blocking;
+use platformd_base::telemetry::metrics;
+use platformd_core::api_types::brake::BrakeStatus;
+use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
+use platformd_core::api_types::usage::CpusAndMemory;
+use platformd_core::domain::{Scalar, Timestamp};
+use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
+use platformd_core::state::ClusterState;
+use platformd_master::service::{AppHealth, app_health};
 
 /// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
 const EXPLAINED_APPS_MAX: usize = 20;
@@ -30,7 +30,7 @@ const AGENT_PROBLEMS_MAX: usize = 20;
 /// Maximum number of closed service ports that are listed.
 const CLOSED_PORTS_MAX: usize = 20;
 
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Json<ClusterStatus>, ApiError> {
@@ -39,7 +39,7 @@ pub(in crate::api) async fn show(
 }
 
 /// Lets the leader's metrics count the problems by code.
-pub(in crate::api) fn export_problems(context: &Context) {
+pub(crate) fn export_problems(context: &Context) {
     // The context owns the registry.
     let weak = Arc::downgrade(context);
     context.metrics.add_source(Box::new(move |samples| {
@@ -183,14 +183,14 @@ fn other_problems(context: &Context, state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = closed_ports.take(CLOSED_PORTS_MAX).collect();
     let hosts =
         context.ingresses(state).map(|it| super::hosts::host_problems(state, &it)).unwrap_or_default();
-    let of_host = |(app, note): (crate::domain::AppId, String)| {
+    let of_host = |(app, note): (platformd_core::domain::AppId, String)| {
         Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
     };
     problems.extend(hosts.into_iter().map(of_host));
     problems.extend(super::error_rates::problems(context, state));
     problems.extend(certificates::problems(context, state));
     problems.extend(notices::wrong_clocks(context.members.clocks()));
-    problems.extend(crate::api::datacenters::routes::problems(context));
+    problems.extend(crate::datacenters::routes::problems(context));
     problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state));
     problems.extend(context.backups.problem().map(|message| of_master(ProblemCode::BackupFailing, message)));

@@ -8,18 +8,20 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
 use super::invalid;
-use crate::api::access::Credential;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::decode::parse_body;
-use crate::api_types::access::{Identity, IdentityKind, NewToken, TokenInfo, TokenList, TokenRequest};
-use crate::domain::Access;
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::access::Credential;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::decode::parse_body;
+use platformd_core::api_types::access::{
+    Identity, IdentityKind, NewToken, TokenInfo, TokenList, TokenRequest,
+};
+use platformd_core::domain::Access;
 
 pub(super) async fn whoami(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     credential: Option<Extension<Credential>>,
 ) -> Json<Identity> {
     let (kind, expires_at) = match credential.as_deref() {
@@ -49,7 +51,7 @@ pub(super) async fn list(State(context): State<Context>, query: Query) -> Result
 
 pub(super) async fn create(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
     let request: TokenRequest = serde_json::from_value(parse_body(&bytes)?).map_err(invalid)?;
@@ -72,7 +74,7 @@ pub(super) async fn create(
 
 pub(super) async fn revoke(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
     caller.note_object(name.as_str());

@@ -16,12 +16,12 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::agent_client;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api_types::usage::{CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageRow};
-use crate::domain::{AgentInfo, AppId, Resources, TaskId};
-use crate::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_core::api_types::usage::{CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageRow};
+use platformd_core::domain::{AgentInfo, AppId, Resources, TaskId};
+use platformd_core::protocol::{AppTraffic, DurationHistogram, RecentTraffic};
 
 /// Maximum number of agents that are queried concurrently. Each takes half a second to respond.
 const CONCURRENT_MAX: usize = 256;
@@ -107,7 +107,7 @@ impl UsageSum {
 
 /// In the response, the `totals` of an agent are its resources. For an app, they are what its measured tasks request. With
 /// `app`, the response is about that app alone, and also has `instances`: its tasks.
-pub(in crate::api) async fn show(
+pub(crate) async fn show(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,

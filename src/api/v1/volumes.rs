@@ -12,15 +12,16 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use super::{agent_client, invalid, logs};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::wire::decode::parse_body;
-use crate::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
-use crate::domain::{AgentId, AppId, InstanceId, VolumeStatus, format_size};
-use crate::env::{blocking, random_uuid};
-use crate::service::{Caller, RestoreMode, check_restore, find_agent, find_volume, volume_agent};
-use crate::state::{ClusterState, VolumeRow};
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{JsonBytes, Query};
+use crate::wire::decode::parse_body;
+use platformd_base::env::{blocking, random_uuid};
+use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
+use platformd_core::domain::{AgentId, AppId, InstanceId, VolumeStatus, format_size};
+use platformd_core::state::{ClusterState, VolumeRow};
+use platformd_master::service::{RestoreMode, check_restore, find_agent, find_volume, volume_agent};
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -53,16 +54,16 @@ fn agent_path(instance: &InstanceId) -> String {
 }
 
 /// The parameter `app` may name a deleted app.
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let app = query.get("app").map(parse_app).transpose()?;
     let view = context.read(query.is_stale()).await?;
     let work = move || VolumeList::of(&view, &view.persistent_volumes(app.as_ref()));
     Ok(Json(blocking(work).await).into_response())
 }
 
-pub(in crate::api) async fn purge(
+pub(crate) async fn purge(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
     let request: PurgeRequest = decode(&bytes)?;
@@ -70,10 +71,10 @@ pub(in crate::api) async fn purge(
     Ok(Json(VolumeList::of(&context.store().snapshot(), &purged)).into_response())
 }
 
-pub(in crate::api) async fn restore(
+pub(crate) async fn restore(
     State(context): State<Context>,
     Path(name): Path<String>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Response, ApiError> {
     let request: RestoreRequest = if bytes.is_empty() { RestoreRequest::default() } else { decode(&bytes)? };
@@ -83,7 +84,7 @@ pub(in crate::api) async fn restore(
     Ok(Json(VolumeInfo::of(&context.store().snapshot(), &volume)).into_response())
 }
 
-pub(in crate::api) async fn export(
+pub(crate) async fn export(
     State(context): State<Context>,
     Path(name): Path<String>,
 ) -> Result<Response, ApiError> {
@@ -106,7 +107,7 @@ pub(in crate::api) async fn export(
 }
 
 /// Creates an unclaimed volume, if `app` could then get it. With `dryRun`, only checks that.
-pub(in crate::api) async fn import(
+pub(crate) async fn import(
     State(context): State<Context>,
     query: Query,
     request: Request,

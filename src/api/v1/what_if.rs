@@ -10,24 +10,24 @@ use serde_json::Value;
 
 use super::definitions::{not_valid, refused};
 use super::invalid;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::in_background;
-use crate::api::server::extract::{JsonBytes, Query};
-use crate::api::v2::app_writes::parse_listed_app;
-use crate::api::wire::app::warnings_about;
-use crate::api::wire::decode::{AppError, parse_body};
-use crate::api::wire::definitions::{Decoder, is_plain_app};
-use crate::api::wire::deprecated;
-use crate::api::wire::limits::check_listed;
-use crate::api::wire::what_if::{self, WhatIfRequest};
-use crate::api_types::definitions::Warning;
-use crate::domain::AppId;
-use crate::env::blocking;
-use crate::service::{Definitions, Edit, WhatIf};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::in_background;
+use crate::server::extract::{JsonBytes, Query};
+use crate::v2::app_writes::parse_listed_app;
+use crate::wire::app::warnings_about;
+use crate::wire::decode::{AppError, parse_body};
+use crate::wire::definitions::{Decoder, is_plain_app};
+use crate::wire::deprecated;
+use crate::wire::limits::check_listed;
+use crate::wire::what_if::{self, WhatIfRequest};
+use platformd_base::env::blocking;
+use platformd_core::api_types::definitions::Warning;
+use platformd_core::domain::AppId;
+use platformd_core::state::ClusterState;
+use platformd_master::service::{Definitions, Edit, WhatIf};
 
-pub(in crate::api) async fn simulate(
+pub(crate) async fn simulate(
     State(context): State<Context>,
     query: Query,
     JsonBytes(bytes): JsonBytes,

@@ -16,12 +16,12 @@ use ring::digest::{Digest, SHA256, digest};
 
 use super::apps::{EmbedOptions, app_info_json};
 use super::pods::all_pods;
-use crate::api::server::accept::accepts_gzip;
-use crate::api::server::etag::ETag;
-use crate::api::server::extract::JSON;
-use crate::domain::group::is_in_group;
-use crate::domain::{AppId, AppVersion, Timestamp};
-use crate::store::View;
+use crate::server::accept::accepts_gzip;
+use crate::server::etag::ETag;
+use crate::server::extract::JSON;
+use platformd_base::store::View;
+use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::{AppId, AppVersion, Timestamp};
 
 /// Apps per new block. Larger blocks take longer to rebuild when an app changes; smaller blocks slow down each response.
 const BLOCK_APPS: usize = 64;

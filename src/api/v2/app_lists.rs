@@ -7,12 +7,12 @@ use axum::response::Response;
 
 use super::app_list::AppList;
 use super::apps::EmbedOptions;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::write_request::warn;
-use crate::domain::Timestamp;
-use crate::env::{self, blocking};
-use crate::store::View;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::write_request::warn;
+use platformd_base::env::{self, blocking};
+use platformd_base::store::View;
+use platformd_core::domain::Timestamp;
 
 /// Maximum number of cached lists, one per combination of `embed` parameters. The least recently used one is evicted.
 const LISTS_MAX: usize = 3;

@@ -5,9 +5,9 @@
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::domain::{AppId, TaskId};
+use crate::error::ApiError;
+use crate::router::Resource;
+use platformd_core::domain::{AppId, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppPath {

@@ -9,14 +9,14 @@ use serde_json::Value;
 use super::app_path::PathId;
 use super::apps::{find_app, visible_task_json, visible_tasks, with_name};
 use super::tasks::{TasksToKill, kill, prefers_text, text_response};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::extract::Query;
-use crate::api::server::write_request::WriteRequest;
-use crate::api::wire::task::TaskContext;
-use crate::domain::{AppVersion, TaskId};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::extract::Query;
+use crate::server::write_request::WriteRequest;
+use crate::wire::task::TaskContext;
+use platformd_core::domain::{AppVersion, TaskId};
+use platformd_core::state::ClusterState;
 
 /// `GET /v2/apps/{id}/tasks`
 pub(super) async fn list(

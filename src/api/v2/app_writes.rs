@@ -9,20 +9,18 @@ use axum::response::Response;
 use serde_json::Value;
 
 use super::app_path::PathId;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::write_request::{WriteRequest, deployment_response, warn};
-use crate::api::wire::app::{
-    AppUpdate, created_json, decode_app, decode_id, decode_update_in, warnings_about,
-};
-use crate::api::wire::decode::{AppError, parse_body};
-use crate::api::wire::deployment::result_json;
-use crate::api::wire::limits::check_listed;
-use crate::domain::{AppId, RunSpec, SpecVersion, Violation};
-use crate::env::blocking;
-use crate::service::{Edit, ServiceError, StartedDeployment};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::decoding::decode_json;
+use crate::server::write_request::{WriteRequest, deployment_response, warn};
+use crate::wire::app::{AppUpdate, created_json, decode_app, decode_id, decode_update_in, warnings_about};
+use crate::wire::decode::{AppError, parse_body};
+use crate::wire::deployment::result_json;
+use crate::wire::limits::check_listed;
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppId, RunSpec, SpecVersion, Violation};
+use platformd_core::state::ClusterState;
+use platformd_master::service::{Edit, ServiceError, StartedDeployment};
 
 /// Maximum number of attempts to merge a request into definitions that other requests keep changing. Each time
 /// an attempt fails, another request has succeeded.
@@ -182,7 +180,7 @@ fn with_warnings(error: ApiError, request: &WriteRequest) -> ApiError {
 }
 
 /// `POST /v2/apps`
-pub(in crate::api) async fn create(
+pub(crate) async fn create(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
@@ -251,7 +249,7 @@ async fn patch_app(context: &Context, id: &PathId, request: &WriteRequest) -> Re
 }
 
 /// `PUT /v2/apps`
-pub(in crate::api) async fn put_all(
+pub(crate) async fn put_all(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
@@ -259,7 +257,7 @@ pub(in crate::api) async fn put_all(
 }
 
 /// `PATCH /v2/apps`
-pub(in crate::api) async fn patch_all(
+pub(crate) async fn patch_all(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
@@ -303,7 +301,7 @@ fn parse_list(body: Value, is_partial: bool) -> Result<(Vec<ParsedChange>, Vec<S
 }
 
 /// Parses a partial definition that contains the id of its app.
-pub(in crate::api) fn parse_listed_app(state: &ClusterState, body: Value) -> Result<(AppId, Edit), AppError> {
+pub(crate) fn parse_listed_app(state: &ClusterState, body: Value) -> Result<(AppId, Edit), AppError> {
     let change = ParsedChange::parse(decode_id(&body)?, body, true)?;
     let edit = change.edit(state)?;
     Ok((change.app, edit))

@@ -11,20 +11,20 @@ use serde_json::{Value, json};
 use super::app_lists::respond_from_list;
 use super::app_path::PathId;
 use super::encoded_apps::EncodedApp;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::extract::{JSON, Query};
-use crate::api::server::write_request::{unknown_value, warn};
-use crate::api::wire::app::{AppInfo, Embeds, app_json, readiness_results_json};
-use crate::api::wire::counts::{Counts, task_stats};
-use crate::api::wire::selector::Selector;
-use crate::api::wire::task::{TaskContext, ip_addresses, task_addresses, task_json};
-use crate::domain::group::is_in_group;
-use crate::domain::{AppId, AppVersion, SpecVersion, Timestamp};
-use crate::env::blocking;
-use crate::state::{ClusterState, InstanceRow, TaskRow};
-use crate::store::View;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::extract::{JSON, Query};
+use crate::server::write_request::{unknown_value, warn};
+use crate::wire::app::{AppInfo, Embeds, app_json, readiness_results_json};
+use crate::wire::counts::{Counts, task_stats};
+use crate::wire::selector::Selector;
+use crate::wire::task::{TaskContext, ip_addresses, task_addresses, task_json};
+use platformd_base::env::blocking;
+use platformd_base::store::View;
+use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::{AppId, AppVersion, SpecVersion, Timestamp};
+use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
 /// Apps with more instances are encoded on another thread, because that takes longer than a millisecond.
 const INLINE_INSTANCES_MAX: usize = 100;
@@ -139,7 +139,7 @@ pub(super) fn find_app<'a>(state: &'a ClusterState, id: &PathId) -> Result<&'a A
 }
 
 /// `GET /v2/apps`
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,

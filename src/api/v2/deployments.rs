@@ -6,26 +6,26 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{Query, path_after};
-use crate::api::server::headers::INDEX;
-use crate::api::server::write_request::deployment_response;
-use crate::api::wire::deployment::{deployment_json, result_json};
-use crate::domain::DeploymentId;
-use crate::service::Caller;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{Query, path_after};
+use crate::server::headers::INDEX;
+use crate::server::write_request::deployment_response;
+use crate::wire::deployment::{deployment_json, result_json};
+use platformd_core::domain::DeploymentId;
 
 /// `GET /v2/deployments`
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let deployments: Vec<Value> = view.deployments.values().map(|row| deployment_json(&view, row)).collect();
     Ok(Json(deployments).into_response())
 }
 
 /// `DELETE /v2/deployments/{id}`: rolls the deployment back, or with `force` only stops it.
-pub(in crate::api) async fn cancel(
+pub(crate) async fn cancel(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     uri: Uri,
     query: Query,
 ) -> Result<Response, ApiError> {

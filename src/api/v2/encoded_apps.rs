@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::apps::EmbedOptions;
-use crate::api::server::etag::ETag;
-use crate::domain::AppId;
+use crate::server::etag::ETag;
+use platformd_core::domain::AppId;
 
 /// Maximum number of cached apps.
 const APPS_MAX: usize = 1_000;

@@ -8,13 +8,13 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::access::caller_of;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::event_stream::{self, Subscription, accepts_event_stream};
-use crate::api::server::extract::Query;
-use crate::api::wire::marathon_event::{MarathonEvent, marathon_events};
-use crate::state::{ClusterState, EventId, PastEvent};
+use crate::access::caller_of;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::event_stream::{self, Subscription, accepts_event_stream};
+use crate::server::extract::Query;
+use crate::wire::marathon_event::{MarathonEvent, marathon_events};
+use platformd_core::state::{ClusterState, EventId, PastEvent};
 
 /// Response to clients that do not accept an event stream. It is HTML, like the error page that Marathon returns.
 const NOT_ALLOWED: &str = "<html><head><title>Error 405</title></head><body><h2>HTTP ERROR 405</h2>\
@@ -55,10 +55,7 @@ impl Filter {
     }
 }
 
-pub(in crate::api) async fn stream(
-    State(context): State<Context>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(crate) async fn stream(State(context): State<Context>, request: Request) -> Result<Response, ApiError> {
     let (request, _) = request.into_parts();
     if !accepts_event_stream(&request.headers) {
         let headers = [("content-type", "text/html;charset=utf-8")];

@@ -7,17 +7,17 @@ use axum::response::{IntoResponse, Response};
 
 use super::app_path::{AppPath, PathId};
 use super::apps;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::api::v1::endpoints::proxy_notes;
-use crate::api::v1::hosts::host_notes;
-use crate::api::wire::deprecated;
-use crate::api_types::explain::Explanation;
-use crate::api_types::failure::FailedTask;
-use crate::env::blocking;
-use crate::scheduler;
-use crate::service::key_status;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use crate::v1::endpoints::proxy_notes;
+use crate::v1::hosts::host_notes;
+use crate::wire::deprecated;
+use platformd_base::env::blocking;
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::api_types::failure::FailedTask;
+use platformd_core::scheduler;
+use platformd_master::service::key_status;
 
 /// `GET /v2/apps/{id}/explain`. If there is an app with the id `{id}/explain`, returns that app instead.
 pub(super) async fn show(
@@ -38,7 +38,7 @@ pub(super) async fn show(
     let app = id.app().ok_or_else(missing)?;
     let mut proxy_notes = proxy_notes(&context, &view, &app);
     proxy_notes.extend(host_notes(&context, &view, &app));
-    proxy_notes.extend(crate::api::v1::certificates::notes(&context, &app));
+    proxy_notes.extend(crate::v1::certificates::notes(&context, &app));
     let work = move || {
         let mut explanation = scheduler::explain(&view, &app, &ineligible_agents, now, strategy)?;
         explanation.notes.extend(proxy_notes);

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::apps::EmbedOptions;
-use crate::api::server::extract::Query;
-use crate::api::server::write_request::unknown_value;
-use crate::domain::group::{enclosing_groups, is_in_group};
-use crate::domain::{AppId, GroupSettings, SpecVersion};
+use crate::server::extract::Query;
+use crate::server::write_request::unknown_value;
+use platformd_core::domain::group::{enclosing_groups, is_in_group};
+use platformd_core::domain::{AppId, GroupSettings, SpecVersion};
 
 /// Enough for the JSON of most groups, without their content.
 const GROUP_BYTES: usize = 512;

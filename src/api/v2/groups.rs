@@ -11,21 +11,21 @@ use super::app_path::PathId;
 use super::app_writes::{set_location, started_response};
 use super::apps::parse_version;
 use super::group_json::{GroupEmbeds, GroupTree};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::{JSON, Query};
-use crate::api::server::write_request::{WriteRequest, warn};
-use crate::api::wire::app::app_json;
-use crate::api::wire::decode::AppError;
-use crate::api::wire::deployment::step_json;
-use crate::api::wire::group::{GroupUpdate, GroupUpdateKind, decode_group, decode_group_patch};
-use crate::api::wire::pod::status_json;
-use crate::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
-use crate::env::blocking;
-use crate::service::GroupEdit;
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::decoding::decode_json;
+use crate::server::extract::{JSON, Query};
+use crate::server::write_request::{WriteRequest, warn};
+use crate::wire::app::app_json;
+use crate::wire::decode::AppError;
+use crate::wire::deployment::step_json;
+use crate::wire::group::{GroupUpdate, GroupUpdateKind, decode_group, decode_group_patch};
+use crate::wire::pod::status_json;
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppId, ROOT_GROUP, SpecVersion, Violation};
+use platformd_core::state::ClusterState;
+use platformd_master::service::GroupEdit;
 
 pub(super) async fn show(
     State(context): State<Context>,
@@ -146,7 +146,7 @@ fn valid_id(id: &PathId) -> Result<String, ApiError> {
 }
 
 /// `POST /v2/groups/{parent}`
-pub(in crate::api) async fn post(
+pub(crate) async fn post(
     State(context): State<Context>,
     id: PathId,
     request: WriteRequest,
@@ -164,7 +164,7 @@ pub(in crate::api) async fn post(
 }
 
 /// `PUT /v2/groups/{id}`. With `dryRun`, returns the steps of the deployment and changes nothing.
-pub(in crate::api) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     id: PathId,
     request: WriteRequest,
@@ -193,7 +193,7 @@ fn to_group_edit(group: String, change: GroupUpdateKind) -> GroupEdit {
 }
 
 /// `PATCH /v2/groups/{id}`: changes only `enforceRole`.
-pub(in crate::api) async fn patch(
+pub(crate) async fn patch(
     State(context): State<Context>,
     id: PathId,
     request: WriteRequest,
@@ -210,7 +210,7 @@ pub(in crate::api) async fn patch(
 }
 
 /// `DELETE /v2/groups/{id}`: removes the group with everything in it.
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     State(context): State<Context>,
     id: PathId,
     request: WriteRequest,

@@ -6,17 +6,17 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::{Query, path_after};
-use crate::api::server::leader_proxy::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
-use crate::domain::ClusterId;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::{Query, path_after};
+use crate::server::leader_proxy::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
+use platformd_core::domain::ClusterId;
 
 /// The Marathon version that platformd reports. Some clients choose their behaviour by it.
 const MARATHON_VERSION: &str = "1.11.24";
 
 /// `GET /v2/info`
-pub(in crate::api) async fn info(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn info(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let leadership = context.leadership();
     let own = &context.local_master;
@@ -107,12 +107,12 @@ fn zookeeper_config() -> Value {
 }
 
 /// `GET /v2/plugins`
-pub(in crate::api) async fn plugins() -> Json<Value> {
+pub(crate) async fn plugins() -> Json<Value> {
     Json(json!({ "plugins": [] }))
 }
 
 /// `/v2/plugins/{plugin}/*`
-pub(in crate::api) async fn plugin(uri: Uri) -> ApiError {
+pub(crate) async fn plugin(uri: Uri) -> ApiError {
     let path = path_after(&uri, "/v2/plugins/");
     let plugin = path.split('/').next().unwrap_or_default();
     ApiError::missing(format!("No plugin with this pluginId: {plugin}"))

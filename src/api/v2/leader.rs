@@ -8,10 +8,10 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::server::extract::Query;
-use crate::env;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::server::extract::Query;
+use platformd_base::env;
 
 /// Delay before the leader steps down, so that the client gets the response. Source: Marathon.
 const STEP_DOWN_DELAY: Duration = Duration::from_millis(500);
@@ -21,16 +21,13 @@ fn no_leader() -> ApiError {
 }
 
 /// `GET /v2/leader`
-pub(in crate::api) async fn get(State(context): State<Context>) -> Result<Response, ApiError> {
+pub(crate) async fn get(State(context): State<Context>) -> Result<Response, ApiError> {
     let leader = context.leadership().leader.ok_or_else(no_leader)?;
     Ok(Json(json!({ "leader": leader.http })).into_response())
 }
 
 /// `DELETE /v2/leader`
-pub(in crate::api) async fn step_down(
-    State(context): State<Context>,
-    query: Query,
-) -> Result<Response, ApiError> {
+pub(crate) async fn step_down(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     if let Some(name) = ["backup", "restore"].into_iter().find(|name| query.get(name).is_some()) {
         let message = format!("'{name}' is not supported. Remove it to make the leader step down.");
         return Err(ApiError::new(StatusCode::BAD_REQUEST, message));

@@ -11,21 +11,21 @@ use serde_json::Value;
 use super::app_path::PathId;
 use super::app_writes::set_location;
 use super::apps::{all_apps, parse_version};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::Query;
-use crate::api::server::headers::{DEPLOYMENT, INDEX};
-use crate::api::server::write_request::{WriteRequest, deployment_response, warn};
-use crate::api::wire::app::Decoded;
-use crate::api::wire::decode::AppError;
-use crate::api::wire::limits::check_listed;
-use crate::api::wire::pod::{decode_pod, pod_json, status_json};
-use crate::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
-use crate::env::blocking;
-use crate::service::{Edit, KillMode, ServiceError, StartedDeployment};
-use crate::state::ClusterState;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::decoding::decode_json;
+use crate::server::extract::Query;
+use crate::server::headers::{DEPLOYMENT, INDEX};
+use crate::server::write_request::{WriteRequest, deployment_response, warn};
+use crate::wire::app::Decoded;
+use crate::wire::decode::AppError;
+use crate::wire::limits::check_listed;
+use crate::wire::pod::{decode_pod, pod_json, status_json};
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
+use platformd_core::state::ClusterState;
+use platformd_master::service::{Edit, KillMode, ServiceError, StartedDeployment};
 
 /// All pods in id order.
 pub(super) fn all_pods(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
@@ -42,7 +42,7 @@ fn find<'a>(state: &'a ClusterState, id: &PathId) -> Result<&'a AppVersion, ApiE
 }
 
 /// `GET /v2/pods`. Clients ask with HEAD whether pods are supported.
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
     let work = move || Json(all_pods(&view).map(pod_json).collect::<Vec<_>>()).into_response();
     Ok(blocking(work).await)
@@ -122,7 +122,7 @@ fn started_response(
 }
 
 /// `POST /v2/pods`
-pub(in crate::api) async fn create(
+pub(crate) async fn create(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
@@ -141,7 +141,7 @@ pub(in crate::api) async fn create(
 }
 
 /// `PUT /v2/pods/{id}`: creates or replaces a pod.
-pub(in crate::api) async fn put(
+pub(crate) async fn put(
     State(context): State<Context>,
     path: PathId,
     request: WriteRequest,

@@ -9,26 +9,26 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::app_path::AppPath;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::router::Resource;
-use crate::api::server::extract::Query;
-use crate::api::server::headers::INDEX;
-use crate::api::server::write_request::{unknown_value, warn};
-use crate::api::wire::app::app_json;
-use crate::api::wire::pod::pod_json;
-use crate::api::wire::queue::{QueueItem, item_json};
-use crate::domain::{AppId, Timestamp};
-use crate::env::blocking;
-use crate::scheduler::{self, IneligibleAgents, PendingGroup};
-use crate::service::Caller;
-use crate::state::ClusterState;
+use crate::access::Admitted;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::router::Resource;
+use crate::server::extract::Query;
+use crate::server::headers::INDEX;
+use crate::server::write_request::{unknown_value, warn};
+use crate::wire::app::app_json;
+use crate::wire::pod::pod_json;
+use crate::wire::queue::{QueueItem, item_json};
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppId, Timestamp};
+use platformd_core::scheduler::{self, IneligibleAgents, PendingGroup};
+use platformd_core::state::ClusterState;
 
 /// Maximum number of declined offers in one item: large clusters have one for each agent.
 const UNUSED_OFFERS_MAX: usize = 1_000;
 
 /// `GET /v2/queue`
-pub(in crate::api) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (offers, unknown): (Vec<&str>, Vec<&str>) =
         query.all("embed").partition(|embed| *embed == "lastUnusedOffers");
     let warnings: Vec<String> = unknown.iter().map(|value| unknown_value("embed", value)).collect();
@@ -74,9 +74,9 @@ fn queue_item(
 }
 
 /// `DELETE /v2/queue/{id}/delay`
-pub(in crate::api) async fn reset_delay(
+pub(crate) async fn reset_delay(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     Resource { id, .. }: Resource,
 ) -> Result<Response, ApiError> {
     let AppPath::App(id) = AppPath::parse(&id) else { return Err(ApiError::unknown_uri()) };

@@ -7,16 +7,16 @@ use super::group_path::GroupPath;
 use super::{
     app_tasks, app_writes, apps, deployments, events, explain, groups, info, leader, pods, queue, tasks,
 };
-use crate::api::openapi;
-use crate::api::route::Permission::{Admin, Deploy, View};
-use crate::api::route::Scoping::{Filtered, Handler, Open, Path};
-use crate::api::route::ServedBy::AnyMaster;
-use crate::api::route::{EVENTS, Route, route, unlisted};
-use crate::api::router::{Resource, Selection, Unmatched, Wildcard, by_suffix, find};
-use crate::api::server::extract::path_after;
-use crate::domain::ROOT_GROUP;
+use crate::openapi;
+use crate::route::Permission::{Admin, Deploy, View};
+use crate::route::Scoping::{Filtered, Handler, Open, Path};
+use crate::route::ServedBy::AnyMaster;
+use crate::route::{EVENTS, Route, route, unlisted};
+use crate::router::{Resource, Selection, Unmatched, Wildcard, by_suffix, find};
+use crate::server::extract::path_after;
+use platformd_core::domain::ROOT_GROUP;
 
-pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
+pub(crate) const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v2/apps/", patterns: &["/v2/apps/{*rest}"], select: below_apps },
     Wildcard {
         prefix: "/v2/groups",
@@ -27,7 +27,7 @@ pub(in crate::api) const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v2/queue/", patterns: &["/v2/queue/{*rest}"], select: by_suffix },
 ];
 
-pub(in crate::api) fn all() -> Vec<Route> {
+pub(crate) fn all() -> Vec<Route> {
     vec![
         route("GET /v2/apps", View, apps::list, "List apps")
             .scoped(Filtered)

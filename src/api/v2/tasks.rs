@@ -7,22 +7,20 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::apps::{all_apps, visible_task_json, visible_tasks, with_name};
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::ops::accept_header;
-use crate::api::server::accept;
-use crate::api::server::decoding::decode_json;
-use crate::api::server::extract::{JSON, Query};
-use crate::api::server::write_request::{
-    WriteRequest, change_response, deployment_response, unknown_value, warn,
-};
-use crate::api::wire::decode::AppError;
-use crate::api::wire::deployment::result_json;
-use crate::api::wire::task::{AppTasks, TaskContext, state_name, tasks_text};
-use crate::domain::{AppVersion, TaskId, Violation};
-use crate::env::blocking;
-use crate::service::{KillMode, authorize_output};
-use crate::state::{ClusterState, InstanceRow, TaskRow};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::ops::accept_header;
+use crate::server::accept;
+use crate::server::decoding::decode_json;
+use crate::server::extract::{JSON, Query};
+use crate::server::write_request::{WriteRequest, change_response, deployment_response, unknown_value, warn};
+use crate::wire::decode::AppError;
+use crate::wire::deployment::result_json;
+use crate::wire::task::{AppTasks, TaskContext, state_name, tasks_text};
+use platformd_base::env::blocking;
+use platformd_core::domain::{AppVersion, TaskId, Violation};
+use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
+use platformd_master::service::{KillMode, authorize_output};
 
 const TEXT: &str = "text/plain";
 
@@ -69,7 +67,7 @@ fn orphaned_tasks(state: &ClusterState) -> impl Iterator<Item = (&InstanceRow, &
 }
 
 /// `GET /v2/tasks`
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     query: Query,
     headers: HeaderMap,
@@ -99,7 +97,7 @@ fn all_tasks(state: &ClusterState, states: &[&str]) -> Response {
 }
 
 /// `POST /v2/tasks/delete`
-pub(in crate::api) async fn delete(
+pub(crate) async fn delete(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {

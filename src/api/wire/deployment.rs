@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::app::readiness_results_json;
-use crate::domain::{Action, AppId, DeploymentId, SpecVersion, Step};
-use crate::state::{ClusterState, DeploymentRow};
+use platformd_core::domain::{Action, AppId, DeploymentId, SpecVersion, Step};
+use platformd_core::state::{ClusterState, DeploymentRow};
 
 /// `<DEPLOYMENT_ID>` is sent as it is, and not replaced by an id.
 const LOCKED: &str = "App is locked by one or more deployments. Override with the option '?force=true'. \
@@ -69,7 +69,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::domain::{ActionKind, Plan, Timestamp};
+    use platformd_core::domain::{ActionKind, Plan, Timestamp};
 
     fn row(steps_done: u32) -> DeploymentRow {
         let step = |kind| {

@@ -6,8 +6,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::api_types::agents::{BlockedApp, Drain};
-use crate::service::{BlockedRelocation, DrainDeadline, DrainProgress};
+use platformd_core::api_types::agents::{BlockedApp, Drain};
+use platformd_master::service::{BlockedRelocation, DrainDeadline, DrainProgress};
 
 /// Longest deadline, in seconds from now: one year.
 pub const DEADLINE_SECONDS_MAX: u64 = 365 * 24 * 3600;
@@ -33,7 +33,7 @@ fn deadline<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DrainDeadline,
     }
 }
 
-/// `status` comes from [`crate::scheduler::drain_status`].
+/// `status` comes from [`platformd_core::scheduler::drain_status`].
 pub fn drain(progress: &DrainProgress, status: Option<&str>) -> Drain {
     let blocked = |it: &BlockedRelocation| BlockedApp {
         app: it.app.to_string(),

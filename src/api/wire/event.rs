@@ -6,12 +6,12 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::app::canonical;
-use crate::domain::{AppId, AppVersion, EnvKey, KeyChangeAction, TaskState};
-use crate::state::event::{
+use platformd_core::domain::{AppId, AppVersion, EnvKey, KeyChangeAction, TaskState};
+use platformd_core::state::event::{
     AgentChange, AgentEvent, AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, InstanceChange,
     InstanceEvent, JobChange, JobEvent,
 };
-use crate::state::{ClusterState, Event, PastEvent, ReleaseReason};
+use platformd_core::state::{ClusterState, Event, PastEvent, ReleaseReason};
 
 /// What an event is about, for filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use super::app::{app_json, health_check_json};
 use super::deployment::step_json;
 use super::task::{ip_addresses, task_addresses};
-use crate::domain::{ActionKind, AppVersion, DeploymentId, Step, TaskState, Timestamp};
-use crate::state::event::{
+use platformd_core::domain::{ActionKind, AppVersion, DeploymentId, Step, TaskState, Timestamp};
+use platformd_core::state::event::{
     AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, InstanceChange, InstanceEvent, TaskLocation,
 };
-use crate::state::{ClusterState, Event, PastEvent};
+use platformd_core::state::{ClusterState, Event, PastEvent};
 
 /// One event in Marathon's format.
 #[derive(Clone, Debug, PartialEq, Eq)]

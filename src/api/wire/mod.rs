@@ -1,31 +1,19 @@
 //! The JSON formats of the API: `decode_` functions read them, `_json` functions write them.
 //!
-//! Marathon's peculiarities, such as aliases and legacy fields, are handled here and nowhere else.
+//! Marathon's peculiarities, such as aliases and legacy fields, are handled here and nowhere else. The formats that the
+//! command line needs, too, are in the crate `platformd-wire`.
 
-pub mod access;
-pub mod app;
-pub mod brake;
-pub mod counts;
-pub mod decode;
-pub mod definitions;
+pub mod changes;
 pub mod deployment;
 pub(super) mod deprecated;
 pub mod drain;
 pub mod event;
-pub mod explain;
-pub mod failure;
-pub mod group;
-pub mod job;
-pub mod join;
-pub mod limits;
 pub mod marathon_event;
-pub mod number;
 pub mod offer;
-pub mod pod;
 pub mod queue;
-mod reader;
-pub mod rollout;
 pub mod selector;
-pub mod task;
-pub mod volumes;
 pub mod what_if;
+
+pub use platformd_wire::{app, counts, decode, definitions, group, job, join, limits, number, pod, task};
+
+pub use platformd_core::responses::{access, brake, explain, failure, rollout, volumes};

@@ -4,8 +4,8 @@ use serde_json::{Map, Value, json};
 
 use super::decode::into_map;
 use super::number::scalar;
-use crate::domain::{ANY_ROLE, AttributeValue, Offer, PortRanges, Resources, Scalar};
-use crate::scheduler::Offers;
+use platformd_core::domain::{ANY_ROLE, AttributeValue, Offer, PortRanges, Resources, Scalar};
+use platformd_core::scheduler::Offers;
 
 /// `GET /v1/offers`: all offers at one state index, and registered agents whose offers are withheld.
 pub fn offers_json(index: u64, all: &Offers) -> Value {
@@ -83,8 +83,8 @@ fn thousandths_json(thousandths: i64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{AgentId, Attributes, OfferId};
-    use crate::scheduler::WithheldOffer;
+    use platformd_core::domain::{AgentId, Attributes, OfferId};
+    use platformd_core::scheduler::WithheldOffer;
 
     #[test]
     fn renders_offer_resources_and_attributes_by_type() {

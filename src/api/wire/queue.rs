@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::offer::offer_json;
-use crate::domain::Timestamp;
-use crate::scheduler::Funnel;
+use platformd_core::domain::Timestamp;
+use platformd_core::scheduler::Funnel;
 
 /// An app with pending instances.
 #[derive(Clone, Debug)]
@@ -78,8 +78,8 @@ fn unused_offers_json(funnel: &Funnel, now: Timestamp) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scheduler::{IneligibleAgents, funnel};
-    use crate::testkit::{TestCluster, an_agent, an_app};
+    use platformd_core::scheduler::{IneligibleAgents, funnel};
+    use platformd_core::testkit::{TestCluster, an_agent, an_app};
 
     #[track_caller]
     fn check(backoff: Duration, expected_delay: &Value) {
@@ -100,7 +100,7 @@ mod tests {
         };
         let declined = [0, 0, 0, 0, 1, 1, 0, 0, 0, 0];
         let processed = [2, 2, 2, 2, 2, 1, 0, 0, 0, 0];
-        let reasons = crate::scheduler::RejectionReason::ALL.iter().zip(declined).zip(processed);
+        let reasons = platformd_core::scheduler::RejectionReason::ALL.iter().zip(declined).zip(processed);
         let rejections: Value = reasons
             .map(|((reason, declined), processed)| {
                 json!({"reason": reason.as_str(), "declined": declined, "processed": processed})

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api_types::definitions::Warning;
-use crate::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
-use crate::domain::{AttributeValue, PortRanges, Resources, Scalar};
-use crate::service::AddedAgents;
-use crate::what_if;
+use platformd_core::api_types::definitions::Warning;
+use platformd_core::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
+use platformd_core::domain::{AttributeValue, PortRanges, Resources, Scalar};
+use platformd_core::what_if;
+use platformd_master::service::AddedAgents;
 
 /// Maximum number of changes that a response lists. The rest are only counted.
 const CHANGES_MAX: usize = 1_000;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::{ExitError, exit_code};
-use crate::domain::HostRoute;
+use crate::{ExitError, exit_code};
+use platformd_core::domain::HostRoute;
 
 const HOST_LABEL: &str = "PLATFORMD_0_HOST";
 

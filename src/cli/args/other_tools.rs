@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 
-use crate::cli::{ExitError, exit_code};
+use crate::{ExitError, exit_code};
 
 /// Prefixes of other tools' commands, each with the equivalent platformd command. The first match applies.
 const EQUIVALENTS: [(&str, &str); 44] = [
@@ -59,7 +59,7 @@ const LIST_COMMANDS: &[&str] =
     &["agents", "cert", "context", "datacenters", "frameworks", "members", "job", "kv", "quota", "volumes"];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
-pub(crate) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {
+pub fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {
     let is_list = arguments.get(1).is_some_and(|command| LIST_COMMANDS.iter().any(|list| command == list));
     let is_flag =
         |next: &OsString| next.as_encoded_bytes().starts_with(b"-") && next != "--help" && next != "-h";
@@ -69,7 +69,7 @@ pub(crate) fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {
 }
 
 /// The error for `arguments` that cannot be parsed. They do not contain the program's name.
-pub(crate) fn usage_error(arguments: &[OsString], error: &clap::Error) -> ExitError {
+pub fn usage_error(arguments: &[OsString], error: &clap::Error) -> ExitError {
     if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
         return ExitError::from_clap(error);
     }
@@ -112,25 +112,6 @@ fn equivalent(arguments: &[OsString]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn explains_arguments_of_other_tools() {
-        let parse = |line: &str| crate::cli::parse_from(line.split(' ').map(OsString::from));
-        for (line, expected) in [
-            ("platformd run busybox sh -c date", "'sh'; a command goes after '--'"),
-            ("platformd run --rm busybox", "platformd job run"),
-            ("platformd run -it busybox", "platformd exec -it"),
-            ("platformd run -v /a:/b busybox", "platformd deploy --help"),
-            ("platformd deploy -f app.json", "'-f'; files need no flag"),
-            ("platformd ps -a", "also stopped ones"),
-            ("platformd stats", "platformd top"),
-            ("platformd run --frobnicate", "see --help"),
-        ] {
-            let error = parse(line).unwrap_err();
-            assert!(error.code == exit_code::USAGE && error.message.contains(expected), "{line}: {error}");
-        }
-        parse("platformd run --memory 1g busybox").unwrap();
-    }
 
     #[test]
     fn suggests_own_command_for_those_of_other_tools() {

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::cli::{ExitError, PortFlag, exit_code};
-use crate::domain::parse_secret_name;
+use crate::{ExitError, PortFlag, exit_code};
+use platformd_core::domain::parse_secret_name;
 
 /// Parses `64`, `64M`, `512MiB` or `1G` to MiB.
 pub(crate) fn parse_mem(text: &str) -> Result<u32, String> {

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::master_urls::{MasterUrl, MasterUrls};
-use crate::cli::{ExitError, disk_advice, exit_code};
-use crate::env::{fs, text};
+use crate::{ExitError, disk_advice, exit_code};
+use platformd_base::env::{fs, text};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 

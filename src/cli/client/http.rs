@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::json::Json;
 pub use super::master_client::MasterClient;
 use super::master_client::{Effect, MasterConnection, NoResponse};
-use crate::api_types::error::{ERROR_CODE_HEADER, ErrorBody, ErrorCode};
-use crate::cli::commands::cluster::print_note;
-use crate::cli::{ExitError, exit_code};
-use crate::env::random_uuid;
+use crate::output::print_note;
+use crate::{ExitError, exit_code};
+use platformd_base::env::random_uuid;
+use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorBody, ErrorCode};
 
 /// Longest wait for the response to a GET.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,8 +39,8 @@ pub(crate) const PROGRESS_PATH: &str = "/v1/progress";
 
 const OLDER_MASTER_ADVICE: &str = "; the masters may be older than this command; upgrade them";
 
-pub(crate) struct Response {
-    pub(crate) status: StatusCode,
+pub struct Response {
+    pub status: StatusCode,
     pub(crate) code: ErrorCode,
     pub(crate) body: Json,
     /// Warnings about input that the master ignored, such as unknown fields.
@@ -64,7 +64,7 @@ impl Response {
 
     /// # Errors
     /// Unless the status is one of success.
-    pub(crate) fn check(&self, master: &MasterClient) -> Result<(), ExitError> {
+    pub fn check(&self, master: &MasterClient) -> Result<(), ExitError> {
         match self.status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => Err(master.refusal(&error_message(&self.body))),
@@ -90,7 +90,7 @@ impl Response {
     }
 
     /// The body of a successful response.
-    pub(crate) fn into_result<T: DeserializeOwned>(self, master: &MasterClient) -> Result<T, ExitError> {
+    pub fn into_result<T: DeserializeOwned>(self, master: &MasterClient) -> Result<T, ExitError> {
         self.check(master)?;
         self.body.decode(master)
     }
@@ -121,7 +121,7 @@ impl Response {
     }
 }
 
-pub(crate) async fn get<T: DeserializeOwned>(master: &MasterClient, path: &str) -> Result<T, ExitError> {
+pub async fn get<T: DeserializeOwned>(master: &MasterClient, path: &str) -> Result<T, ExitError> {
     send_request(master, Method::GET, path, None).await
 }
 
@@ -134,7 +134,7 @@ pub(crate) async fn get_optional<T: DeserializeOwned>(
 }
 
 /// Sends a request with an optional JSON body and decodes a successful response.
-pub(crate) async fn send_request<T: DeserializeOwned>(
+pub async fn send_request<T: DeserializeOwned>(
     master: &MasterClient,
     method: Method,
     path: &str,
@@ -144,7 +144,7 @@ pub(crate) async fn send_request<T: DeserializeOwned>(
 }
 
 /// Sends a request with an optional JSON body and returns the response, whatever its status.
-pub(crate) async fn send(
+pub async fn send(
     master: &MasterClient,
     method: Method,
     path: &str,
@@ -155,7 +155,7 @@ pub(crate) async fn send(
 
 /// Like [`send`], but retries the request while masters elect another leader, and on the next master if one fails. An
 /// idempotency key ensures that the change happens only once.
-pub(crate) async fn send_change(
+pub async fn send_change(
     master: &MasterClient,
     method: Method,
     path: &str,
@@ -215,7 +215,7 @@ fn effect(method: &Method, path: &str) -> Effect {
 
 /// A response with an unparsed body.
 pub(crate) struct RawResponse {
-    pub(crate) status: StatusCode,
+    pub status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
@@ -250,7 +250,7 @@ async fn with_timeout<T>(
 }
 
 /// Sends a GET request whose response may continue for a long time.
-pub(crate) async fn get_stream(master: &MasterClient, path: &str) -> Result<ResponseStream, ExitError> {
+pub async fn get_stream(master: &MasterClient, path: &str) -> Result<ResponseStream, ExitError> {
     get_as(master, path, "application/json").await
 }
 
@@ -307,8 +307,8 @@ fn no_response(master: &MasterClient, reason: &str) -> ExitError {
 }
 
 /// A response whose body has not been read yet.
-pub(crate) struct ResponseStream {
-    pub(crate) status: StatusCode,
+pub struct ResponseStream {
+    pub status: StatusCode,
     headers: HeaderMap,
     body: Incoming,
     /// Yields the connection after a protocol upgrade.
@@ -327,7 +327,7 @@ impl ResponseStream {
     }
 
     /// Reads the whole body.
-    pub(crate) async fn read(self, master: &MasterClient) -> Result<Response, ExitError> {
+    pub async fn read(self, master: &MasterClient) -> Result<Response, ExitError> {
         with_timeout(READ_TIMEOUT, master, self.into_response()).await
     }
 
@@ -340,7 +340,7 @@ impl ResponseStream {
     }
 
     /// The next part of the body; `None` at its end.
-    pub(crate) async fn next_chunk(&mut self) -> anyhow::Result<Option<Bytes>> {
+    pub async fn next_chunk(&mut self) -> anyhow::Result<Option<Bytes>> {
         while let Some(frame) = self.body.frame().await {
             if let Ok(data) = frame?.into_data() {
                 return Ok(Some(data));

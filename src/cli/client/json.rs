@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::http::MasterClient;
-use crate::cli::commands::cluster::print;
-use crate::cli::{ExitError, exit_code};
+use crate::output::print;
+use crate::{ExitError, exit_code};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -51,7 +51,7 @@ impl fmt::Display for Json {
     }
 }
 
-pub(crate) fn unexpected_response(master: &MasterClient) -> ExitError {
+pub fn unexpected_response(master: &MasterClient) -> ExitError {
     let text = format!(
         "unexpected response from master {}; check --url, or use the same release of platformd here",
         master.url

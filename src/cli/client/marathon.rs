@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::api_types::error::Reference;
-use crate::api_types::failure::TaskFailure;
+use platformd_core::api_types::error::Reference;
+use platformd_core::api_types::failure::TaskFailure;
 
 /// Characters of an instance's id that lists show, and that commands accept.
 pub(crate) const SHORT_ID_CHARS: usize = 8;
@@ -236,7 +236,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn names_images_and_processes_of_pod() {

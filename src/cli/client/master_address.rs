@@ -9,9 +9,10 @@ use base64::prelude::BASE64_STANDARD;
 use super::contexts::Contexts;
 use super::master_client::{CredentialSource, MasterClient, Trust};
 use super::master_urls::MasterUrls;
-use crate::cli::commands::cluster::print_note;
-use crate::cli::{ExitError, exit_code};
-use crate::domain::DatacenterName;
+use crate::output::print_note;
+use crate::{ExitError, exit_code};
+use platformd_base::env::credentials_file::CredentialsFile;
+use platformd_core::domain::DatacenterName;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 
@@ -43,6 +44,17 @@ pub struct MasterAddress {
 }
 
 impl MasterAddress {
+    /// A client with the credentials that the flags, the environment or the stored login name.
+    pub fn connect(&self) -> Result<MasterClient, ExitError> {
+        let Some(path) = &self.http_credentials else { return self.client(None) };
+        let file = CredentialsFile::load(path)
+            .map_err(|error| ExitError::invalid_file("--http-credentials", path, &error))?;
+        for warning in &file.warnings {
+            print_note(&format!("--http-credentials {}: {warning}", path.display()));
+        }
+        self.client(Some(file.authorization))
+    }
+
     /// `password` is the `Authorization` header for `http_credentials`.
     pub fn client(&self, password: Option<String>) -> Result<MasterClient, ExitError> {
         let given = self.url.as_deref().map(MasterUrls::parse).transpose()?;

@@ -15,12 +15,12 @@ use hyper::{Request, Response, StatusCode, header};
 use tokio::time::timeout;
 
 use super::master_urls::{MasterUrl, MasterUrls};
-use crate::api_types::datacenters::DATACENTERS_PATH;
-use crate::cli::commands::cluster::print_note;
-use crate::cli::{ExitError, exit_code};
-use crate::domain::DatacenterName;
-use crate::env::net::TcpStream;
-use crate::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
+use crate::output::print_note;
+use crate::{ExitError, exit_code};
+use platformd_base::env::net::TcpStream;
+use platformd_base::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
+use platformd_core::api_types::datacenters::DATACENTERS_PATH;
+use platformd_core::domain::DatacenterName;
 
 /// Longest time to connect to the only master, including the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

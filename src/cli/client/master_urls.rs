@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::cli::{ExitError, exit_code};
-use crate::settings::Address;
+use crate::{ExitError, exit_code};
+use platformd_core::domain::Address;
 
 const URLS_MAX: usize = 16;
 

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 
-use super::cluster::{now, print};
-use crate::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
-use crate::cli::apps::{self, parse_name};
-use crate::cli::client::http::{MasterClient, get, send, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table};
-use crate::cli::output::terminal::escape_line;
-use crate::cli::{ExitError, OutputFormat, exit_code};
-use crate::domain::{AppId, AutoscalePolicy};
-use crate::settings::parse_duration;
+use crate::apps::{self, parse_name};
+use crate::client::http::{MasterClient, get, send, send_change};
+use crate::client::json::Json;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table};
+use crate::output::terminal::escape_line;
+use crate::output::{now, print};
+use crate::{ExitError, OutputFormat, exit_code};
+use platformd_core::api_types::autoscaling::{AutoscaledApp, AutoscaledApps, PolicyRequest};
+use platformd_core::domain::parse_duration;
+use platformd_core::domain::{AppId, AutoscalePolicy};
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").multiple(true).requires("max"))]

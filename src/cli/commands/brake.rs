@@ -3,10 +3,10 @@
 use clap::Subcommand;
 use hyper::Method;
 
-use super::cluster::print;
-use crate::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
-use crate::cli::client::http::{self, MasterClient, send_request};
-use crate::cli::{ExitError, MasterAddress};
+use crate::client::http::{self, MasterClient, send_request};
+use crate::output::print;
+use crate::{ExitError, MasterAddress};
+use platformd_core::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
 
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum BrakeCommand {
@@ -17,7 +17,8 @@ pub enum BrakeCommand {
     },
 }
 
-pub async fn release(master: &MasterClient) -> Result<(), ExitError> {
+pub(crate) async fn run(BrakeCommand::Release { master }: BrakeCommand) -> Result<(), ExitError> {
+    let master = &master.connect()?;
     let response: BrakeRelease = send_request(master, Method::POST, "/v1/brake/release", None).await?;
     let Some(brake) = response.released else { return print("The brake is not on.\n") };
     let lines = brake.differences().into_iter().map(|problem| format!("  {problem}\n"));
@@ -35,7 +36,7 @@ pub(crate) fn footer(brake: &BrakeStatus) -> String {
     format!("\nThe brake is {}.\n{}", summary(brake), lines.collect::<String>())
 }
 
-pub(crate) fn summary(brake: &BrakeStatus) -> String {
+pub fn summary(brake: &BrakeStatus) -> String {
     match brake {
         BrakeStatus::LostAgents { since, .. } => {
             format!("on since {since}, because many agents were lost at once")

@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 
 use hyper::Method;
 
-use super::cluster::{now, print, print_note};
-use crate::api_types::certificates::{
+use crate::client::http::{MasterClient, encode_segment, get, send_request};
+use crate::client::json::Json;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table, rounded};
+use crate::output::terminal::escape_line;
+use crate::output::{now, print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_base::env;
+use platformd_core::api_types::certificates::{
     CertificateList, CertificateRequest, CertificateResult, CertificateSourceKind, HostCertificateInfo,
     OwnCertificateInfo,
 };
-use crate::cli::client::http::{MasterClient, encode_segment, get, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table, rounded};
-use crate::cli::output::terminal::escape_line;
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::Timestamp;
-use crate::env;
+use platformd_core::domain::Timestamp;
 
 const PATH: &str = "/v1/certificates";
 
@@ -74,10 +74,7 @@ pub enum CertCommand {
     },
 }
 
-pub async fn run(
-    command: CertCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: CertCommand) -> Result<(), ExitError> {
     match command {
         CertCommand::Add { master, chain, key } => {
             let is_combined = key.is_none();
@@ -86,13 +83,13 @@ pub async fn run(
                 let text = format!("{} has no private key; pass its file with --key", chain.display());
                 return Err(ExitError::new(exit_code::USAGE, text));
             }
-            add(&connect(master)?, &CertificateRequest { chain: read(&chain)?, key }).await
+            add(&master.connect()?, &CertificateRequest { chain: read(&chain)?, key }).await
         }
-        CertCommand::List { master, output } => list(&connect(master)?, output).await,
+        CertCommand::List { master, output } => list(&master.connect()?, output).await,
         CertCommand::Delete { master, name } => {
             let path = format!("{PATH}/{}", encode_segment(&name));
             let CertificateResult { certificate, .. } =
-                send_request(&connect(master)?, Method::DELETE, &path, None).await?;
+                send_request(&master.connect()?, Method::DELETE, &path, None).await?;
             print(&format!("deleted certificate {}\n", escape_line(&certificate.name)))
         }
     }

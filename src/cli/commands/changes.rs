@@ -7,23 +7,23 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::cluster::print;
 use super::events::{Event, EventList};
 use super::images::Images;
 use super::logs::{self, Source};
 use super::volumes;
-use crate::api_types::definitions::VersionList;
-use crate::api_types::deployments::{Deployment, DeploymentList};
-use crate::cli::apps::{self, api_path, not_found, parse_name};
-use crate::cli::client::http::{MasterClient, Response, get, get_optional, send, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::{Accepted, App, Tasks};
-use crate::cli::definitions::{definition, replace, restore_pod};
-use crate::cli::follow::{Change, ChangeKind, follow};
-use crate::cli::output::screen::confirm;
-use crate::cli::output::table::count_of;
-use crate::cli::{ExitError, FollowFlags, exit_code};
-use crate::domain::AppId;
+use crate::apps::{self, api_path, not_found, parse_name};
+use crate::client::http::{MasterClient, Response, get, get_optional, send, send_change};
+use crate::client::json::Json;
+use crate::client::marathon::{Accepted, App, Tasks};
+use crate::definitions::{definition, replace, restore_pod};
+use crate::follow::{Change, ChangeKind, follow};
+use crate::output::print;
+use crate::output::screen::confirm;
+use crate::output::table::count_of;
+use crate::{ExitError, FollowFlags, exit_code};
+use platformd_core::api_types::definitions::VersionList;
+use platformd_core::api_types::deployments::{Deployment, DeploymentList};
+use platformd_core::domain::AppId;
 
 /// Maximum number of earlier versions that `rollback` and `start` examine.
 const COMPARED_VERSIONS_MAX: usize = 20;

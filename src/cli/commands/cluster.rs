@@ -1,33 +1,62 @@
-//! Commands that send a request to a master and print the response.
+//! `platformd explain`, `what-if` and `rebalance`
+
+use std::path::PathBuf;
 
 use hyper::{Method, StatusCode};
 
 use super::jobs;
-use crate::api_types::agents::AgentList;
-use crate::api_types::what_if::CancelledMoves;
-use crate::cli::client::http::{MasterClient, get, send, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::documents::{Documents, Scope, print_warnings, warnings_in};
-use crate::cli::output::explain::{format_explanation, format_job_explanation};
-use crate::cli::output::lists::{OutputFormat, format_agents};
-use crate::cli::output::rebalance::format_rebalance;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::terminal::escape_line;
-use crate::cli::output::what_if::{format_what_if, placement_problem, request_body};
-use crate::cli::{ExitError, RebalanceFlags, WhatIfFlags, apps, exit_code};
-use crate::domain::Timestamp;
-use crate::env::{Clock as _, SystemClock};
+use crate::client::http::{MasterClient, send, send_request};
+use crate::documents::{Documents, Scope, print_warnings, warnings_in};
+use crate::output::explain::{format_explanation, format_job_explanation};
+use crate::output::print;
+use crate::output::rebalance::format_rebalance;
+use crate::output::what_if::{format_what_if, placement_problem, request_body};
+use crate::{ExitError, apps, exit_code};
+use platformd_core::api_types::what_if::CancelledMoves;
 
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_millis(SystemClock.now_millis())
+/// Changes to simulate. Each flag may be repeated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct WhatIfFlags {
+    /// Simulate the loss of the agent with this id or host name
+    #[arg(long, value_name = "AGENT")]
+    pub lose: Vec<String>,
+    /// Drain the agent with this id or host name
+    #[arg(long, value_name = "AGENT")]
+    pub drain: Vec<String>,
+    /// Add COUNT agents with these resources and attributes, such as 'cpus:8;mem:16384;rack:r9'
+    #[arg(long, num_args = 2, value_names = ["COUNT", "RESOURCES"])]
+    pub add: Vec<String>,
+    /// Scale an app
+    #[arg(long, num_args = 2, value_names = ["APP", "INSTANCES"])]
+    pub scale: Vec<String>,
+    /// Create or update the apps, pods and groups of a JSON or YAML file
+    #[arg(long, value_name = "FILE")]
+    pub app: Vec<PathBuf>,
+    /// Delete an app
+    #[arg(long, value_name = "APP")]
+    pub delete: Vec<String>,
+    /// Cancel running deployments of the changed apps
+    #[arg(long)]
+    pub force: bool,
 }
 
-pub async fn agents_list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json = get(master, "/v1/agents").await?;
-    if format == OutputFormat::Json {
-        return response.print();
-    }
-    print(&format_agents(&response.decode::<AgentList>(master)?.agents, now(), format, &Screen::stdout()))
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct RebalanceFlags {
+    /// Show the moves without carrying them out; this is the default
+    #[arg(long, conflicts_with_all = ["apply", "stop"])]
+    pub plan: bool,
+    /// Move the tasks; each replacement starts before the old task stops
+    #[arg(long, conflicts_with = "stop")]
+    pub apply: bool,
+    /// Cancel moves that are not finished
+    #[arg(long)]
+    pub stop: bool,
+    /// Maximum number of concurrent moves [default: 10]
+    #[arg(long, value_name = "COUNT")]
+    pub max_moves: Option<u32>,
+    /// Maximum number of concurrent moves per app [default: 2]
+    #[arg(long, value_name = "COUNT")]
+    pub max_moves_per_app: Option<u32>,
 }
 
 /// Prints why instances of an app are pending, or why its tasks run where they do, and why runs of a job wait. If an app and a
@@ -89,27 +118,4 @@ pub async fn rebalance(master: &MasterClient, flags: &RebalanceFlags) -> Result<
     let path = format!("/v1/rebalance?{}", query.collect::<Vec<_>>().join("&"));
     let method = if flags.apply { Method::POST } else { Method::GET };
     print(&format_rebalance(&send_request(master, method, &path, None).await?, flags.apply))
-}
-
-/// Prints to the standard error, so that the note does not mix with the output. Ignores errors.
-pub fn print_note(text: &str) {
-    use std::io::Write as _;
-    let _ = writeln!(std::io::stderr(), "note: {}", escape_line(text));
-}
-
-/// Prints text with its control characters escaped.
-///
-/// # Errors
-/// If the output cannot be written. If the reader, such as `head`, closed the pipe, the error has exit code 0.
-pub fn print(text: &str) -> Result<(), ExitError> {
-    print_bytes(Screen::stdout().escape(text).as_bytes())
-}
-
-pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), ExitError> {
-    use std::io::Write as _;
-    let mut stdout = std::io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
-        std::io::ErrorKind::BrokenPipe => ExitError::new(exit_code::OK, ""),
-        _ => ExitError::new(exit_code::FAILED, format!("cannot write to standard output: {error}")),
-    })
 }

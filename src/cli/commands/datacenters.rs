@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use hyper::Method;
 
-use super::cluster::{now, print, print_note};
-use super::install::SecretArgument;
 use super::login::prompt::read_token;
-use crate::api_types::datacenters::{
+use crate::args::SecretArgument;
+use crate::client::http::{MasterClient, get, send_request};
+use crate::client::json::Json;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table, rounded};
+use crate::output::{now, print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_base::env::text;
+use platformd_base::transport::CA_FILE_BYTES_MAX;
+use platformd_core::api_types::datacenters::{
     DATACENTERS_PATH, DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,
 };
-use crate::cli::client::http::{MasterClient, get, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table, rounded};
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::{DatacenterName, Timestamp};
-use crate::env::text;
-use crate::transport::CA_FILE_BYTES_MAX;
+use platformd_core::domain::{DatacenterName, Timestamp};
 
 const COLUMNS: &[Column<DatacenterInfo>] = &[
     column("NAME", Width::Full, |row, _| row.name.clone()),
@@ -79,13 +79,10 @@ pub struct LinkFlags {
     name: DatacenterName,
 }
 
-pub async fn run(
-    command: DatacentersCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: DatacentersCommand) -> Result<(), ExitError> {
     match command {
         DatacentersCommand::Add { master, name, urls, token, link_ca_file } => {
-            let master = connect(master)?;
+            let master = master.connect()?;
             let request = LinkRequest {
                 urls: urls.split(',').map(|url| url.trim().to_owned()).collect(),
                 certificates: link_ca_file.as_deref().map(read_certificates).transpose()?,
@@ -99,17 +96,17 @@ pub async fn run(
             };
             change(&master, Method::PUT, name.as_str(), Some(Json::of(&request))).await
         }
-        DatacentersCommand::List { master, output } => list(&connect(master)?, output).await,
+        DatacentersCommand::List { master, output } => list(&master.connect()?, output).await,
         DatacentersCommand::Remove(LinkFlags { master, name }) => {
             let path = format!("{DATACENTERS_PATH}/{name}");
-            let removed: RemovedLink = send_request(&connect(master)?, Method::DELETE, &path, None).await?;
+            let removed: RemovedLink = send_request(&master.connect()?, Method::DELETE, &path, None).await?;
             print(&format!("removed the link to {}; revoke its token there\n", removed.name))
         }
         DatacentersCommand::Disconnect(LinkFlags { master, name }) => {
-            change(&connect(master)?, Method::POST, &format!("{name}/disconnect"), None).await
+            change(&master.connect()?, Method::POST, &format!("{name}/disconnect"), None).await
         }
         DatacentersCommand::Reconnect(LinkFlags { master, name }) => {
-            change(&connect(master)?, Method::POST, &format!("{name}/reconnect"), None).await
+            change(&master.connect()?, Method::POST, &format!("{name}/reconnect"), None).await
         }
     }
 }

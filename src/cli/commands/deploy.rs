@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use hyper::{Method, StatusCode};
 
 use super::changes::locked;
-use super::cluster::print;
-use crate::api_types::apps::AppStatus;
-use crate::api_types::definitions::{DeployRequest, DeployResponse};
-use crate::api_types::progress::DETAILED_MAX;
-use crate::cli::client::http::{MasterClient, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::documents::{Documents, Scope, print_warnings, warnings_in};
-use crate::cli::follow::{Change, ChangeKind, follow};
-use crate::cli::{ExitError, FollowFlags, apps, exit_code, old_masters};
-use crate::domain::AppId;
+use crate::client::http::{MasterClient, send_change};
+use crate::client::json::Json;
+use crate::documents::{Documents, Scope, print_warnings, warnings_in};
+use crate::follow::{Change, ChangeKind, follow};
+use crate::output::print;
+use crate::{ExitError, FollowFlags, apps, exit_code, old_masters};
+use platformd_core::api_types::apps::AppStatus;
+use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
+use platformd_core::api_types::progress::DETAILED_MAX;
+use platformd_core::domain::AppId;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct DeployFlags {

@@ -6,16 +6,16 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::print;
 use super::volumes;
-use crate::api_types::agents::Agent;
-use crate::api_types::explain::Explanation;
-use crate::api_types::members::MemberList;
-use crate::cli::client::http::{MasterClient, encode_segment, get, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::client::master_urls::MasterUrls;
-use crate::cli::{DrainFlags, ExitError, exit_code};
-use crate::settings::parse_duration;
+use crate::client::http::{MasterClient, encode_segment, get, send_request};
+use crate::client::json::Json;
+use crate::client::master_urls::MasterUrls;
+use crate::output::print;
+use crate::{DrainFlags, ExitError, exit_code};
+use platformd_core::api_types::agents::Agent;
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::api_types::members::MemberList;
+use platformd_core::domain::parse_duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -276,7 +276,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn prints_drain_progress_once_per_change() {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{now, print};
-use crate::cli::apps::parse_name;
-use crate::cli::client::http::{MasterClient, encode_segment, error_message, get, get_events};
-use crate::cli::client::json::Json;
-use crate::cli::{EventFlags, ExitError, OutputFormat, exit_code};
-use crate::domain::Timestamp;
+use crate::apps::parse_name;
+use crate::client::http::{MasterClient, encode_segment, error_message, get, get_events};
+use crate::client::json::Json;
+use crate::output::{now, print};
+use crate::{EventFlags, ExitError, OutputFormat, exit_code};
+use platformd_core::domain::Timestamp;
 
 /// How long to try to reconnect after a followed stream ends, for example while masters elect another leader.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ fn format(event: &Json, output: OutputFormat) -> String {
         let ids = [event.task_id, event.deployment_id, event.run_id, event.agent_id];
         line.extend(ids.into_iter().find(|id| !id.is_empty()).map(|id| format!("  ({id})")));
     }
-    crate::cli::output::terminal::escape_line(&line) + "\n"
+    crate::output::terminal::escape_line(&line) + "\n"
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 use tokio::time::interval;
 
 use super::logs::{self, Source};
-use crate::cli::args::ExecFlags;
-use crate::cli::client::http::{MasterClient, encode_segment, upgrade};
-use crate::cli::client::marathon::{Task, short_id};
-use crate::cli::{ExitError, apps, exit_code};
-use crate::domain::TaskId;
-use crate::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
-use crate::transport::{Connection, ConnectionReceiver, ConnectionSender};
+use crate::args::ExecFlags;
+use crate::client::http::{MasterClient, encode_segment, upgrade};
+use crate::client::marathon::{Task, short_id};
+use crate::{ExitError, apps, exit_code};
+use platformd_base::transport::{Connection, ConnectionReceiver, ConnectionSender};
+use platformd_core::domain::TaskId;
+use platformd_core::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 
 /// Interval of keep-alive messages. They also stop load balancers from closing an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
@@ -76,11 +76,7 @@ pub(crate) async fn find_task(master: &MasterClient, name: &str) -> Result<Strin
         return Err(ExitError::new(exit_code::FAILED, text));
     };
     if tasks.len() > 1 {
-        super::cluster::print_note(&format!(
-            "{app} has {} instances; using {}",
-            tasks.len(),
-            short_id(first)
-        ));
+        crate::output::print_note(&format!("{app} has {} instances; using {}", tasks.len(), short_id(first)));
     }
     Ok(first.clone())
 }

@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 
-use super::cluster::{now, print};
 use super::exec::find_task;
 use super::logs::print_stream;
-use crate::cli::client::http::{MasterClient, encode_segment, get_stream};
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, age, column, format_table};
-use crate::cli::{ExitError, OutputFormat};
+use crate::client::http::{MasterClient, encode_segment, get_stream};
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, age, column, format_table};
+use crate::output::{now, print};
+use crate::{ExitError, OutputFormat};
 
 #[derive(Deserialize)]
 struct Directory {

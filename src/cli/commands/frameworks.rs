@@ -3,19 +3,19 @@
 use clap::Subcommand;
 use hyper::Method;
 
-use super::cluster::{now, print};
-use crate::api_types::frameworks::{
+use crate::apps::{api_path, parse_name};
+use crate::client::http::{MasterClient, encode_segment, get, get_optional, send_request};
+use crate::client::json::Json;
+use crate::output::screen::{Screen, confirm};
+use crate::output::table::{Column, Width, age, column, count_of, format_table, join, rounded};
+use crate::output::terminal::escape_line;
+use crate::output::{now, print};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_core::api_types::frameworks::{
     Executor, Framework, FrameworkDetails, FrameworkExplanation, FrameworkList, FrameworkStatus,
     FrameworkTask, RoleExplanation,
 };
-use crate::cli::apps::{api_path, parse_name};
-use crate::cli::client::http::{MasterClient, encode_segment, get, get_optional, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::{Screen, confirm};
-use crate::cli::output::table::{Column, Width, age, column, count_of, format_table, join, rounded};
-use crate::cli::output::terminal::escape_line;
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::{ResourceKind, Timestamp};
+use platformd_core::domain::{ResourceKind, Timestamp};
 
 const PATH: &str = "/v1/frameworks";
 
@@ -103,17 +103,14 @@ pub enum FrameworksCommand {
     },
 }
 
-pub async fn run(
-    command: FrameworksCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: FrameworksCommand) -> Result<(), ExitError> {
     match command {
-        FrameworksCommand::List { master, output } => list(&connect(master)?, output).await,
+        FrameworksCommand::List { master, output } => list(&master.connect()?, output).await,
         FrameworksCommand::Status { flags, output } => {
-            status(&connect(flags.master)?, &flags.framework, output).await
+            status(&flags.master.connect()?, &flags.framework, output).await
         }
         FrameworksCommand::Explain { flags, output } => {
-            let master = connect(flags.master)?;
+            let master = flags.master.connect()?;
             let response: Json = get(&master, &format!("{}/explain", path(&flags.framework))).await?;
             if output == OutputFormat::Json {
                 response.print()
@@ -122,7 +119,7 @@ pub async fn run(
             }
         }
         FrameworksCommand::Teardown { flags, yes } => {
-            tear_down(&connect(flags.master)?, &flags.framework, yes).await
+            tear_down(&flags.master.connect()?, &flags.framework, yes).await
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The URLs of host names, for `ps`, `status` and deployments.
 
-use crate::cli::client::http::{MasterClient, get};
-use crate::cli::output::terminal::escape_line;
-use crate::domain::AppId;
-use crate::endpoints::HostList;
+use crate::client::http::{MasterClient, get};
+use crate::output::terminal::escape_line;
+use platformd_core::domain::AppId;
+use platformd_core::endpoints::HostList;
 
 const LINES_MAX: usize = 10;
 

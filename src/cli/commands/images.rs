@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::api_types::images::{ImageList, Pull, VersionImage};
-use crate::cli::client::http::{MasterClient, get};
-use crate::domain::AppId;
+use crate::client::http::{MasterClient, get};
+use platformd_core::api_types::images::{ImageList, Pull, VersionImage};
+use platformd_core::domain::AppId;
 
 /// Hexadecimal digits of a digest in lists, as in `docker images`.
 const SHORT_DIGEST_CHARS: usize = 12;
@@ -77,7 +77,7 @@ mod tests {
     fn describes_slowest_pull() {
         let describe = |pulls: &[(&str, u64, u64)], is_exact| {
             let pull = |(host, done, total): &(&str, u64, u64)| json!({"image": "web:1", "hostname": host, "downloadedBytes": done << 20, "totalBytes": total << 20});
-            let pulls: Vec<Pull> = crate::cli::client::json::from(pulls.iter().map(pull).collect());
+            let pulls: Vec<Pull> = crate::client::json::from(pulls.iter().map(pull).collect());
             describe_pull(&pulls, is_exact)
         };
         assert_eq!(describe(&[], true), None);

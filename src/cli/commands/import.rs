@@ -6,21 +6,21 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 
 use super::changes::accepted;
-use super::cluster::{now, print};
-use crate::api::wire::app::{Decoded, decode_app, definition_json};
-use crate::api::wire::decode::AppError;
-use crate::api::wire::pod::{self, decode_pod};
-use crate::api_types::endpoints::EndpointList;
-use crate::cli::apps::parse_name;
-use crate::cli::client::http::{MasterClient, get, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::definitions::put_pod;
-use crate::cli::follow::{Change, ChangeKind, follow};
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, count_of, format_table};
-use crate::cli::{ExitError, FollowFlags, ImportFlags, OutputFormat, exit_code};
-use crate::domain::group::is_in_group;
-use crate::domain::{ANY_ROLE, AppId, RunSpec, validate};
+use crate::apps::parse_name;
+use crate::client::http::{MasterClient, get, send_change};
+use crate::client::json::Json;
+use crate::definitions::put_pod;
+use crate::follow::{Change, ChangeKind, follow};
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, count_of, format_table};
+use crate::output::{now, print};
+use crate::{ExitError, FollowFlags, ImportFlags, OutputFormat, exit_code};
+use platformd_core::api_types::endpoints::EndpointList;
+use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::{ANY_ROLE, AppId, RunSpec, validate};
+use platformd_wire::app::{Decoded, decode_app, definition_json};
+use platformd_wire::decode::AppError;
+use platformd_wire::pod::{self, decode_pod};
 
 const COLUMNS: &[Column<ImportedApp>] = &[
     column("APP", Width::Full, |app, _| app.id.to_string()),
@@ -346,7 +346,9 @@ fn needed_settings(spec: &RunSpec) -> Vec<String> {
         let image = container.docker.as_ref();
         let is_privileged = image.is_some_and(|it| it.privileged);
         let has_parameters = image.is_some_and(|it| {
-            it.parameters.iter().any(|(key, _)| crate::domain::container::parameter::needs_permission(key))
+            it.parameters
+                .iter()
+                .any(|(key, _)| platformd_core::domain::container::parameter::needs_permission(key))
         });
         let options = [(is_privileged, "privileged"), (has_parameters, "parameters")];
         let options =
@@ -424,7 +426,7 @@ mod tests {
         plan.notes.clear();
         plan.note_used_ports(
             &ours,
-            &crate::cli::client::json::from(json!({"services": [{"servicePort": 83, "app": "/pod"}]})),
+            &crate::client::json::from(json!({"services": [{"servicePort": 83, "app": "/pod"}]})),
         );
         let note = |port: u16, owner: &str| {
             let note =

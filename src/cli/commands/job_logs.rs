@@ -6,12 +6,12 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::print_note;
 use super::jobs::{POLL_INTERVAL, send_job_request};
 use super::logs::{print_rest, print_stream, query};
-use crate::cli::client::http::{MasterClient, encode_segment, get_stream};
-use crate::cli::client::metronome::{History, Run};
-use crate::cli::{ExitError, LogRange, exit_code};
+use crate::client::http::{MasterClient, encode_segment, get_stream};
+use crate::client::metronome::{History, Run};
+use crate::output::print_note;
+use crate::{ExitError, LogRange, exit_code};
 
 /// After this long, the user is told why a run waits.
 const WAITING_NOTE_AFTER: Duration = Duration::from_secs(2);

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use hyper::Method;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::cluster::print;
-use super::cluster::print_note;
 use super::job_logs::follow;
 use super::jobs::{path, result_of, send_job_request};
-use crate::cli::client::http::{MasterClient, encode_segment, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::client::metronome::{History, Run, RunStatus};
-use crate::cli::{ExitError, LogRange, exit_code};
-use crate::domain::Timestamp;
+use crate::client::http::{MasterClient, encode_segment, send_change};
+use crate::client::json::Json;
+use crate::client::metronome::{History, Run, RunStatus};
+use crate::output::print;
+use crate::output::print_note;
+use crate::{ExitError, LogRange, exit_code};
+use platformd_core::domain::Timestamp;
 
 /// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
 pub(crate) async fn start(master: &MasterClient, job: &str, detach: bool) -> Result<(), ExitError> {
@@ -122,7 +122,7 @@ mod tests {
         let error = |code: u8, has_exited: bool, reason: &str| {
             let run =
                 json!({"status": "FAILED", "exitCode": code, "hasExited": has_exited, "reason": reason});
-            outcome(&crate::cli::client::json::from(run)).unwrap_err()
+            outcome(&crate::client::json::from(run)).unwrap_err()
         };
         assert_eq!(error(3, true, "Command exited with status 3: no space"), ExitError::new(3, ""));
         assert_eq!(

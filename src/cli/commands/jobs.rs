@@ -9,22 +9,22 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use self::definition::{ScheduleChange, create, deploy, schedule_job};
-use super::cluster::{now, print};
 use super::job_logs::logs;
 use super::job_run::start;
 use super::tokens::new_job_name;
-use crate::api_types::error::{ErrorCode, Reference};
-use crate::api_types::explain::JobExplanation;
-use crate::cli::args::task_flags::{check_not_command, parse_cpus, parse_mem};
-use crate::cli::client::http::{MasterClient, Response, encode_segment, get, send};
-use crate::cli::client::json::Json;
-use crate::cli::client::metronome::{History, Job, Run, RunStatus, Schedule};
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, age, column, format_table, rounded};
-use crate::cli::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
-use crate::domain::Timestamp;
-use crate::domain::schedule::ParsedSchedule;
-use crate::settings::parse_duration;
+use crate::args::task_flags::{check_not_command, parse_cpus, parse_mem};
+use crate::client::http::{MasterClient, Response, encode_segment, get, send};
+use crate::client::json::Json;
+use crate::client::metronome::{History, Job, Run, RunStatus, Schedule};
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, age, column, format_table, rounded};
+use crate::output::{now, print};
+use crate::{ExitError, LogRange, MasterAddress, OutputFormat, exit_code};
+use platformd_core::api_types::error::{ErrorCode, Reference};
+use platformd_core::api_types::explain::JobExplanation;
+use platformd_core::domain::Timestamp;
+use platformd_core::domain::parse_duration;
+use platformd_core::domain::schedule::ParsedSchedule;
 
 /// Interval at which a run is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -217,16 +217,13 @@ fn parse_cron(text: &str) -> Result<String, String> {
 }
 
 /// Runs a command. `connect` reads the credentials.
-pub async fn run(
-    command: JobCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: JobCommand) -> Result<(), ExitError> {
     match command {
         JobCommand::Run { master, name, flags, retry, detach } => {
             if let Some(name) = &name {
                 check_run(name, &flags, retry)?;
             }
-            let master = connect(master)?;
+            let master = master.connect()?;
             if !flags.has_image_or_command() {
                 let missing =
                     || ExitError::new(exit_code::USAGE, "missing command, --image or the name of a job");
@@ -242,13 +239,13 @@ pub async fn run(
             }
             result
         }
-        JobCommand::Ls { master, output } => list(&connect(master)?, output).await,
-        JobCommand::History { master, name, output } => history(&connect(master)?, &name, output).await,
+        JobCommand::Ls { master, output } => list(&master.connect()?, output).await,
+        JobCommand::History { master, name, output } => history(&master.connect()?, &name, output).await,
         JobCommand::Logs { master, name, run, range } => {
-            logs(&connect(master)?, &name, run.as_deref(), &range).await
+            logs(&master.connect()?, &name, run.as_deref(), &range).await
         }
         JobCommand::Schedule { master, name, remove: true, .. } => {
-            remove_schedule(&connect(master)?, &name).await
+            remove_schedule(&master.connect()?, &name).await
         }
         JobCommand::Schedule {
             master, name, cron, timezone, concurrency, enable, disable, flags, ..
@@ -256,18 +253,18 @@ pub async fn run(
             let (enabled, concurrency_policy) =
                 ((enable || disable).then_some(enable), concurrency.map(|it| it.to_uppercase()));
             let schedule = ScheduleChange { cron, timezone, enabled, concurrency_policy };
-            schedule_job(&connect(master)?, &name, &flags, &schedule).await
+            schedule_job(&master.connect()?, &name, &flags, &schedule).await
         }
         JobCommand::Deploy { master, files } => {
-            let master = connect(master)?;
+            let master = master.connect()?;
             for file in &files {
                 deploy(&master, file).await?;
             }
             Ok(())
         }
-        JobCommand::Stop { master, name, run } => stop(&connect(master)?, &name, run).await,
+        JobCommand::Stop { master, name, run } => stop(&master.connect()?, &name, run).await,
         JobCommand::Delete { master, names } => {
-            let master = connect(master)?;
+            let master = master.connect()?;
             for name in &names {
                 delete(&master, name).await?;
                 print(&format!("{name}: deleted\n"))?;

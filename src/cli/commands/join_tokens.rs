@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 
-use super::cluster::{print, print_note};
-use crate::api::wire::join::{CreatedJoinToken, JoinTokenRequest};
-use crate::cli::ExitError;
-use crate::cli::client::http::{MasterClient, encode_segment, send, send_request};
-use crate::cli::client::json::Json;
-use crate::service::JOIN_TOKEN_PREFIX;
-use crate::state::joins::JoinRole;
+use crate::ExitError;
+use crate::client::http::{MasterClient, encode_segment, send, send_request};
+use crate::client::json::Json;
+use crate::output::{print, print_note};
+use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
+use platformd_core::state::joins::JoinRole;
+use platformd_wire::join::{CreatedJoinToken, JoinTokenRequest};
 
 pub(super) const PATH: &str = "/v1/join-tokens";
 
@@ -34,7 +34,7 @@ pub(crate) async fn create(
     Ok(())
 }
 
-pub(crate) async fn request(
+pub async fn request(
     master: &MasterClient,
     role: JoinRole,
     ttl: Option<Duration>,

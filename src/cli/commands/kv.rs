@@ -14,14 +14,14 @@ use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 
 use self::import::ImportedEntry;
-use super::cluster::{print, print_bytes, print_note};
-use crate::cli::client::http::{self, MasterClient, RawResponse, encode_segment, send_bytes};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::Apps;
-use crate::cli::documents::{Documents, invalid, print_warnings, read_bytes};
-use crate::cli::output::terminal::escape_line;
-use crate::cli::{ExitError, MasterAddress, exit_code};
-use crate::service::FLAGS_PREFIX;
+use crate::client::http::{self, MasterClient, RawResponse, encode_segment, send_bytes};
+use crate::client::json::Json;
+use crate::client::marathon::Apps;
+use crate::documents::{Documents, invalid, print_warnings, read_bytes};
+use crate::output::terminal::escape_line;
+use crate::output::{print, print_bytes, print_note};
+use crate::{ExitError, MasterAddress, exit_code};
+use platformd_core::state::kv::FLAGS_PREFIX;
 
 /// Timeout of requests that do not wait for a change.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -140,25 +140,22 @@ impl Entry {
     }
 }
 
-pub(crate) async fn run(
-    command: KvCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub(crate) async fn run(command: KvCommand) -> Result<(), ExitError> {
     match command {
-        KvCommand::Get { master, key } => get(&connect(master)?, &key).await,
+        KvCommand::Get { master, key } => get(&master.connect()?, &key).await,
         KvCommand::Put { master, key, value, file, cas } => {
             let value = match (value, file) {
                 (Some(value), _) => read_value(&value)?,
                 (None, file) => read(file.as_deref().unwrap_or(Path::new("-")))?,
             };
-            put(&connect(master)?, &key, value, cas).await
+            put(&master.connect()?, &key, value, cas).await
         }
-        KvCommand::Ls { master, prefix, long: true, .. } => list_long(&connect(master)?, &prefix).await,
-        KvCommand::Ls { master, prefix, recursive, .. } => list(&connect(master)?, &prefix, recursive).await,
-        KvCommand::Watch { master, key } => watch(&connect(master)?, &key).await,
-        KvCommand::Delete { master, key, recursive } => delete(&connect(master)?, &key, recursive).await,
-        KvCommand::Export { master, prefix } => export(&connect(master)?, &prefix).await,
-        KvCommand::Import { master, file } => import(&connect(master)?, &file).await,
+        KvCommand::Ls { master, prefix, long: true, .. } => list_long(&master.connect()?, &prefix).await,
+        KvCommand::Ls { master, prefix, recursive, .. } => list(&master.connect()?, &prefix, recursive).await,
+        KvCommand::Watch { master, key } => watch(&master.connect()?, &key).await,
+        KvCommand::Delete { master, key, recursive } => delete(&master.connect()?, &key, recursive).await,
+        KvCommand::Export { master, prefix } => export(&master.connect()?, &prefix).await,
+        KvCommand::Import { master, file } => import(&master.connect()?, &file).await,
     }
 }
 

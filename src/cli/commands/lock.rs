@@ -13,11 +13,11 @@ use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::print_note;
 use super::kv::{consul_index, entries, failed, key_path, parse_key, request};
-use crate::cli::client::json::Json;
-use crate::cli::{ExitError, MasterClient, exit_code};
-use crate::settings::parse_duration;
+use crate::client::json::Json;
+use crate::output::print_note;
+use crate::{ExitError, MasterClient, exit_code};
+use platformd_core::domain::parse_duration;
 
 /// The masters end the session after twice this time without a renewal.
 const TTL: Duration = Duration::from_secs(15);
@@ -127,7 +127,7 @@ async fn send(
     master: &MasterClient,
     method: Method,
     path: &str,
-) -> Result<crate::cli::client::http::RawResponse, ExitError> {
+) -> Result<crate::client::http::RawResponse, ExitError> {
     request(master, method, path, Bytes::new(), REQUEST_TIMEOUT).await
 }
 

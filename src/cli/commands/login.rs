@@ -9,17 +9,17 @@ use hyper::{Method, StatusCode};
 use serde::Serialize;
 
 pub use self::trust::fetch_authority;
-use super::cluster::{print, print_note};
-use crate::api_types::access::Identity;
-use crate::api_types::authority::AuthorityInfo;
-use crate::cli::client::contexts::{self, Contexts, Login};
-use crate::cli::client::http::{MasterClient, get, send};
-use crate::cli::client::json::Json;
-use crate::cli::client::master_address::{TOKEN_VARIABLE, authorization};
-use crate::cli::client::master_client::Trust;
-use crate::cli::client::master_urls::MasterUrls;
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::transport::{Fingerprint, HandshakeProblem};
+use crate::client::contexts::{self, Contexts, Login};
+use crate::client::http::{MasterClient, get, send};
+use crate::client::json::Json;
+use crate::client::master_address::{TOKEN_VARIABLE, authorization};
+use crate::client::master_client::Trust;
+use crate::client::master_urls::MasterUrls;
+use crate::output::{print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_base::transport::{Fingerprint, HandshakeProblem};
+use platformd_core::api_types::access::Identity;
+use platformd_core::api_types::authority::AuthorityInfo;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum LoginCommand {
@@ -79,10 +79,7 @@ pub enum ContextCommand {
     Unset,
 }
 
-pub async fn run(
-    command: LoginCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: LoginCommand) -> Result<(), ExitError> {
     match command {
         LoginCommand::Login(flags) => login(flags).await,
         LoginCommand::Logout { context } => logout(context),
@@ -90,7 +87,7 @@ pub async fn run(
         LoginCommand::Context(ContextCommand::Use { name }) => choose(Some(name)),
         LoginCommand::Context(ContextCommand::Unset) => choose(None),
         LoginCommand::Ca { master, fingerprint, hosts } => {
-            let master = connect(master)?;
+            let master = master.connect()?;
             let info = authority(&master, hosts).await?;
             print(&if fingerprint { format!("{}\n", info.fingerprint) } else { info.certificate })
         }

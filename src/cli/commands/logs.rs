@@ -1,12 +1,12 @@
 //! `platformd logs`: output of an app's instances.
 
-use super::cluster::{now, print_bytes, print_note};
-use crate::cli::apps::{api_path, is_short_id, not_found, parse_name};
-use crate::cli::client::http::{MasterClient, ResponseStream, encode_segment, get, get_optional, get_stream};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::{Tasks, short_id};
-use crate::cli::{ExitError, LogFlags, LogRange, exit_code};
-use crate::domain::{AppId, TaskId, Timestamp};
+use crate::apps::{api_path, is_short_id, not_found, parse_name};
+use crate::client::http::{MasterClient, ResponseStream, encode_segment, get, get_optional, get_stream};
+use crate::client::json::Json;
+use crate::client::marathon::{Tasks, short_id};
+use crate::output::{now, print_bytes, print_note};
+use crate::{ExitError, LogFlags, LogRange, exit_code};
+use platformd_core::domain::{AppId, TaskId, Timestamp};
 
 pub(crate) enum Source {
     App(AppId),

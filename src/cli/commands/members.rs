@@ -6,13 +6,13 @@ use hyper::Method;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::print;
-use crate::api_types::members::{Member, MemberIds, MemberList};
-use crate::cli::client::http::{MasterClient, get, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::output::lists::{format_members, quorum_problem};
-use crate::cli::output::screen::Screen;
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
+use crate::client::http::{MasterClient, get, send_change};
+use crate::client::json::Json;
+use crate::output::lists::{format_members, quorum_problem};
+use crate::output::print;
+use crate::output::screen::Screen;
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_core::api_types::members::{Member, MemberIds, MemberList};
 
 /// Longest wait for a master that has just started to report to the leader.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,15 +56,12 @@ pub enum MembersCommand {
     },
 }
 
-pub async fn run(
-    command: MembersCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: MembersCommand) -> Result<(), ExitError> {
     match command {
-        MembersCommand::List { master, output } => list(&connect(master)?, output).await,
-        MembersCommand::Add { master, names } => add(&connect(master)?, &names).await,
-        MembersCommand::Remove { master, names } => remove(&connect(master)?, &names).await,
-        MembersCommand::Replace { master, old, new } => replace(&connect(master)?, &old, &new).await,
+        MembersCommand::List { master, output } => list(&master.connect()?, output).await,
+        MembersCommand::Add { master, names } => add(&master.connect()?, &names).await,
+        MembersCommand::Remove { master, names } => remove(&master.connect()?, &names).await,
+        MembersCommand::Replace { master, old, new } => replace(&master.connect()?, &old, &new).await,
     }
 }
 
@@ -203,7 +200,7 @@ mod tests {
 
     #[test]
     fn finds_member_by_id_or_address() {
-        let members: Vec<Member> = crate::cli::client::json::from(serde_json::json!([
+        let members: Vec<Member> = crate::client::json::from(serde_json::json!([
             { "id": "7", "cluster": "a:1", "isVoter": true },
             { "id": "8", "cluster": "b:1", "isVoter": true },
             { "id": "9", "cluster": "a:1", "isVoter": false },

@@ -3,16 +3,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::brake;
-use super::cluster::{now, print};
-use crate::cli::apps::{self, AppWithSummary, parse_name};
-use crate::cli::client::http::{MasterClient, get};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::{Apps, OneApp, Task, short_id};
-use crate::cli::output::failure::describe_failure;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, age, column, count_of, format_table, join};
-use crate::cli::{ExitError, OutputFormat};
-use crate::domain::{AppId, Timestamp};
+use crate::apps::{self, AppWithSummary, parse_name};
+use crate::client::http::{MasterClient, get};
+use crate::client::json::Json;
+use crate::client::marathon::{Apps, OneApp, Task, short_id};
+use crate::output::failure::describe_failure;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, age, column, count_of, format_table, join};
+use crate::output::{now, print};
+use crate::{ExitError, OutputFormat};
+use platformd_core::domain::{AppId, Timestamp};
 
 const APPS_PATH: &str = "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods";
 
@@ -160,7 +160,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     const TASK: &str = "team_web.instance-01900000-0000-7000-8000-00001234abcd._app.3";
 

@@ -2,16 +2,16 @@
 
 use hyper::Method;
 
-use super::cluster::{now, print, print_note};
-use crate::api_types::quotas::{QuotaList, QuotaRequest, RoleQuota};
-use crate::cli::args::task_flags::{parse_cpus, parse_mem};
-use crate::cli::client::http::{MasterClient, encode_segment, get_optional, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::commands::deploy::needs_upgrade;
-use crate::cli::output::lists::mebibytes;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table};
-use crate::cli::{ExitError, MasterAddress, OutputFormat};
+use crate::args::task_flags::{parse_cpus, parse_mem};
+use crate::client::http::{MasterClient, encode_segment, get_optional, send_request};
+use crate::client::json::Json;
+use crate::commands::deploy::needs_upgrade;
+use crate::output::lists::mebibytes;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table};
+use crate::output::{now, print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat};
+use platformd_core::api_types::quotas::{QuotaList, QuotaRequest, RoleQuota};
 
 const PATH: &str = "/v1/quotas";
 
@@ -88,19 +88,16 @@ fn parse_weight(text: &str) -> Result<f64, &'static str> {
     text.parse().ok().filter(|weight: &f64| weight.is_finite()).ok_or("expected a number, such as 2 or 0.5")
 }
 
-pub async fn run(
-    command: QuotaCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: QuotaCommand) -> Result<(), ExitError> {
     match command {
         QuotaCommand::Set { master, role, cpus, mem, disk, gpus, weight } => {
             let changes = [("cpus", cpus), ("mem", mem), ("disk", disk), ("gpus", gpus)];
-            set(&connect(master)?, &role, changes, weight).await
+            set(&master.connect()?, &role, changes, weight).await
         }
-        QuotaCommand::List { master, output } => list(&connect(master)?, output).await,
+        QuotaCommand::List { master, output } => list(&master.connect()?, output).await,
         QuotaCommand::Delete { master, role } => {
             let deleted: RoleQuota =
-                send_request(&connect(master)?, Method::DELETE, &path(&role), None).await?;
+                send_request(&master.connect()?, Method::DELETE, &path(&role), None).await?;
             print(&format!("deleted the quota of role {}\n", deleted.role))
         }
     }

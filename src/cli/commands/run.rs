@@ -4,17 +4,17 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::changes::accepted;
-use super::cluster::{now, print};
 use super::ps::format_instances;
-use crate::api_types::error::ErrorCode;
-use crate::cli::apps::{find_with_summary, parse_name};
-use crate::cli::args::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
-use crate::cli::client::http::{MasterClient, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::follow::{ChangeKind, follow};
-use crate::cli::output::screen::Screen;
-use crate::cli::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, old_masters};
-use crate::domain::AppId;
+use crate::apps::{find_with_summary, parse_name};
+use crate::args::task_flags::{add_secrets, check_not_command, command_field, ports, variables};
+use crate::client::http::{MasterClient, send_change};
+use crate::client::json::Json;
+use crate::follow::{ChangeKind, follow};
+use crate::output::screen::Screen;
+use crate::output::{now, print};
+use crate::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, old_masters};
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::domain::AppId;
 
 pub(crate) async fn run(
     master: &MasterClient,
@@ -74,7 +74,7 @@ fn app_from_flags(flags: &RunFlags) -> Result<(AppId, Value), ExitError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::PortFlag;
+    use crate::PortFlag;
 
     #[test]
     fn names_app_after_its_image_or_command() {

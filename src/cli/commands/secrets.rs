@@ -10,18 +10,18 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{now, print, print_note};
-use crate::api_types::secrets::{
+use crate::client::http::{MasterClient, Response, send, send_bytes};
+use crate::client::json::Json;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, age, column, format_table};
+use crate::output::{now, print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_base::env::text::{self, TextError};
+use platformd_base::transport::random_text;
+use platformd_core::api_types::secrets::{
     NewRecoveryKey, SecretInfo, SecretList, SecretResult, SecretResultKind, SecretStorage,
 };
-use crate::cli::client::http::{MasterClient, Response, send, send_bytes};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, age, column, format_table};
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::{SECRET_BYTES_MAX, parse_secret_name};
-use crate::env::text::{self, TextError};
-use crate::transport::random_text;
+use platformd_core::domain::{SECRET_BYTES_MAX, parse_secret_name};
 
 /// What to print together with a new recovery key.
 pub const RECOVERY_KEY_ADVICE: &str = "Keep the recovery key apart from the masters and the backups. It opens the \
@@ -110,28 +110,25 @@ pub enum AppSecretCommand {
     },
 }
 
-pub async fn run(
-    command: AppSecretCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: AppSecretCommand) -> Result<(), ExitError> {
     match command {
         AppSecretCommand::Set { unexpected, .. } if !unexpected.is_empty() => Err(usage(
             "the value is read from standard input, since other users can see arguments: platformd secret set NAME \
              < FILE",
         )),
         AppSecretCommand::Set { master, name, generate: true, .. } => {
-            generate(&connect(master)?, &parse_name(&name)?).await
+            generate(&master.connect()?, &parse_name(&name)?).await
         }
         AppSecretCommand::Set { master, name, .. } => {
-            let (master, name) = (connect(master)?, parse_name(&name)?);
+            let (master, name) = (master.connect()?, parse_name(&name)?);
             set(&master, &name, read_value(&name)?.into()).await
         }
-        AppSecretCommand::List { master, output } => list(&connect(master)?, output).await,
+        AppSecretCommand::List { master, output } => list(&master.connect()?, output).await,
         AppSecretCommand::Delete { master, name, force } => {
-            delete(&connect(master)?, &parse_name(&name)?, force).await
+            delete(&master.connect()?, &parse_name(&name)?, force).await
         }
         AppSecretCommand::RecoveryKey { master, replace, discard_secrets } => {
-            let key = request_recovery_key(&connect(master)?, replace, discard_secrets).await?;
+            let key = request_recovery_key(&master.connect()?, replace, discard_secrets).await?;
             let text = "the cluster has a recovery key; if it is lost or exposed, repeat with --replace";
             print(&format!("{}\n", key.ok_or_else(|| ExitError::new(exit_code::FAILED, text))?))?;
             print_note(RECOVERY_KEY_ADVICE);
@@ -303,7 +300,6 @@ fn decode<T: DeserializeOwned>(master: &MasterClient, response: Response) -> Res
 
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        let _ =
-            writeln!(std::io::stderr(), "warning: {}", crate::cli::output::terminal::escape_line(warning));
+        let _ = writeln!(std::io::stderr(), "warning: {}", crate::output::terminal::escape_line(warning));
     }
 }

@@ -5,30 +5,30 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::brake;
-use super::cluster::{now, print};
 use super::deploy::needs_upgrade;
 use super::images::{Images, describe_pull};
 use super::ps::{TASK_COLUMNS, format_instances};
-use crate::api_types::agents::Agent;
-use crate::api_types::definitions::DefinitionList;
-use crate::api_types::deployments::{AppDeployment, Deployment, Upgrade};
-use crate::api_types::explain::Explanation;
-use crate::api_types::members::{Member, MemberList};
-use crate::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
-use crate::cli::apps::{self, AppWithSummary, api_path, parse_name};
-use crate::cli::client::http::{MasterClient, encode_segment, get, get_optional};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::{App, OneApp, Task, Tasks};
-use crate::cli::definitions::changed_fields;
-use crate::cli::documents::yaml;
-use crate::cli::follow::describe_pause;
-use crate::cli::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
-use crate::cli::output::screen::{Screen, truncate};
-use crate::cli::output::table::{age, count_of, format_table, join};
-use crate::cli::output::terminal::escape_line;
-use crate::cli::output::versions;
-use crate::cli::{ExitError, OutputFormat, exit_code};
-use crate::domain::{AppId, Timestamp};
+use crate::apps::{self, AppWithSummary, api_path, parse_name};
+use crate::client::http::{MasterClient, encode_segment, get, get_optional};
+use crate::client::json::Json;
+use crate::client::marathon::{App, OneApp, Task, Tasks};
+use crate::definitions::changed_fields;
+use crate::documents::yaml;
+use crate::follow::describe_pause;
+use crate::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
+use crate::output::screen::{Screen, truncate};
+use crate::output::table::{age, count_of, format_table, join};
+use crate::output::terminal::escape_line;
+use crate::output::versions;
+use crate::output::{now, print};
+use crate::{ExitError, OutputFormat, exit_code};
+use platformd_core::api_types::agents::Agent;
+use platformd_core::api_types::definitions::DefinitionList;
+use platformd_core::api_types::deployments::{AppDeployment, Deployment, Upgrade};
+use platformd_core::api_types::explain::Explanation;
+use platformd_core::api_types::members::{Member, MemberList};
+use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
+use platformd_core::domain::{AppId, Timestamp};
 
 /// Maximum number of versions that `status APP` lists.
 const VERSIONS_MAX: usize = 5;
@@ -364,7 +364,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn shows_progress_of_deployment() {

@@ -6,20 +6,19 @@ use clap::Subcommand;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{now, print, print_note};
 use super::join_tokens;
-use crate::api::wire::join::{JoinTokenInfo, JoinTokenList};
-use crate::api_types::access::{Identity, NewToken, TokenInfo, TokenList, TokenRequest};
-use crate::cli::client::http::{MasterClient, encode_segment, get, send_request};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table, rounded};
-use crate::cli::{ExitError, MasterAddress, OutputFormat, exit_code};
-use crate::domain::{AccessRole, Scope, Timestamp};
-use crate::env::random_uuid;
-use crate::settings::parse_duration;
-use crate::state::ClusterState;
-use crate::state::joins::JoinRole;
+use crate::client::http::{MasterClient, encode_segment, get, send_request};
+use crate::client::json::Json;
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table, rounded};
+use crate::output::{now, print, print_note};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
+use platformd_base::env::random_uuid;
+use platformd_core::api_types::access::{Identity, NewToken, TokenInfo, TokenList, TokenRequest};
+use platformd_core::domain::parse_duration;
+use platformd_core::domain::{AccessRole, Scope, Timestamp};
+use platformd_core::state::joins::JoinRole;
+use platformd_wire::join::{JoinTokenInfo, JoinTokenList};
 
 const PATH: &str = "/v1/tokens";
 
@@ -78,23 +77,20 @@ pub enum TokenCommand {
     },
 }
 
-pub async fn run(
-    command: TokenCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub async fn run(command: TokenCommand) -> Result<(), ExitError> {
     match command {
         TokenCommand::Create { master, ttl, join: Some(role), .. } => {
-            join_tokens::create(&connect(master)?, role, ttl).await
+            join_tokens::create(&master.connect()?, role, ttl).await
         }
         TokenCommand::Create { master, name, role, scope, ttl, join: None } => {
             let missing = || ExitError::new(exit_code::USAGE, "expected NAME and --role, or --join");
             let (name, role) = name.zip(role).ok_or_else(missing)?;
             let ttl_seconds = ttl.map(|ttl| ttl.as_secs());
-            create(&connect(master)?, &TokenRequest { name, role, scope, ttl_seconds }).await
+            create(&master.connect()?, &TokenRequest { name, role, scope, ttl_seconds }).await
         }
-        TokenCommand::List { master, output } => list(&connect(master)?, output).await,
+        TokenCommand::List { master, output } => list(&master.connect()?, output).await,
         TokenCommand::Revoke { master, name } => {
-            let master = connect(master)?;
+            let master = master.connect()?;
             if join_tokens::revoke(&master, &name).await? {
                 return Ok(());
             }
@@ -181,14 +177,4 @@ pub(crate) async fn new_job_name(master: &MasterClient) -> String {
     let identity = get::<Identity>(master, "/v1/whoami").await;
     let prefix = identity.ok().and_then(|identity| identity.scope).map(|scope| scope.job_prefix());
     format!("{}run-{:08x}", prefix.unwrap_or_default(), random_uuid().as_fields().0)
-}
-
-/// What a user must know after the cluster has gone back to `state`. Empty if it has no tokens and no keys of agents.
-pub(crate) fn warning_after_restore(state: &ClusterState) -> String {
-    let tokens = "Warning: tokens that were revoked since then are valid again, and newer ones are gone. Check 'platformd token \
-                  list'.\n";
-    let keys = "Warning: agents that were removed since then have valid keys again. Those that joined since then need \
-                'platformd join' with a new token before you release the brake.\n";
-    let warnings = [(tokens, state.tokens.is_empty()), (keys, state.joins.is_empty())];
-    warnings.into_iter().filter(|(_, is_unused)| !is_unused).map(|(warning, _)| warning).collect()
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::cluster::{now, print, print_bytes};
-use crate::api_types::usage::{Traffic, Usage, UsageRow};
-use crate::cli::ExitError;
-use crate::cli::apps::{self, parse_name};
-use crate::cli::client::http::{MasterClient, get};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::short_id;
-use crate::cli::output::lists::{OutputFormat, mebibytes_of};
-use crate::cli::output::screen::Screen;
-use crate::cli::output::table::{Column, Width, column, format_table};
-use crate::domain::Timestamp;
+use crate::ExitError;
+use crate::apps::{self, parse_name};
+use crate::client::http::{MasterClient, get};
+use crate::client::json::Json;
+use crate::client::marathon::short_id;
+use crate::output::lists::{OutputFormat, mebibytes_of};
+use crate::output::screen::Screen;
+use crate::output::table::{Column, Width, column, format_table};
+use crate::output::{now, print, print_bytes};
+use platformd_core::api_types::usage::{Traffic, Usage, UsageRow};
+use platformd_core::domain::Timestamp;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -134,7 +134,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn lists_busiest_apps_first() {

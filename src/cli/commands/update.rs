@@ -3,13 +3,13 @@
 use serde_json::{Value, json};
 
 use super::deploy::is_stuck;
-use crate::cli::apps::{self, parse_name};
-use crate::cli::args::task_flags::{add_secrets, command_field, ports, variables};
-use crate::cli::client::http::MasterClient;
-use crate::cli::client::json::Json;
-use crate::cli::definitions::{definition, replace};
-use crate::cli::follow::follow;
-use crate::cli::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, old_masters};
+use crate::apps::{self, parse_name};
+use crate::args::task_flags::{add_secrets, command_field, ports, variables};
+use crate::client::http::MasterClient;
+use crate::client::json::Json;
+use crate::definitions::{definition, replace};
+use crate::follow::follow;
+use crate::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, old_masters};
 
 pub(crate) async fn update(
     master: &MasterClient,

@@ -8,19 +8,19 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
-use super::cluster::{now, print, print_note};
-use crate::api_types::error::ErrorBody;
-use crate::api_types::volumes::{PurgeRequest, RestoreRequest, VolumeInfo, VolumeList};
-use crate::cli::apps::{self, parse_name};
-use crate::cli::client::http::{self, MasterClient, Response, error_message, send, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::client::marathon::App;
-use crate::cli::follow::{Change, ChangeKind, follow};
-use crate::cli::output::screen::{Screen, confirm};
-use crate::cli::output::table::{Column, Width, column, count_of, format_table, rounded_to_nearest};
-use crate::cli::{ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
-use crate::domain::{AppId, Timestamp, VolumeStatus, format_size};
-use crate::service::{PURGED_VOLUMES_MAX, is_volume_name};
+use crate::apps::{self, parse_name};
+use crate::client::http::{self, MasterClient, Response, error_message, send, send_change};
+use crate::client::json::Json;
+use crate::client::marathon::App;
+use crate::follow::{Change, ChangeKind, follow};
+use crate::output::screen::{Screen, confirm};
+use crate::output::table::{Column, Width, column, count_of, format_table, rounded_to_nearest};
+use crate::output::{now, print, print_note};
+use crate::{ExitError, FollowFlags, MasterAddress, OutputFormat, exit_code};
+use platformd_core::api_types::error::ErrorBody;
+use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
+use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, VolumeInfo, VolumeList};
+use platformd_core::domain::{AppId, Timestamp, VolumeStatus, format_size};
 
 /// Maximum number of volumes that a question names.
 const NAMED_MAX: usize = 10;
@@ -100,21 +100,20 @@ pub struct RestoreFlags {
     follow: FollowFlags,
 }
 
-pub(crate) async fn run(
-    command: VolumesCommand,
-    connect: impl Fn(MasterAddress) -> Result<MasterClient, ExitError>,
-) -> Result<(), ExitError> {
+pub(crate) async fn run(command: VolumesCommand) -> Result<(), ExitError> {
     match command {
-        VolumesCommand::List { master, app, output } => list(&connect(master)?, app.as_deref(), output).await,
-        VolumesCommand::Restore { master, volume, app, flags } => {
-            restore(&connect(master)?, &volume, app, flags).await
+        VolumesCommand::List { master, app, output } => {
+            list(&master.connect()?, app.as_deref(), output).await
         }
-        VolumesCommand::Purge { master, volumes, yes } => purge_named(&connect(master)?, volumes, yes).await,
+        VolumesCommand::Restore { master, volume, app, flags } => {
+            restore(&master.connect()?, &volume, app, flags).await
+        }
+        VolumesCommand::Purge { master, volumes, yes } => purge_named(&master.connect()?, volumes, yes).await,
         VolumesCommand::Export { master, volume, file } => {
-            transfer::export(&connect(master)?, &volume, &file).await
+            transfer::export(&master.connect()?, &volume, &file).await
         }
         VolumesCommand::Import { master, file, app, agent, flags } => {
-            transfer::import(&connect(master)?, &file, &app, &agent, flags).await
+            transfer::import(&master.connect()?, &file, &app, &agent, flags).await
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
-use crate::env::text::json_error;
+use platformd_base::env::text::json_error;
 
 /// Returns the values, of which `jq` writes several, and a warning about the first field that is given twice.
 pub(super) fn parse(text: &str) -> Result<(Vec<Value>, Option<String>), String> {

@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{MessageFormatter as _, Spanned, UserMessageFormatter};
 
-use crate::cli::output::terminal::escape;
-use crate::env::text::{is_invisible, syntax_advice};
+use crate::output::terminal::escape;
+use platformd_base::env::text::{is_invisible, syntax_advice};
 
 /// Limits of a file, with its aliases expanded.
 const VALUES_MAX: usize = 1_000_000;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::api_types::endpoints::{EndpointList, Service};
-use crate::cli::client::http::{MasterClient, get};
-use crate::domain::AppId;
+use crate::client::http::{MasterClient, get};
+use platformd_core::api_types::endpoints::{EndpointList, Service};
+use platformd_core::domain::AppId;
 
 /// Longest wait until the service port of a running app answers. Without health checks, instances are ready after 5 s.
 const PORT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -53,7 +53,7 @@ pub(super) async fn service_ports(master: &MasterClient, apps: &[&AppId]) -> Vec
                     ));
                 }
             }
-            lines.extend(crate::cli::commands::hosts::host_lines(master, Some(*id)).await);
+            lines.extend(crate::commands::hosts::host_lines(master, Some(*id)).await);
         }
         if are_open || Instant::now() >= deadline {
             return lines;

@@ -3,20 +3,20 @@
 use hyper::Method;
 use serde_json::json;
 
-use crate::api::wire::definitions::{Decoder, full_json};
-use crate::cli::client::http::{MasterClient, send_change};
-use crate::cli::client::json::Json;
-use crate::cli::commands::changes::accepted;
-use crate::cli::commands::deploy::needs_upgrade;
-use crate::cli::definitions::{instances_now, put_pod};
-use crate::cli::documents::{Documents, Scope, print_warnings};
-use crate::cli::follow::{Change, ChangeKind};
-use crate::cli::{ExitError, exit_code};
-use crate::domain::AppId;
-use crate::service::Edit;
+use crate::client::http::{MasterClient, send_change};
+use crate::client::json::Json;
+use crate::commands::changes::accepted;
+use crate::commands::deploy::needs_upgrade;
+use crate::definitions::{instances_now, put_pod};
+use crate::documents::{Documents, Scope, print_warnings};
+use crate::follow::{Change, ChangeKind};
+use crate::{ExitError, exit_code};
+use platformd_core::domain::AppId;
+use platformd_core::planner::Edit;
+use platformd_wire::definitions::{Decoder, full_json};
 
 /// Groups, apps and each pod are separate requests here, and the number of instances is read before it is written.
-pub(in crate::cli) async fn deploy(
+pub(crate) async fn deploy(
     master: &MasterClient,
     documents: &Documents,
     force: bool,

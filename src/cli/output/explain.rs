@@ -2,8 +2,8 @@
 
 use super::failure::failure_details;
 use super::table::join;
-use crate::api_types::explain::{Explanation, JobExplanation, Score};
-use crate::api_types::failure::FailedTask;
+use platformd_core::api_types::explain::{Explanation, JobExplanation, Score};
+use platformd_core::api_types::failure::FailedTask;
 
 pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     let mut lines = vec![
@@ -106,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn formats_pending_app() {

@@ -2,9 +2,9 @@
 
 use super::table::age;
 use super::terminal::escape_line;
-use crate::api_types::failure::{FailedTask, TaskFailure};
-use crate::cli::client::marathon::state_name;
-use crate::domain::Timestamp;
+use crate::client::marathon::state_name;
+use platformd_core::api_types::failure::{FailedTask, TaskFailure};
+use platformd_core::domain::Timestamp;
 
 /// Maximum number of output lines shown. `platformd logs --previous` prints all lines.
 const LINES_MAX: usize = 10;
@@ -66,7 +66,7 @@ mod tests {
         let frames = (0..30).map(|number| format!("\tat Main.f{number}"));
         let output: Vec<String> = ["IOException: no disk".to_owned()].into_iter().chain(frames).collect();
         assert_eq!(
-            failure_details(&crate::cli::client::json::from(json!({"output": output}))),
+            failure_details(&crate::client::json::from(json!({"output": output}))),
             ["last output:", "  IOException: no disk", "  \tat Main.f0", "      (29 more frames)"]
         );
     }
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn describes_exit_health_checks_and_last_lines() {
         let failure_details =
-            |failure: &serde_json::Value| failure_details(&crate::cli::client::json::from(failure.clone()));
+            |failure: &serde_json::Value| failure_details(&crate::client::json::from(failure.clone()));
         let output: Vec<String> = (1..=12).map(|number| format!("line {number}")).collect();
         let checks = json!([{"check": 0, "alive": true},
             {"check": 1, "alive": false, "lastFailureCause": "503 Service Unavailable", "lastFailureBody": "no index\n"}]);

@@ -3,9 +3,9 @@
 use super::screen::Screen;
 use super::table::{Column, Width, age, column, format_table, join, or_dash, rounded};
 use super::versions::differences;
-use crate::api_types::agents::Agent;
-use crate::api_types::members::Member;
-use crate::domain::Timestamp;
+use platformd_core::api_types::agents::Agent;
+use platformd_core::api_types::members::Member;
+use platformd_core::domain::Timestamp;
 
 // Without doc comments on the variants clap prints a shorter help.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -153,7 +153,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     fn agents(attributes: &str) -> Vec<Agent> {
         from(json!([{

@@ -1,7 +1,7 @@
 //! Formats the response of `/v1/rebalance` for `platformd rebalance`.
 
 use super::what_if::push_section;
-use crate::api_types::what_if::{Move, MovePlan};
+use platformd_core::api_types::what_if::{Move, MovePlan};
 
 const BALANCED: &str = "The cluster is balanced. Nothing to move.
 This compares the CPUs and memory that tasks request, not their number: a task moves if its agent is at least 20% fuller
@@ -35,7 +35,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn formats_all_parts_of_a_plan() {

@@ -3,8 +3,8 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use super::terminal::{escape, escape_line};
-use crate::cli::commands::cluster::{print, print_bytes};
-use crate::cli::{ExitError, exit_code};
+use crate::output::{print, print_bytes};
+use crate::{ExitError, exit_code};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Screen {
@@ -94,7 +94,7 @@ pub(crate) fn truncate(text: &str, width: usize) -> String {
 ///
 /// # Errors
 /// If the answer is no.
-pub(crate) fn confirm(question: &str) -> Result<(), ExitError> {
+pub fn confirm(question: &str) -> Result<(), ExitError> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return Ok(());
     }

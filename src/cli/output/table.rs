@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::screen::{Screen, truncate};
 use super::terminal::escape_line;
-pub(crate) use crate::api_types::count_of;
-use crate::cli::OutputFormat;
-use crate::domain::Timestamp;
+use crate::OutputFormat;
+pub use platformd_core::api_types::count_of;
+use platformd_core::domain::Timestamp;
 
 /// Enough for an IPv4 address.
 const NAME_WIDTH_MIN: usize = 15;
@@ -104,7 +104,7 @@ pub(crate) fn age(from: &str, now: Timestamp) -> String {
 }
 
 /// A duration in the largest unit that gives at least 2: `90s`, `45m`, `36h`, `12d`.
-pub(crate) fn rounded(duration: Duration) -> String {
+pub fn rounded(duration: Duration) -> String {
     let (length, unit) = unit_of(duration);
     format!("{}{unit}", duration.as_secs() / length)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::table::{count_of, join};
-use crate::api_types::members::Member;
+use platformd_core::api_types::members::Member;
 
 /// Machines that are named for each version.
 const NAMES_MAX: usize = 3;
@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn names_machines_only_if_versions_differ() {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::table::{count_of, join};
-use crate::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
-use crate::cli::client::json::Json;
-use crate::cli::commands::cluster::print_note;
-use crate::cli::{ExitError, WhatIfFlags, exit_code};
-use crate::domain::PortRanges;
-use crate::settings::separator_warning;
+use crate::client::json::Json;
+use crate::output::print_note;
+use crate::{ExitError, WhatIfFlags, exit_code};
+use platformd_core::api_types::what_if::{AgentName, AppOutcome, FreeResources, InstanceChange, Outcome};
+use platformd_core::domain::PortRanges;
+use platformd_core::domain::separator_warning;
 
 /// Maximum number of printed entries per list. Further entries are only counted.
 const LINES_MAX: usize = 50;
@@ -184,7 +184,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cli::client::json::from;
+    use crate::client::json::from;
 
     #[test]
     fn converts_flags_to_request() {

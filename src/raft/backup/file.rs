@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::domain::{Level, Timestamp};
-use crate::env::{self, fs};
-use crate::raft::level::Release;
-use crate::raft::records::SnapshotMetaRecord;
-use crate::raft::snapshots;
-use crate::state::{ClusterState, codec};
+use crate::level::Release;
+use crate::records::SnapshotMetaRecord;
+use crate::snapshots;
+use platformd_base::env::{self, fs};
+use platformd_core::domain::{Level, Timestamp};
+use platformd_core::state::{ClusterState, codec};
 
 const MAGIC: &[u8; 5] = b"PDBAK";
 const FORMAT: &[u8; 3] = b"001";

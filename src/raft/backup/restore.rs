@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use super::file::Backup;
 use super::survivor::Contents;
-use crate::domain::{ClusterId, Timestamp};
-use crate::raft::data_dir::{self, LockedDir};
-use crate::raft::records::{LogIdRecord, MembershipRecord, SnapshotMetaRecord, StoredMembershipRecord};
-use crate::raft::{MasterNode, StartError};
-use crate::state::ClusterState;
+use crate::data_dir::{self, LockedDir};
+use crate::records::{LogIdRecord, MembershipRecord, SnapshotMetaRecord, StoredMembershipRecord};
+use crate::{MasterNode, StartError};
+use platformd_core::domain::{ClusterId, Timestamp};
+use platformd_core::state::ClusterState;
 
 /// Indexes reach clients as JSON numbers, which are exact below 2^53. The rest is room for the log to grow.
 const INDEX_MAX: u64 = (1 << 53) - (1 << 44);

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::restore::{self, RestoreError, Restored};
-use crate::domain::Timestamp;
-use crate::raft::data_dir::{self, LockedDir};
-use crate::raft::records::{Content, LogIdRecord};
-use crate::raft::state_machine::decode_entry;
-use crate::raft::wal::recover::{LogError, recover};
-use crate::raft::{MasterNode, StartError, TooNew, snapshots};
-use crate::state::{ClusterState, apply};
+use crate::data_dir::{self, LockedDir};
+use crate::records::{Content, LogIdRecord};
+use crate::state_machine::decode_entry;
+use crate::wal::recover::{LogError, recover};
+use crate::{MasterNode, StartError, TooNew, snapshots};
+use platformd_core::domain::Timestamp;
+use platformd_core::state::{ClusterState, apply};
 
 /// A stopped master. Its data directory is locked while this exists.
 pub struct Survivor {

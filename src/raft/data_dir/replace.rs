@@ -6,10 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{IDENTITY, Identity, IdentityFile, LOG, LockedDir, SNAPSHOTS, SUPERSEDED};
-use crate::env::fs;
-use crate::raft::records::SnapshotMetaRecord;
-use crate::raft::{StartError, snapshots, wal};
-use crate::state::ClusterState;
+use crate::records::SnapshotMetaRecord;
+use crate::{StartError, snapshots, wal};
+use platformd_base::env::fs;
+use platformd_core::state::ClusterState;
 
 /// Name of the new snapshot, in the directory of snapshots.
 const STAGED: &str = "restored";
@@ -17,7 +17,7 @@ const STAGED: &str = "restored";
 impl LockedDir {
     /// Copies the present content, if there is any, and returns the directory of the copy. Then stages a snapshot whose
     /// only member is the new identity of this master. After an error, the directory is as before.
-    pub(in crate::raft) fn stage_replacement(
+    pub(crate) fn stage_replacement(
         &self,
         meta: &SnapshotMetaRecord,
         state: &ClusterState,
@@ -60,7 +60,7 @@ impl LockedDir {
     }
 
     /// Does nothing unless a replacement is staged.
-    pub(in crate::raft) fn complete_replacement(&self) -> Result<(), StartError> {
+    pub(crate) fn complete_replacement(&self) -> Result<(), StartError> {
         let staged = self.snapshots().join(STAGED);
         if !fs::exists(&staged) {
             return Ok(());

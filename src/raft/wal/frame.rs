@@ -3,7 +3,7 @@
 //! The checksum covers the length and the record. Zeros follow the last record.
 
 use super::Record;
-use crate::state::codec;
+use platformd_core::state::codec;
 
 pub(crate) const HEADER_BYTES: usize = 8;
 

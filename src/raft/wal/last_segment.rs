@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::env::fs;
+use platformd_base::env::fs;
 
 pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join("last-segment")

@@ -17,7 +17,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::records::{EntryRecord, LogIdRecord, VoteRecord};
-use crate::env::fs;
+use platformd_base::env::fs;
 
 /// A variant may gain fields. If its meaning changes, add a new variant instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Header, Record, frame, last_segment, segment};
-use crate::env::fs::{self, OpenOptions};
-use crate::raft::records::EntryRecord;
-use crate::raft::settings::REPLACE_MEMBER;
-use crate::state::codec;
+use crate::records::EntryRecord;
+use crate::settings::REPLACE_MEMBER;
+use platformd_base::env::fs::{self, OpenOptions};
+use platformd_core::state::codec;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::env::fs::{self, File, OpenOptions};
+use platformd_base::env::fs::{self, File, OpenOptions};
 
 /// Name and version of the format.
 pub(crate) const MAGIC: &[u8; 8] = b"PDWAL001";

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::recover::Recovered;
 use super::segment::{self, Preallocation};
 use super::{Header, Record, frame, last_segment};
-use crate::env::fs::{self, File, FileExt, OpenOptions};
-use crate::env::injected_bugs;
-use crate::raft::data_dir::DirLock;
-use crate::raft::stats::Counters;
-use crate::raft::types::TypeConfig;
+use crate::data_dir::DirLock;
+use crate::stats::Counters;
+use crate::types::TypeConfig;
+use platformd_base::env::fs::{self, File, FileExt, OpenOptions};
+use platformd_base::env::injected_bugs;
 
 /// Maximum number of pending appends. Further callers wait.
 const PENDING_MAX: usize = 1024;
@@ -282,7 +282,7 @@ pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiv
 pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiver<()>)> {
     let (appender, mut pending) = mpsc::channel(PENDING_MAX);
     let (closed_sender, closed) = oneshot::channel();
-    crate::env::spawn(async move {
+    platformd_base::env::spawn(async move {
         while let Some(first) = pending.recv().await {
             let group = collect_group(first, &mut pending);
             let mut outcome = writer.write(&group);

@@ -6,11 +6,12 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
 use axum::routing::get;
+use platformd::agent::FromMaster;
 use platformd::api::serve;
 use platformd::api::{AgentClients, Credentials, MasterAccess};
 use platformd::domain::{AgentId, AgentInfo, Level};
 use platformd::state::Command;
-use platformd::transport::{AgentSecret, ClusterSecret, MasterPeer, Security};
+use platformd::transport::{AgentSecret, ClusterSecret, Security};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
@@ -30,7 +31,7 @@ fn agent(security: Security, digest: Option<&str>, clients: AgentClients) -> Rou
     let logs = async |headers: HeaderMap| format!("{:?}", headers.get("authorization"));
     let router = Router::new()
         .route("/v1/tasks/{id}/logs", get(logs))
-        .route("/v1/tasks/{id}/files", get(async |_: MasterPeer| "for masters"));
+        .route("/v1/tasks/{id}/files", get(async |_: FromMaster| "for masters"));
     let access = MasterAccess { security, token_digest: digest.map(str::to_owned) };
     access.guard(router, clients, CancellationToken::new())
 }

@@ -269,6 +269,7 @@ impl TestApi {
         });
         let fakes = Arc::new(Fakes::default());
         let state = ApiState {
+            web: Arc::new(platformd::web::Embedded),
             service: Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default())),
             clock: clock.clone(),
             access,

@@ -1,7 +1,7 @@
 //! What the agent tells the leader about failed tasks.
 
 use super::*;
-use crate::domain::Evidence;
+use platformd_core::domain::Evidence;
 
 fn collected(task: &str) -> Input {
     Input::EvidenceCollected { task: TaskId::new(task), evidence: Evidence::default() }

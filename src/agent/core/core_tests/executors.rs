@@ -1,9 +1,9 @@
 //! Custom executors: `e` is the executor, and `a` and `b` are its tasks.
 
 use super::*;
-use crate::agent::core::executors::ExecutorCall;
-use crate::domain::{ExecutorLaunch, FileContent};
-use crate::mesos::{self, Id, TaskState as State, executor};
+use crate::core::executors::ExecutorCall;
+use platformd_core::domain::{ExecutorLaunch, FileContent};
+use platformd_core::mesos::{self, Id, TaskState as State, executor};
 
 fn an_executor() -> TaskLaunch {
     let (framework_info, executor_info) = (FileContent::new(&[]), FileContent::new(&[]));

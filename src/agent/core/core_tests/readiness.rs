@@ -1,7 +1,7 @@
 //! When a task is ready for traffic.
 
 use super::*;
-use crate::domain::{LaunchReadinessCheck, ReadinessCheck, ReadinessResult};
+use platformd_core::domain::{LaunchReadinessCheck, ReadinessCheck, ReadinessResult};
 
 fn is_ready(agent: &TestAgent) -> bool {
     agent.saved.last().unwrap().status.ready

@@ -1,7 +1,7 @@
 //! Routes for the proxy, and its reports.
 
 use super::*;
-use crate::protocol::{Routes, RoutesApplied};
+use platformd_core::protocol::{Routes, RoutesApplied};
 
 fn routes(term: u64, index: u64) -> Input {
     let fence = a_fence(term, index);

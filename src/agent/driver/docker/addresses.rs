@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use super::DockerDriver;
-use crate::agent::driver::{DriverError, TaskHandle};
+use crate::driver::{DriverError, TaskHandle};
 
 impl DockerDriver {
     pub(super) async fn direct_addresses(&self, handle: &TaskHandle) -> Result<Vec<IpAddr>, DriverError> {

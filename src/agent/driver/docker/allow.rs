@@ -5,10 +5,10 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
 use rustix::io::Errno;
 
-use crate::agent::driver::DriverError;
-use crate::agent::driver::task_dir::resolve_in_sandbox;
-use crate::domain::LaunchContainer;
-use crate::domain::container::parameter::needs_permission;
+use crate::driver::DriverError;
+use crate::driver::task_dir::resolve_in_sandbox;
+use platformd_core::domain::LaunchContainer;
+use platformd_core::domain::container::parameter::needs_permission;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allow {
@@ -122,7 +122,7 @@ fn not_allowed(what: &str, flag: &str) -> DriverError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::a_container;
+    use platformd_core::testkit::a_container;
 
     fn container() -> LaunchContainer {
         a_container("web:1")

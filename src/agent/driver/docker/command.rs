@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep};
 
 use super::DockerDriver;
 use super::engine::{CallError, Engine};
-use crate::agent::driver::command::{CommandControl, RunningCommand};
-use crate::agent::driver::{DriverError, TaskHandle};
-use crate::agent::host::process_identity::ProcessIdentity;
-use crate::agent::host::task_processes::is_in_container;
-use crate::domain::TaskId;
-use crate::protocol::{ExecOutput, ExecRequest, TerminalSize};
+use crate::driver::command::{CommandControl, RunningCommand};
+use crate::driver::{DriverError, TaskHandle};
+use crate::host::task_processes::is_in_container;
+use platformd_base::env::process_identity::ProcessIdentity;
+use platformd_core::domain::TaskId;
+use platformd_core::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
 /// Maximum wait for the exit code, which the engine reports shortly after the output ends.
 const EXIT_CODE_TIMEOUT: Duration = Duration::from_secs(10);

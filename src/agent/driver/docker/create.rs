@@ -9,9 +9,9 @@ use bollard::models::{
 };
 
 use super::{DockerSettings, LABEL_AGENT, LABEL_APP, LABEL_TASK, container_name, parameters};
-use crate::agent::driver::DriverError;
-use crate::agent::driver::limits::Limits;
-use crate::domain::{LaunchContainer, PortBinding, PortProtocol, Process, TaskLaunch};
+use crate::driver::DriverError;
+use crate::driver::limits::Limits;
+use platformd_core::domain::{LaunchContainer, PortBinding, PortProtocol, Process, TaskLaunch};
 
 pub(crate) const SANDBOX_INSIDE: &str = "/mnt/mesos/sandbox";
 /// Marathon sets this label too.
@@ -200,9 +200,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::agent::driver::docker::Allow;
-    use crate::domain::{AgentId, HostMount, Resources, Scalar, TaskId, Volume};
-    use crate::testkit::a_container;
+    use crate::driver::docker::Allow;
+    use platformd_core::domain::{AgentId, HostMount, Resources, Scalar, TaskId, Volume};
+    use platformd_core::testkit::a_container;
 
     fn launch(process: Process) -> TaskLaunch {
         TaskLaunch {

@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::credential_helper;
-use crate::agent::driver::task_dir::resolve_in_sandbox;
-use crate::domain::image::DEFAULT_REGISTRY;
-use crate::env::text;
+use crate::driver::task_dir::resolve_in_sandbox;
+use platformd_base::env::text;
+use platformd_core::domain::image::DEFAULT_REGISTRY;
 
 /// Names of the default registry in configuration files.
 const DEFAULT_REGISTRY_KEYS: [&str; 3] = ["index.docker.io", "docker.io", "registry-1.docker.io"];
@@ -225,7 +225,7 @@ mod tests {
     use std::fs::{create_dir, write};
 
     use super::*;
-    use crate::domain::ImageName;
+    use platformd_core::domain::ImageName;
 
     fn describe(files: &CredentialFiles, image: &str) -> Vec<String> {
         let sources = files.read(ImageName::parse(image).unwrap().registry()).unwrap().0;

@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 use super::{
     CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, has_ended, has_run,
 };
-use crate::agent::driver::{DriverError, Ended, TaskHandle};
-use crate::domain::{Exit, Timestamp};
+use crate::driver::{DriverError, Ended, TaskHandle};
+use platformd_core::domain::{Exit, Timestamp};
 
 /// The engine may report an out-of-memory kill shortly after the end of the container.
 const OOM_EVENT_DELAY: Duration = Duration::from_millis(200);

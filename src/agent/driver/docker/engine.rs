@@ -26,10 +26,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
-use crate::agent::driver::output_lines::read_lines;
-use crate::agent::driver::{DriverError, OutputLine, OutputRange, OutputStream, Usage};
-use crate::domain::Timestamp;
-use crate::protocol::{ExecRequest, TerminalSize};
+use crate::driver::output_lines::read_lines;
+use crate::driver::{DriverError, OutputLine, OutputRange, OutputStream, Usage};
+use platformd_core::domain::Timestamp;
+use platformd_core::protocol::{ExecRequest, TerminalSize};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Queries usually take milliseconds.

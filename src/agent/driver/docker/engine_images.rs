@@ -14,7 +14,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 
 use super::engine::{CHANGE_TIMEOUT, CallError, Engine, QUERY_TIMEOUT, within};
-use crate::domain::ImageName;
+use platformd_core::domain::ImageName;
 
 pub(super) type PullMessages<'a> = BoxStream<'a, Result<CreateImageInfo, CallError>>;
 

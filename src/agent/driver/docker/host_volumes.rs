@@ -10,7 +10,7 @@ use bollard::models::ContainerSummary;
 
 use super::engine::CallError;
 use super::{DockerDriver, LABEL_TASK};
-use crate::domain::LaunchContainer;
+use platformd_core::domain::LaunchContainer;
 
 impl DockerDriver {
     /// Runs `start`, which makes the engine mount the volumes of `container`.

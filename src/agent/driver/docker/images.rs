@@ -17,10 +17,10 @@ use super::engine::{CallError, Engine};
 use super::pull::Puller;
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
-use crate::agent::driver::image_store::ImageStore;
-use crate::domain::image::UNUSED_IMAGES_MAX;
-use crate::domain::{ImageName, PullProgress, UnusedImage};
-use crate::env;
+use crate::driver::image_store::ImageStore;
+use platformd_base::env;
+use platformd_core::domain::image::UNUSED_IMAGES_MAX;
+use platformd_core::domain::{ImageName, PullProgress, UnusedImage};
 
 /// Below this free space on the engine's disk, the agent reports disk pressure.
 const FREE_BYTES_MIN: u64 = 256 << 20;

@@ -10,7 +10,7 @@ use bollard::query_parameters::{ListImagesOptions, UploadToContainerOptionsBuild
 
 use super::engine::{CHANGE_TIMEOUT, CallError, QUERY_TIMEOUT, within};
 use super::{DockerDriver, LABEL_AGENT, archive};
-use crate::domain::fingerprint;
+use platformd_core::domain::fingerprint;
 
 const MOUNT_POINT: &str = "/platformd-leftovers";
 

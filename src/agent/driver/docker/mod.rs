@@ -53,13 +53,13 @@ use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
-use crate::agent::proxy::ResolverClient;
-use crate::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
-use crate::env;
-use crate::protocol::ExecRequest;
+use crate::proxy::ResolverClient;
+use platformd_base::env;
+use platformd_core::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
+use platformd_core::protocol::ExecRequest;
 
 /// A task directory with this file belongs to the process driver.
-const PROCESS_RECORD: &str = crate::agent::shim::records::LAUNCH;
+const PROCESS_RECORD: &str = crate::shim::records::LAUNCH;
 
 pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 const LABEL_AGENT: &str = "platformd.agent";

@@ -12,9 +12,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::DockerSettings;
 use super::engine::{CallError, ContainerInfo, Engine, QUERY_TIMEOUT, within};
-use crate::agent::proxy::ResolverClient;
-use crate::env;
-use crate::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
+use crate::proxy::ResolverClient;
+use platformd_base::env;
+use platformd_core::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
 
 /// A DNS header without a question. The resolver responds with an error.
 const PROBE: [u8; 12] = [0; 12];

@@ -10,9 +10,9 @@ use futures_util::StreamExt as _;
 
 use super::engine::{CHANGE_TIMEOUT, CallError, within};
 use super::{CreatedContainer, DockerDriver, archive};
-use crate::agent::driver::task_dir::{PRIVATE, SANDBOX, walk};
-use crate::domain::{LaunchVolume, TaskLaunch, VolumeSource};
-use crate::env;
+use crate::driver::task_dir::{PRIVATE, SANDBOX, walk};
+use platformd_base::env;
+use platformd_core::domain::{LaunchVolume, TaskLaunch, VolumeSource};
 
 /// Later entries of an image's `/etc/passwd` are not read.
 const PASSWD_BYTES_MAX: usize = 1 << 20;

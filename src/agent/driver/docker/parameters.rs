@@ -8,8 +8,8 @@ use bollard::models::{
     ResourcesUlimits,
 };
 
-use crate::agent::driver::DriverError;
-use crate::domain::container::parameter::{DockerParameter, Gpus, MountKind, MountParameter};
+use crate::driver::DriverError;
+use platformd_core::domain::container::parameter::{DockerParameter, Gpus, MountKind, MountParameter};
 
 /// An option replaces the value that the launch or an earlier option has set. Repeatable options add to it.
 ///

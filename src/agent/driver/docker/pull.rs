@@ -17,10 +17,10 @@ use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine, unavailable};
 use super::pull_progress::{self, Progress, lock};
 use super::pulled_images::PulledImages;
-use crate::agent::driver::DriverError;
-use crate::domain::image::is_image_digest;
-use crate::domain::{ImageName, LaunchContainer, PullProgress, TaskId};
-use crate::env;
+use crate::driver::DriverError;
+use platformd_base::env;
+use platformd_core::domain::image::is_image_digest;
+use platformd_core::domain::{ImageName, LaunchContainer, PullProgress, TaskId};
 
 /// Concurrent pulls of images that the engine does not have.
 const PULLS_MAX: usize = 3;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::engine::CallError;
 use super::engine_images::PullMessages;
-use crate::domain::image::is_image_digest;
+use platformd_core::domain::image::is_image_digest;
 
 /// A pull fails after this time without progress.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(120);

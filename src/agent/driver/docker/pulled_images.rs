@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::credentials::Credentials;
-use crate::env::{self, Clock as _, SystemClock};
+use platformd_base::env::{self, Clock as _, SystemClock};
 
 /// The oldest images are forgotten beyond this number, and then stay on the engine.
 const IMAGES_MAX: usize = 10_000;

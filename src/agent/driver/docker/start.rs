@@ -5,9 +5,9 @@
 
 use super::archive;
 use super::engine::{CallError, Engine};
-use crate::agent::driver::DriverError;
-use crate::agent::driver::volumes::{KEY_FILES_INSIDE, key_files};
-use crate::domain::TaskLaunch;
+use crate::driver::DriverError;
+use crate::driver::volumes::{KEY_FILES_INSIDE, key_files};
+use platformd_core::domain::TaskLaunch;
 
 pub(super) async fn link_files_and_start(
     engine: &Engine,

@@ -7,17 +7,18 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::access::AuditEntry;
-use crate::api::context::Context;
-use crate::api::error::ApiError;
-use crate::api::mesos::wire::MesosError;
-use crate::api::route::{Permission, Route, unlisted};
-use crate::api::router::{Resolved, Resource};
-use crate::api::server::extract::read_body;
-use crate::domain::access::authorize_role;
-use crate::domain::{FrameworkId, Quota, Scalar, quota_role_error};
-use crate::mesos::operator::{Call, CallType, QuotaConfig};
-use crate::service::{Caller, DrainDeadline, ServiceError};
+use crate::access::Admitted;
+use crate::access::AuditEntry;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::mesos::wire::MesosError;
+use crate::route::{Permission, Route, unlisted};
+use crate::router::{Resolved, Resource};
+use crate::server::extract::read_body;
+use platformd_core::domain::access::authorize_role;
+use platformd_core::domain::{FrameworkId, Quota, Scalar, quota_role_error};
+use platformd_core::mesos::operator::{Call, CallType, QuotaConfig};
+use platformd_master::service::{Caller, DrainDeadline, ServiceError};
 
 /// What the audit log sees in place of the route, which counts as a read.
 static CHANGE: LazyLock<Route> = LazyLock::new(|| unlisted("POST /api/v1", Permission::Admin, super::call));
@@ -166,9 +167,9 @@ async fn tear_down(context: &Context, caller: &Caller, id: String) -> Result<(),
 }
 
 /// `POST /master/teardown`
-pub(in crate::api::mesos) async fn teardown(
+pub(in crate::mesos) async fn teardown(
     State(context): State<Context>,
-    caller: Caller,
+    Admitted(caller): Admitted,
     request: Request,
 ) -> Result<(), MesosError> {
     let body = read_body(request.into_body()).await?;

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Semaphore;
 
 use super::{frameworks, marathon};
-use crate::api::context::Context;
-use crate::api::mesos::wire::{MesosError, master_info};
-use crate::domain::{ANY_ROLE, AgentId, Reserved, ResourceKind, Resources, Timestamp, role};
-use crate::env;
-use crate::mesos::{self, Id, TaskState, operator};
-use crate::scheduler::{IneligibleAgents, IneligibleReason};
-use crate::service::frameworks::Activity;
-use crate::state::{AgentAvailability, AgentRow, ClusterState};
-use crate::store::View;
+use crate::context::Context;
+use crate::mesos::wire::{MesosError, master_info};
+use platformd_base::env;
+use platformd_base::store::View;
+use platformd_core::domain::{ANY_ROLE, AgentId, Reserved, ResourceKind, Resources, Timestamp, role};
+use platformd_core::mesos::{self, Id, TaskState, operator};
+use platformd_core::scheduler::{IneligibleAgents, IneligibleReason};
+use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
+use platformd_master::service::frameworks::Activity;
 
 /// Responses that are built at the same time. One with all tasks needs some KiB for each.
 static BUILDING: Semaphore = Semaphore::const_new(2);

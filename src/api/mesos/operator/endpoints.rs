@@ -9,12 +9,12 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::cluster::{Cluster, describe, is_listed, sum};
-use crate::api::context::Context;
-use crate::api::mesos::wire::MesosError;
-use crate::api::server::extract::{JSON, Query};
-use crate::domain::ANY_ROLE;
-use crate::mesos::endpoints::{self as json, fields, list, merged};
-use crate::mesos::{self, Id, Json, Nanoseconds, Task, TaskState, operator};
+use crate::context::Context;
+use crate::mesos::wire::MesosError;
+use crate::server::extract::{JSON, Query};
+use platformd_core::domain::ANY_ROLE;
+use platformd_core::mesos::endpoints::{self as json, fields, list, merged};
+use platformd_core::mesos::{self, Id, Json, Nanoseconds, Task, TaskState, operator};
 
 /// Default of `limit` in `/master/tasks`. Source: Mesos.
 const TASKS_DEFAULT: usize = 100;
@@ -198,7 +198,7 @@ fn framework_lists<'a>(
 }
 
 /// `GET /master/state`
-pub(in crate::api::mesos) async fn state(
+pub(in crate::mesos) async fn state(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
@@ -257,7 +257,7 @@ impl TaskCounts {
 }
 
 /// `GET /master/state-summary`
-pub(in crate::api::mesos) async fn summary(
+pub(in crate::mesos) async fn summary(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
@@ -285,7 +285,7 @@ pub(in crate::api::mesos) async fn summary(
 }
 
 /// `GET /master/slaves`
-pub(in crate::api::mesos) async fn agents(
+pub(in crate::mesos) async fn agents(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
@@ -316,7 +316,7 @@ pub(in crate::api::mesos) async fn agents(
 }
 
 /// `GET /master/frameworks`
-pub(in crate::api::mesos) async fn frameworks(
+pub(in crate::mesos) async fn frameworks(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
@@ -329,7 +329,7 @@ pub(in crate::api::mesos) async fn frameworks(
 }
 
 /// `GET /master/tasks`, by the time of the latest status. As in Mesos, a parameter that is not valid has its default.
-pub(in crate::api::mesos) async fn tasks(
+pub(in crate::mesos) async fn tasks(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
@@ -354,14 +354,14 @@ pub(in crate::api::mesos) async fn tasks(
 }
 
 /// `GET /master/roles`
-pub(in crate::api::mesos) async fn roles(
+pub(in crate::mesos) async fn roles(
     State(context): State<Context>,
     query: Query,
 ) -> Result<Response, MesosError> {
     respond(&context, query, |cluster, _| {
         let (roles, reserved, quotas) = (cluster.roles(), cluster.reserved(), cluster.quotas());
         let role = |role: &operator::Role| {
-            let is_below = |name: &str| crate::domain::role_and_parents(name).any(|parent| parent == role.name);
+            let is_below = |name: &str| platformd_core::domain::role_and_parents(name).any(|parent| parent == role.name);
             let consumed = roles.iter().filter(|other| is_below(&other.name)).flat_map(|other| &other.resources);
             let offers = cluster.activity.offers.iter().filter(|offer| *offer.role == *role.name);
             let offered = mesos::resources(&sum(offers.map(|offer| &offer.resources)));

@@ -2,11 +2,11 @@
 //! out.
 
 use super::cluster::{Cluster, allocated, container_status, sum};
-use crate::domain::framework::TaskUpdate;
-use crate::domain::{AgentId, FileContent};
-use crate::mesos::{self, Encoding, Id, Message, TaskState, operator};
-use crate::state::frameworks::{ExecutorRow, FrameworkRow, FrameworkTask, TaskSummary};
-use crate::state::{ClusterState, InstanceRow};
+use platformd_core::domain::framework::TaskUpdate;
+use platformd_core::domain::{AgentId, FileContent};
+use platformd_core::mesos::{self, Encoding, Id, Message, TaskState, operator};
+use platformd_core::state::frameworks::{ExecutorRow, FrameworkRow, FrameworkTask, TaskSummary};
+use platformd_core::state::{ClusterState, InstanceRow};
 
 /// It was decoded before it was stored.
 fn decoded<M: Message + Default>(encoded: &FileContent) -> M {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{allocated, container_status};
-use crate::domain::{ANY_ROLE, ClusterId, Owner, Port, PortProtocol, Resources, RunSpec};
-use crate::mesos::{self, CapabilityType, Id, Labels, TaskState, operator};
-use crate::state::{ClusterState, InstanceRow, TaskRow};
+use platformd_core::domain::{ANY_ROLE, ClusterId, Owner, Port, PortProtocol, Resources, RunSpec};
+use platformd_core::mesos::{self, CapabilityType, Id, Labels, TaskState, operator};
+use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
 /// The same as in `/v2/info`.
 pub(super) fn id(state: &ClusterState) -> Id {

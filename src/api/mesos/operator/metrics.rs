@@ -6,15 +6,15 @@ use axum::Json;
 use axum::extract::State;
 
 use super::cluster::{Cluster, describe_state, is_listed, sum};
-use crate::api::context::Context;
-use crate::domain::{Owner, ResourceKind};
-use crate::mesos::TaskState;
-use crate::store::View;
+use crate::context::Context;
+use platformd_base::store::View;
+use platformd_core::domain::{Owner, ResourceKind};
+use platformd_core::mesos::TaskState;
 
 pub(super) type Metrics = BTreeMap<String, f64>;
 
 /// `GET /metrics/snapshot`
-pub(in crate::api::mesos) async fn snapshot(State(context): State<Context>) -> Json<Metrics> {
+pub(in crate::mesos) async fn snapshot(State(context): State<Context>) -> Json<Metrics> {
     Json(measure(&context).await)
 }
 
@@ -60,7 +60,7 @@ fn of_cluster(cluster: &Cluster, is_leader: bool) -> Metrics {
     let (total, used) = (sum(agents().map(|row| &row.info.totals)), sum(agents().map(|row| &row.used)));
     let amounts = ResourceKind::ALL
         .map(|kind| (kind.as_str(), total.amount(kind).to_f64(), used.amount(kind).to_f64()));
-    crate::mesos::endpoints::metrics("master", &counts, &amounts)
+    platformd_core::mesos::endpoints::metrics("master", &counts, &amounts)
 }
 
 fn task_counts(cluster: &Cluster) -> BTreeMap<TaskState, usize> {

@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Cluster, describe, describe_state, is_listed};
 use super::{frameworks, marathon};
-use crate::api::access::{Credential, end_on_revocation};
-use crate::api::context::Context;
-use crate::api::mesos::master::redirect_to_leader;
-use crate::api::mesos::wire::MesosError;
-use crate::api::server::connections::{Connection, OpenStream};
-use crate::api::server::headers::VIA;
-use crate::mesos::operator::{self, Event, EventType};
-use crate::mesos::{Encoding, Id, Task, TaskState};
-use crate::state::ClusterState;
-use crate::store::View;
+use crate::access::{Credential, end_on_revocation};
+use crate::context::Context;
+use crate::mesos::master::redirect_to_leader;
+use crate::mesos::wire::MesosError;
+use crate::server::connections::{Connection, OpenStream};
+use crate::server::headers::VIA;
+use platformd_base::store::View;
+use platformd_core::mesos::operator::{self, Event, EventType};
+use platformd_core::mesos::{Encoding, Id, Task, TaskState};
+use platformd_core::state::ClusterState;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 

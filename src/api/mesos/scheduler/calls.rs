@@ -7,16 +7,18 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::tasks;
-use crate::api::mesos::wire::MesosError;
-use crate::domain::framework::{Abilities, ENCODED_BYTES_MAX, FrameworkInfo, MESSAGE_BYTES_MAX, id_error};
-use crate::domain::violation::truncated;
-use crate::domain::{ANY_ROLE, AgentId, FileContent, FrameworkId, OfferId};
-use crate::mesos::scheduler::{Accept, Call, CallType, Roles, Subscribe};
-use crate::mesos::{CapabilityType, Encoding, Filters, Id, OperationType};
-use crate::service::Caller;
-use crate::service::frameworks::{FrameworkCall, Registration};
-use crate::state::ClusterState;
-use crate::state::frameworks::FrameworkRow;
+use crate::mesos::wire::MesosError;
+use platformd_core::domain::framework::{
+    Abilities, ENCODED_BYTES_MAX, FrameworkInfo, MESSAGE_BYTES_MAX, id_error,
+};
+use platformd_core::domain::violation::truncated;
+use platformd_core::domain::{ANY_ROLE, AgentId, FileContent, FrameworkId, OfferId};
+use platformd_core::mesos::scheduler::{Accept, Call, CallType, Roles, Subscribe};
+use platformd_core::mesos::{CapabilityType, Encoding, Filters, Id, OperationType};
+use platformd_core::state::ClusterState;
+use platformd_core::state::frameworks::FrameworkRow;
+use platformd_master::service::Caller;
+use platformd_master::service::frameworks::{FrameworkCall, Registration};
 
 /// Maximum number of tasks, and of operations, in one ACCEPT.
 const ACCEPTED_MAX: usize = 4_096;

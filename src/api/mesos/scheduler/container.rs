@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{
+use platformd_core::domain::{
     Container, ContainerKind, DockerImage, Network, PortMapping, PortProtocol, PortRanges, RunSpec, Volume,
 };
-use crate::mesos::{self, ContainerInfo, ContainerType, DockerNetwork, VolumeMode};
+use platformd_core::mesos::{self, ContainerInfo, ContainerType, DockerNetwork, VolumeMode};
 
 /// The network of Mesos' own containerizer that is like Docker's bridge.
 const MESOS_BRIDGE: &str = "mesos-bridge";

@@ -2,17 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::domain::FrameworkId;
-use crate::domain::framework::{Abilities, FrameworkTaskState, UpdateSource};
-use crate::mesos::scheduler::{
+use platformd_core::domain::FrameworkId;
+use platformd_core::domain::framework::{Abilities, FrameworkTaskState, UpdateSource};
+use platformd_core::mesos::scheduler::{
     Error, Event, EventType, ExecutorMessage, Failure, Offers, Rescind, Subscribed, Update,
     UpdateOperationStatus,
 };
-use crate::mesos::{
+use platformd_core::mesos::{
     self, AllocationInfo, ContainerStatus, Encoding, Id, IpAddress, IpProtocol, MasterInfo, NetworkInfo,
     Offer, OperationState, OperationStatus, Reason, Source, TaskState, TaskStatus,
 };
-use crate::service::frameworks::{FrameworkEvent, FrameworkOffer, HEARTBEAT_INTERVAL, UpdateEvent};
+use platformd_master::service::frameworks::{
+    FrameworkEvent, FrameworkOffer, HEARTBEAT_INTERVAL, UpdateEvent,
+};
 
 pub(super) fn subscribed(id: &FrameworkId, master: MasterInfo) -> Event {
     let heartbeat_interval_seconds = Some(HEARTBEAT_INTERVAL.as_secs_f64());

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::container;
-use crate::domain::framework::{
+use platformd_core::domain::framework::{
     ENCODED_BYTES_MAX, ExecutorDefinition, TaskDefinition, UpdateReason, id_error,
 };
-use crate::domain::validate::PORTS_MAX;
-use crate::domain::{
+use platformd_core::domain::validate::PORTS_MAX;
+use platformd_core::domain::{
     ANY_ROLE, AgentId, AppVersion, Artifact, FileContent, HealthCheck, HealthProtocol, Limit, PortRanges,
     ResourceLimits, Resources, RunSpec, Scalar, SpecVersion,
 };
-use crate::mesos::{
+use platformd_core::mesos::{
     self, CheckType, CommandInfo, ContainerInfo, Encoding, ExecutorInfo, ExecutorType, IpProtocol, Message,
     Nanoseconds, Resource, TaskInfo, VariableType,
 };
-use crate::service::frameworks::TaskRequest;
-use crate::state::frameworks::FrameworkRow;
+use platformd_core::state::frameworks::FrameworkRow;
+use platformd_master::service::frameworks::TaskRequest;
 
 /// Time between the SHUTDOWN of an executor and its end. Source: Mesos.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);

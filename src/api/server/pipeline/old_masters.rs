@@ -3,10 +3,10 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::context::{Context, Member};
-use crate::api::error::ApiError;
-use crate::api_types::error::ErrorCode;
-use crate::domain::Level;
+use crate::context::{Context, Member};
+use crate::error::ApiError;
+use platformd_core::api_types::error::ErrorCode;
+use platformd_core::domain::Level;
 
 /// Replaces the response to such a request, and returns any other as it is.
 pub(super) async fn name_in(context: &Context, response: Response) -> Response {
@@ -40,7 +40,7 @@ fn refusal(needed: Level, members: &[Member]) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Master;
+    use platformd_base::store::Master;
 
     #[test]
     fn names_masters_that_hold_the_level_back() {

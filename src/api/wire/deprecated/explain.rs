@@ -7,17 +7,19 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::{LISTED_MAX, elements, extend};
-use crate::api_types;
-use crate::domain::AgentInfo;
-use crate::scheduler::{Explanation, IneligibleReason, InfeasibleAgent, UnmetRequirement, tie_breaker};
-use crate::state::ClusterState;
+use platformd_core::api_types;
+use platformd_core::domain::AgentInfo;
+use platformd_core::scheduler::{
+    Explanation, IneligibleReason, InfeasibleAgent, UnmetRequirement, tie_breaker,
+};
+use platformd_core::state::ClusterState;
 
 /// Fields that the releases have in common, besides `placed`.
 const UNCHANGED: [&str; 7] =
     ["app", "running", "starting", "unhealthy", "unreachable", "lastTaskFailure", "agents"];
 
 /// `explanation` must describe `state`.
-pub(in crate::api) fn extend_explanation(body: &mut Value, explanation: &Explanation, state: &ClusterState) {
+pub(crate) fn extend_explanation(body: &mut Value, explanation: &Explanation, state: &ClusterState) {
     let summary = renamed_fields(body, explanation);
     extend(body, summary);
     let is_eligible = |info: &&AgentInfo| {

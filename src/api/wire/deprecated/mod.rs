@@ -11,15 +11,15 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-pub(in crate::api) use self::explain::extend_explanation;
-pub(in crate::api) use self::what_if::{extend_outcome, take_added_agents};
+pub(crate) use self::explain::extend_explanation;
+pub(crate) use self::what_if::{extend_outcome, take_added_agents};
 use super::decode::parse_body;
-use crate::api::error::ApiError;
-use crate::api::v1::invalid;
-use crate::domain::Timestamp;
-use crate::service::MOVES_MAX;
-use crate::state::{ClusterState, InstanceRow};
-use crate::what_if::{CriticalAgent, RebalancePlan, Relocation, ResilienceReport};
+use crate::error::ApiError;
+use crate::v1::invalid;
+use platformd_core::domain::Timestamp;
+use platformd_core::state::{ClusterState, InstanceRow};
+use platformd_core::what_if::{CriticalAgent, RebalancePlan, Relocation, ResilienceReport};
+use platformd_master::service::MOVES_MAX;
 
 /// Maximum length of a list. The field with the suffix `LeftOut` counts the other elements.
 const LISTED_MAX: usize = 1_000;
@@ -53,7 +53,7 @@ fn add_list<T>(target: &mut Value, name: &str, all: &[T], max: usize, to_json: i
 }
 
 /// An element of `GET /v1/agents`.
-pub(in crate::api) fn extend_agent(agent: &mut Value) {
+pub(crate) fn extend_agent(agent: &mut Value) {
     copy(agent, &[("portsInUseByOthers", "heldPorts"), ("conditions", "hindrances")]);
     let Some(fields) = agent.as_object_mut() else { return };
     let presence = fields.get("status").and_then(Value::as_str).map(|status| match status {
@@ -65,22 +65,17 @@ pub(in crate::api) fn extend_agent(agent: &mut Value) {
 }
 
 /// `GET /v1/members`
-pub(in crate::api) fn extend_members(body: &mut Value) {
+pub(crate) fn extend_members(body: &mut Value) {
     elements(body, "members").for_each(|member| copy(member, &[("isVoter", "votes"), ("isLeader", "leads")]));
 }
 
 /// `GET /v1/offers`
-pub(in crate::api) fn extend_offers(body: &mut Value) {
+pub(crate) fn extend_offers(body: &mut Value) {
     elements(body, "withheld").for_each(|withheld| copy(withheld, &[("reason", "why")]));
 }
 
 /// `GET /v1/resilience`, for a report that was ready at `at`.
-pub(in crate::api) fn extend_resilience(
-    body: &mut Value,
-    report: &ResilienceReport,
-    at: Timestamp,
-    took: Duration,
-) {
+pub(crate) fn extend_resilience(body: &mut Value, report: &ResilienceReport, at: Timestamp, took: Duration) {
     let fields = json!({
         "at": at.to_string(),
         "tookMillis": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
@@ -103,14 +98,14 @@ pub(in crate::api) fn extend_resilience(
 /// The body of `POST /v1/rebalance`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(in crate::api) struct MoveLimitsBody {
-    pub(in crate::api) max_moves: Option<u32>,
-    pub(in crate::api) max_moves_per_app: Option<u32>,
+pub(crate) struct MoveLimitsBody {
+    pub(crate) max_moves: Option<u32>,
+    pub(crate) max_moves_per_app: Option<u32>,
 }
 
 impl MoveLimitsBody {
     /// An empty body sets no limits.
-    pub(in crate::api) fn decode(bytes: &[u8]) -> Result<Self, ApiError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ApiError> {
         if bytes.is_empty() {
             return Ok(Self::default());
         }
@@ -125,7 +120,7 @@ impl MoveLimitsBody {
 }
 
 /// `GET` and `POST /v1/rebalance`. `state` has the host ports of the instances.
-pub(in crate::api) fn extend_move_plan(body: &mut Value, plan: &RebalancePlan, state: &ClusterState) {
+pub(crate) fn extend_move_plan(body: &mut Value, plan: &RebalancePlan, state: &ClusterState) {
     for planned in elements(body, "moves") {
         for end in ["from", "to"] {
             planned.get_mut(end).into_iter().for_each(|agent| copy(agent, &[("id", "agent")]));
@@ -149,7 +144,7 @@ pub(in crate::api) fn extend_move_plan(body: &mut Value, plan: &RebalancePlan, s
 }
 
 /// `DELETE /v1/rebalance`
-pub(in crate::api) fn extend_cancelled(body: &mut Value) {
+pub(crate) fn extend_cancelled(body: &mut Value) {
     copy(body, &[("cancelled", "stopped")]);
 }
 

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use super::explain::short_explanation_json;
 use super::{LISTED_MAX, add_list, agent_json, copy, elements, extend};
-use crate::api::error::ApiError;
-use crate::api::v1::invalid;
-use crate::api::wire::what_if::AddRequest;
-use crate::domain::{AgentId, PortRanges, Resources};
-use crate::service::AddedAgents;
-use crate::state::{ClusterState, InstanceRow};
-use crate::what_if::{AppOutcome, FreeResources, Outcome, running_instances};
+use crate::error::ApiError;
+use crate::v1::invalid;
+use crate::wire::what_if::AddRequest;
+use platformd_core::domain::{AgentId, PortRanges, Resources};
+use platformd_core::state::{ClusterState, InstanceRow};
+use platformd_core::what_if::{AppOutcome, FreeResources, Outcome, running_instances};
+use platformd_master::service::AddedAgents;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,7 +36,7 @@ struct ResourcesBody {
 
 /// Removes the elements of `add` that have `resources` from a request, and decodes them. Also removes fields that are
 /// `null`, which means the same as a missing field.
-pub(in crate::api) fn take_added_agents(request: &mut Value) -> Result<Vec<AddedAgents>, ApiError> {
+pub(crate) fn take_added_agents(request: &mut Value) -> Result<Vec<AddedAgents>, ApiError> {
     request.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
     let Some(add) = request.get_mut("add").and_then(Value::as_array_mut) else { return Ok(Vec::new()) };
     add.extract_if(.., |added| added.get("resources").is_some()).map(decode_added_agents).collect()
@@ -63,7 +63,7 @@ fn decode_added_agents(body: Value) -> Result<AddedAgents, ApiError> {
 }
 
 /// `before` is the state at which the simulation started. Visits all instances of the apps that change.
-pub(in crate::api) fn extend_outcome(body: &mut Value, outcome: &Outcome, before: &ClusterState) {
+pub(crate) fn extend_outcome(body: &mut Value, outcome: &Outcome, before: &ClusterState) {
     let (mut placements, mut moves, mut stops, mut stays) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (fields, AppOutcome { app, .. }) in elements(body, "apps").zip(&outcome.apps) {
         let (old, new) = (running_instances(before, app), running_instances(&outcome.final_state, app));

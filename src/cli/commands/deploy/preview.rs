@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::api_types::definitions::{PlannedAction, PlannedChange, Preview};
-use crate::cli::client::json::Json;
-use crate::cli::output::screen::truncate;
-use crate::cli::output::terminal::escape_line;
-use crate::domain::AppId;
+use crate::client::json::Json;
+use crate::output::screen::truncate;
+use crate::output::terminal::escape_line;
+use platformd_core::api_types::definitions::{PlannedAction, PlannedChange, Preview};
+use platformd_core::domain::AppId;
 
 /// Longest value that is printed in full.
 const VALUE_CHARS_MAX: usize = 200;

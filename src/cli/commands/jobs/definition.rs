@@ -8,14 +8,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{TaskFlags, how_to_change, not_found, path, send_job_request};
-use crate::cli::args::task_flags::{add_secrets, command_field, quote, variables};
-use crate::cli::client::http::{MasterClient, encode_segment, get, send};
-use crate::cli::client::json::Json;
-use crate::cli::client::metronome::Schedule;
-use crate::cli::commands::cluster::print;
-use crate::cli::documents::{Documents, Scope, print_warnings};
-use crate::cli::{ExitError, exit_code};
-use crate::domain::Timestamp;
+use crate::args::task_flags::{add_secrets, command_field, quote, variables};
+use crate::client::http::{MasterClient, encode_segment, get, send};
+use crate::client::json::Json;
+use crate::client::metronome::Schedule;
+use crate::documents::{Documents, Scope, print_warnings};
+use crate::output::print;
+use crate::{ExitError, exit_code};
+use platformd_core::domain::Timestamp;
 
 /// Id of the schedules that `job schedule` creates.
 const SCHEDULE: &str = "default";

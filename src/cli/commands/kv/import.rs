@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
-use crate::cli::ExitError;
-use crate::cli::documents::{Documents, invalid};
+use crate::ExitError;
+use crate::documents::{Documents, invalid};
 
 const FIELDS: [&str; 3] = ["key", "flags", "value"];
 

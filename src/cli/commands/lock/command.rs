@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 use super::{ExitError, LockFlags, STOP_TIMEOUT, failed, print_note};
-use crate::agent::host::process_identity::{child_groups, signal_group};
+use platformd_base::env::process_identity::{child_groups, signal_group};
 
 /// The signals that are passed on to the command, and the one that reports the end of a child.
 const SIGNALS: [Signal; 7] =

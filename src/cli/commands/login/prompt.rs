@@ -6,9 +6,9 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::cli::client::master_address::TOKEN_BYTES_MAX;
-use crate::cli::{ExitError, exit_code};
-use crate::env::text;
+use crate::client::master_address::TOKEN_BYTES_MAX;
+use crate::{ExitError, exit_code};
+use platformd_base::env::text;
 
 /// `None` if the input is empty.
 pub(crate) async fn read_token() -> Result<Option<String>, ExitError> {

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use tokio::time::timeout;
 
-use crate::cli::client::master_client::{CONNECT_TIMEOUT, MasterClient, Trust};
-use crate::cli::client::master_urls::{MasterUrl, MasterUrls};
-use crate::cli::commands::cluster::print_note;
-use crate::cli::output::screen::confirm;
-use crate::cli::{ExitError, exit_code};
-use crate::env::net::TcpStream;
-use crate::env::text;
-use crate::transport::{CA_FILE_BYTES_MAX, Fingerprint, HandshakeProblem, presented_certificates};
+use crate::client::master_client::{CONNECT_TIMEOUT, MasterClient, Trust};
+use crate::client::master_urls::{MasterUrl, MasterUrls};
+use crate::output::print_note;
+use crate::output::screen::confirm;
+use crate::{ExitError, exit_code};
+use platformd_base::env::net::TcpStream;
+use platformd_base::env::text;
+use platformd_base::transport::{CA_FILE_BYTES_MAX, Fingerprint, HandshakeProblem, presented_certificates};
 
 /// The certificate (PEM) with the fingerprint `pinned`, from the chain of the first master in `urls` that answers.
 ///

@@ -14,13 +14,13 @@ use hyper::body::Frame;
 use tokio::time::timeout;
 
 use super::{RestoreFlags, attach, body_of, volume_path, wait_for_swap};
-use crate::api_types::volumes::{TAR, VolumeList};
-use crate::cli::client::http::{MasterClient, ResponseStream, get_stream, send, upload};
-use crate::cli::client::json::Json;
-use crate::cli::commands::cluster::print;
-use crate::cli::{ExitError, disk_advice, exit_code};
-use crate::domain::format_size;
-use crate::env;
+use crate::client::http::{MasterClient, ResponseStream, get_stream, send, upload};
+use crate::client::json::Json;
+use crate::output::print;
+use crate::{ExitError, disk_advice, exit_code};
+use platformd_base::env;
+use platformd_core::api_types::volumes::{TAR, VolumeList};
+use platformd_core::domain::format_size;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 

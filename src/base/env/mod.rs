@@ -1,0 +1,25 @@
+//! Access to the system that the simulator replaces: time, sockets, files, background tasks and randomness.
+//!
+//! Code that runs in the simulator uses these instead of `std` and `tokio`, so that `tests/sim` can run whole
+//! clusters deterministically: with the feature `sim` the same names refer to the simulation. `tokio::time` is
+//! used directly, since the simulator controls it.
+
+pub mod allocator;
+pub mod client_socket;
+pub mod clock;
+pub mod credentials_file;
+pub mod fs;
+pub mod injected_bugs;
+pub mod net;
+pub mod open_files;
+pub mod private_file;
+#[cfg(not(feature = "sim"))]
+pub mod process;
+pub mod process_identity;
+pub mod tasks;
+pub mod text;
+pub mod wakeup;
+
+pub use client_socket::{ClientSocket, IdleTimer};
+pub use clock::{Clock, ManualClock, SystemClock};
+pub use tasks::{blocking, inherit_rng, ordered_uuid, random_u64, random_uuid, spawn};

@@ -1,0 +1,104 @@
+//! The commands that need only the API of a cluster.
+
+use futures_util::future::LocalBoxFuture;
+
+use super::args::{self, AppCommand};
+use super::commands::agents::AgentsCommand;
+use super::commands::cluster::{RebalanceFlags, WhatIfFlags};
+use super::commands::jobs::JobCommand;
+use super::commands::secrets::SecretCommand;
+use super::{ExitError, MasterAddress, commands};
+
+#[derive(Clone, Debug, PartialEq, clap::Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
+pub enum ClientCommand {
+    #[command(flatten)]
+    App(AppCommand),
+    /// Run jobs: once, or at certain times
+    #[command(subcommand)]
+    Job(JobCommand),
+    /// Manage frameworks: other schedulers, which use Mesos' API
+    #[command(subcommand, alias = "framework")]
+    Frameworks(commands::frameworks::FrameworksCommand),
+    /// Explain why an app or a run of a job is pending, or why tasks run where they do
+    Explain {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Path of an app, such as /web, or name of a job
+        #[arg(value_name = "APP|JOB")]
+        app: String,
+    },
+    /// Simulate changes and show the outcome; exit with 5 if more instances would be pending than now
+    WhatIf {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        scenario: WhatIfFlags,
+    },
+    /// Show which tasks to move for a better balance, or move them with --apply
+    Rebalance {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: RebalanceFlags,
+    },
+    #[command(flatten)]
+    Login(commands::login::LoginCommand),
+    /// Manage agents
+    #[command(subcommand)]
+    Agents(AgentsCommand),
+    /// Release the brake, which is on after a restore or after many agents were lost
+    #[command(subcommand)]
+    Brake(commands::brake::BrakeCommand),
+    /// Manage the quotas and weights of roles
+    #[command(subcommand)]
+    Quota(commands::quotas::QuotaCommand),
+    /// Manage the certificates of host names
+    #[command(subcommand)]
+    Cert(commands::certificates::CertCommand),
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(commands::tokens::TokenCommand),
+    /// Link this cluster to other datacenters
+    #[command(subcommand)]
+    Datacenters(commands::datacenters::DatacentersCommand),
+    /// Manage masters
+    #[command(subcommand)]
+    Members(commands::members::MembersCommand),
+    /// Manage the secrets of apps, and create those that masters and agents authenticate with
+    #[command(subcommand)]
+    Secret(SecretCommand),
+}
+
+impl ClientCommand {
+    /// The future is boxed, so that its code is compiled in this crate.
+    pub fn run(self) -> LocalBoxFuture<'static, Result<(), ExitError>> {
+        match self {
+            Self::App(command) => args::run(command),
+            Self::Job(command) => Box::pin(commands::jobs::run(command)),
+            Self::Frameworks(command) => Box::pin(commands::frameworks::run(command)),
+            Self::Explain { master, app } => {
+                Box::pin(async move { commands::cluster::explain(&master.connect()?, &app).await })
+            }
+            Self::WhatIf { master, scenario } => {
+                Box::pin(async move { commands::cluster::what_if(&master.connect()?, &scenario).await })
+            }
+            Self::Rebalance { master, flags } => {
+                Box::pin(async move { commands::cluster::rebalance(&master.connect()?, &flags).await })
+            }
+            Self::Login(command) => Box::pin(commands::login::run(command)),
+            Self::Agents(command) => Box::pin(commands::agents::run(command)),
+            Self::Brake(command) => Box::pin(commands::brake::run(command)),
+            Self::Quota(command) => Box::pin(commands::quotas::run(command)),
+            Self::Cert(command) => Box::pin(commands::certificates::run(command)),
+            Self::Token(command) => Box::pin(commands::tokens::run(command)),
+            Self::Datacenters(command) => Box::pin(commands::datacenters::run(command)),
+            Self::Members(command) => Box::pin(commands::members::run(command)),
+            Self::Secret(SecretCommand::OfApps(command)) => Box::pin(commands::secrets::run(command)),
+            Self::Secret(SecretCommand::Create) => Box::pin(async { commands::cluster_secret::create() }),
+            Self::Secret(SecretCommand::Agent { cluster_secret_file }) => {
+                Box::pin(async move { commands::cluster_secret::agent(&cluster_secret_file) })
+            }
+        }
+    }
+}

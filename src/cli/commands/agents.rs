@@ -1,0 +1,82 @@
+//! `platformd agents`
+
+use super::drain;
+use crate::client::http::{MasterClient, get};
+use crate::client::json::Json;
+use crate::output::lists::format_agents;
+use crate::output::screen::Screen;
+use crate::output::{now, print};
+use crate::{ExitError, MasterAddress, OutputFormat};
+use platformd_core::api_types::agents::AgentList;
+
+#[derive(Clone, Debug, PartialEq, clap::Subcommand)]
+pub enum AgentsCommand {
+    /// Drain agents: move their tasks to other agents and place no new ones on them
+    Drain {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: DrainFlags,
+    },
+    /// Activate drained agents, so that they get tasks again; tasks that have not moved yet stay
+    Activate {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Ids or host names of the agents
+        #[arg(required = true, value_name = "AGENT")]
+        agents: Vec<String>,
+    },
+    /// Remove agents that are gone for good
+    Remove {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Ids or host names of the agents
+        #[arg(required = true, value_name = "AGENT")]
+        agents: Vec<String>,
+        /// Remove agents even if they had tasks or persistent volumes; tasks restart elsewhere, with empty volumes
+        #[arg(long)]
+        force: bool,
+    },
+    /// List agents with status and resources
+    #[command(alias = "ls")]
+    List {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Output format; 'wide' adds columns
+        #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
+        output: OutputFormat,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct DrainFlags {
+    /// Ids or host names of the agents
+    #[arg(required = true, value_name = "AGENT")]
+    pub agents: Vec<String>,
+    /// Stop tasks that are still there after this time, such as 30m or 1h, or 'never' [default: the deadline of a drain
+    /// in progress, or never]
+    #[arg(long, value_name = "TIME", value_parser = drain::parse_deadline, allow_hyphen_values = true)]
+    pub deadline: Option<drain::Deadline>,
+    /// Show progress until no task is left on the agents
+    #[arg(long)]
+    pub wait: bool,
+}
+
+pub(crate) async fn run(command: AgentsCommand) -> Result<(), ExitError> {
+    match command {
+        AgentsCommand::Drain { master, flags } => drain::drain(&master.connect()?, &flags).await,
+        AgentsCommand::Activate { master, agents } => drain::activate(&master.connect()?, &agents).await,
+        AgentsCommand::Remove { master, agents, force } => {
+            drain::remove(&master.connect()?, &agents, force).await
+        }
+        AgentsCommand::List { master, output } => list(&master.connect()?, output).await,
+    }
+}
+
+async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
+    let response: Json = get(master, "/v1/agents").await?;
+    if format == OutputFormat::Json {
+        return response.print();
+    }
+    print(&format_agents(&response.decode::<AgentList>(master)?.agents, now(), format, &Screen::stdout()))
+}

@@ -1,0 +1,35 @@
+//! The client: the commands that need only the API of a cluster. It depends on no server.
+//!
+//! [`ClientCommand`] lists them, [`commands`] carries them out with a [`client`], and [`output`] formats the results.
+//!
+//! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
+
+// It has no part in the simulator.
+#![cfg(not(feature = "sim"))]
+// Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
+
+mod apps;
+pub mod args;
+pub mod client;
+mod command;
+pub mod commands;
+mod definitions;
+pub mod documents;
+mod exit;
+mod follow;
+mod old_masters;
+pub mod output;
+
+pub use self::args::{
+    AppCommand, EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,
+};
+pub use self::client::http::MasterClient;
+pub use self::client::master_address::MasterAddress;
+pub use self::commands::jobs::JobCommand;
+pub use self::output::lists::OutputFormat;
+pub use exit::{ExitError, disk_advice, exit_code};
+
+pub use self::command::ClientCommand;
+pub use self::commands::agents::DrainFlags;
+pub use self::commands::cluster::{RebalanceFlags, WhatIfFlags};

@@ -1,0 +1,140 @@
+//! Checks the masters, what the cluster itself reports, and its backups.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use hyper::{Method, StatusCode};
+
+use super::{Check, Finding, Setup};
+use crate::api_types::members::{Member, MemberList};
+use crate::api_types::status::{ClusterStatus, Problem, ProblemCode};
+use crate::cli::ExitError;
+use crate::cli::client::http::{MasterClient, get, send};
+use crate::cli::commands::brake;
+use crate::domain::Address;
+
+const ADD_MASTER: &str = "with 'platformd token create --join master' and 'platformd join TOKEN --master'";
+
+pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>) -> Vec<Finding> {
+    let mut findings = vec![backups(setup)];
+    if let Some(agent) = setup.agent.as_ref().filter(|_| setup.file.is_some()) {
+        findings.push(registration(&agent.http).await);
+    }
+    let unreachable = |check: &'static str, error: &ExitError| {
+        Check(check)
+            .not_checked(error.to_string(), "start the masters, and run 'platformd login URL' or pass --url")
+    };
+    let master = match master {
+        Ok(master) => master,
+        Err(error) => {
+            findings.push(unreachable("masters", &error));
+            return findings;
+        }
+    };
+    match get::<MemberList>(&master, "/v1/members").await {
+        Ok(list) => {
+            let forming = list.forming().map(|text| Check("masters").problem(text, "start them"));
+            findings.extend([forming.unwrap_or_else(|| quorum(&list.members)), encryption(&list.members)]);
+        }
+        Err(error) => {
+            findings.push(unreachable("masters", &error));
+            return findings;
+        }
+    }
+    let check = Check("cluster");
+    match get(&master, "/v1/status").await {
+        Ok(ClusterStatus { problems, brake: None, .. }) if problems.is_empty() => {
+            findings.push(check.ok("reports no problem of agents, apps, clocks or backups"));
+        }
+        Ok(ClusterStatus { problems, brake, .. }) => {
+            findings.extend(brake.map(|brake| {
+                let message = format!("the brake is {}", brake::summary(&brake));
+                check.warning(message, "see 'platformd status', then run 'platformd brake release'")
+            }));
+            let is_new =
+                |it: &Problem| ![ProblemCode::BrakeOn, ProblemCode::MasterUnreachable].contains(&it.code);
+            findings.extend(problems.into_iter().filter(is_new).map(|problem| {
+                check.warning(
+                    problem.to_string(),
+                    "see 'platformd status', and 'platformd status NAME' for an app or agent",
+                )
+            }));
+        }
+        Err(error) => findings.push(unreachable("cluster", &error)),
+    }
+    findings
+}
+
+async fn registration(listening: &Address) -> Finding {
+    let check = Check("agent");
+    let ask = async {
+        let agent = MasterClient::new(format!("http://{}", listening.local()), None, None)?;
+        send(&agent, Method::GET, "/ready", None).await
+    };
+    match ask.await {
+        Ok(response) if response.status.is_success() => check.ok("is registered with the leader"),
+        Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => check.problem(
+            "is not registered with a leader",
+            "its log says why; an agent that was removed needs 'platformd join' with a new token",
+        ),
+        _ => check.not_checked("does not say whether it is registered", "start it, with this release"),
+    }
+}
+
+fn quorum(members: &[Member]) -> Finding {
+    let check = Check("masters");
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    let reachable = members.iter().filter(|member| member.is_voter && member.is_reachable).count();
+    let lost: Vec<&str> =
+        members.iter().filter(|it| !it.is_reachable).map(|it| it.cluster.as_str()).collect();
+    let (lost, restart) = (lost.join(", "), "start them, or see 'platformd members remove --help'");
+    if 2 * reachable <= voters {
+        check.problem(
+            format!("only {reachable} of {voters} are reachable, which is no majority"),
+            "start the others",
+        )
+    } else if !lost.is_empty() {
+        check.warning(format!("unreachable: {lost}"), restart)
+    } else if voters < 3 {
+        let missing = 3_usize.saturating_sub(members.len()).max(1);
+        let message = if voters == 1 { "a single master votes" } else { "two masters vote" };
+        check.warning(
+            format!("{message}, so no task is replaced while one is down"),
+            format!("add {missing} more, {ADD_MASTER}"),
+        )
+    } else {
+        check.ok(format!("{voters} vote and are reachable; {} may fail", (voters - 1) / 2))
+    }
+}
+
+fn encryption(members: &[Member]) -> Finding {
+    let check = Check("HTTPS");
+    let is_plain = |member: &&Member| {
+        member.has_plain_http() && !Address::parse(&member.http).is_some_and(|it| it.is_loopback())
+    };
+    let plain: Vec<&str> = members.iter().filter(is_plain).map(|member| member.http.as_str()).collect();
+    if plain.is_empty() {
+        return check.ok("no master advertises plain HTTP to other machines");
+    }
+    check.warning(
+        format!("plain HTTP is served at {}", plain.join(", ")),
+        "give these masters https, and http = \"off\"",
+    )
+}
+
+fn backups(setup: &Setup) -> Finding {
+    let check = Check("backups");
+    let Some(master) = setup.configured_master() else {
+        return check.not_checked("this machine has no settings of a master", "run this command on a master");
+    };
+    let fix = "set backup-dir in [master] on every master, on storage that outlives its disk";
+    let Some(backups) = &master.backups else { return check.warning("none are scheduled", fix) };
+    let (device, shown) = (|dir: &Path| dir.metadata().map(|found| found.dev()), backups.dir.display());
+    match device(&backups.dir) {
+        Err(error) => check.not_checked(format!("cannot read {shown}: {error}"), "create or mount it"),
+        Ok(found) if device(&master.data_dir).is_ok_and(|data| data == found) => {
+            check.warning(format!("{shown} is on the disk of the master's data"), fix)
+        }
+        Ok(_) => check.ok(format!("are scheduled every {} s, to {shown}", backups.every.as_secs())),
+    }
+}

@@ -1,0 +1,113 @@
+//! The commands that set up and check a machine: `init`, `join` and `doctor`.
+//!
+//! `init` and `join` replace no file of anybody else, and continue where an earlier attempt has stopped.
+
+mod caller;
+mod init;
+mod join;
+mod layout;
+mod services;
+mod settings_text;
+
+use std::path::PathBuf;
+
+use crate::cli::args::SecretArgument;
+use crate::cli::{ExitError, MasterAddress};
+
+pub use self::{init::init, join::join};
+
+/// The settings file of the systemd units.
+pub const SETTINGS_FILE: &str = "/etc/platformd.toml";
+
+pub const HTTPS_PORT: u16 = 8443;
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
+pub enum InstallCommand {
+    /// Create a cluster: set up and start a master and an agent on this machine
+    ///
+    /// Writes settings, secrets and systemd units, logs you in, and prints the recovery key and the command that adds
+    /// other machines. Needs root. Repeating it changes nothing.
+    Init {
+        /// Name of this cluster among linked ones [default: dc1]
+        #[arg(long, value_name = "NAME")]
+        datacenter: Option<crate::domain::DatacenterName>,
+        #[command(flatten)]
+        machine: MachineFlags,
+    },
+    /// Add this machine to a cluster, with a token from 'platformd token create --join'
+    ///
+    /// Sets up and starts an agent with a key of its own. Needs root. It can be repeated, also after a failure.
+    Join {
+        /// The join token, or - to read it from the standard input
+        token: SecretArgument,
+        /// Also run a master; needs a token from 'platformd token create --join master'
+        #[arg(long)]
+        master: bool,
+        #[command(flatten)]
+        machine: MachineFlags,
+    },
+    /// Check this machine and its cluster, and show how to fix each finding
+    ///
+    /// Reads the settings in --config, or else in /etc/platformd.toml. Exits with 1 if something does not work, and with 7
+    /// if there are only warnings, or checks that could not run.
+    Doctor {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// The value of the global --config.
+        #[arg(skip)]
+        settings: Option<PathBuf>,
+    },
+}
+
+impl InstallCommand {
+    pub(crate) fn with_settings(self, settings: Option<PathBuf>) -> Self {
+        match self {
+            Self::Doctor { master, .. } => Self::Doctor { master, settings },
+            other => other,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct MachineFlags {
+    /// IP address or name at which other machines reach this one [default: the address of its route to them]
+    #[arg(long, value_name = "HOST")]
+    pub address: Option<String>,
+    /// Port of a master's API for HTTPS
+    #[arg(long, value_name = "PORT", default_value_t = HTTPS_PORT, value_parser = port())]
+    pub https_port: u16,
+    /// Port of a master's API for plain HTTP, on loopback only
+    #[arg(long, value_name = "PORT", default_value_t = 8080, value_parser = port())]
+    pub http_port: u16,
+    /// Port of a master for agents and other masters
+    #[arg(long, value_name = "PORT", default_value_t = 5050, value_parser = port())]
+    pub cluster_port: u16,
+    /// Port of the agent, from which masters read logs
+    #[arg(long, value_name = "PORT", default_value_t = 5051, value_parser = port())]
+    pub agent_port: u16,
+    /// Run only a master, so that this machine gets no tasks
+    #[arg(long)]
+    pub no_agent: bool,
+    /// Only write the files, and show how to start the services
+    #[arg(long)]
+    pub no_start: bool,
+    /// Keep all files, also the login, below this directory instead of /; implies --no-start
+    #[arg(long, value_name = "DIR")]
+    pub root: Option<PathBuf>,
+}
+
+fn port() -> clap::builder::RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..)
+}
+
+pub(super) async fn run(command: InstallCommand) -> Result<(), ExitError> {
+    match command {
+        InstallCommand::Init { datacenter, machine } => {
+            init(datacenter, &machine, crate::daemon::run_master_briefly).await
+        }
+        InstallCommand::Join { token, master, machine } => join(&token, master, &machine).await,
+        InstallCommand::Doctor { master, settings } => {
+            super::doctor::doctor(settings.as_deref(), master.connect()).await
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The addresses of this machine, and the text of its settings file.
+
+use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::path::Path;
+
+use super::MachineFlags;
+use super::layout::{HEADER, Layout};
+use crate::cli::client::json::Json;
+use crate::cli::output::print_note;
+use crate::cli::{ExitError, exit_code};
+use crate::domain::Address;
+use crate::env::process::process_on_port;
+
+/// Addresses for documentation, which only the default route leads to. Source: RFC 5737, RFC 3849.
+pub(super) const BEYOND_DEFAULT_ROUTE: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
+
+pub(super) struct Machine<'a> {
+    flags: &'a MachineFlags,
+    /// Where others reach this machine. Its port has no meaning.
+    address: Address,
+}
+
+impl<'a> Machine<'a> {
+    /// Without `--address`, takes the address from which this machine would reach one of `targets`.
+    pub(super) fn new(flags: &'a MachineFlags, targets: &[impl AsRef<str>]) -> Result<Self, ExitError> {
+        let detected = || targets.iter().find_map(|target| source_address(target.as_ref()));
+        let Some(host) = flags.address.clone().or_else(|| detected().map(|address| address.to_string()))
+        else {
+            let text =
+                "cannot find the address of this machine, which has no route to others; pass --address HOST";
+            return Err(ExitError::new(exit_code::USAGE, text));
+        };
+        let with_port = if host.contains(':') { format!("[{host}]:1") } else { format!("{host}:1") };
+        let address = Address::parse(&with_port).filter(|address| !address.is_wildcard()).ok_or_else(|| {
+            let text = format!("invalid --address {host:?}; expected an IP address or a name of this machine, without a port");
+            ExitError::new(exit_code::USAGE, text)
+        })?;
+        Ok(Self { flags, address })
+    }
+
+    pub(super) fn host(&self) -> &str {
+        self.address.host()
+    }
+
+    pub(super) fn advertised(&self, port: u16) -> String {
+        self.address.with_port(port).to_string()
+    }
+
+    fn listening(&self, port: u16) -> String {
+        match self.host().contains(':') {
+            _ if self.address.is_loopback() => self.advertised(port),
+            true => format!("[::]:{port}"),
+            false => format!("0.0.0.0:{port}"),
+        }
+    }
+
+    fn plain_http(&self) -> String {
+        let port = self.flags.http_port;
+        if self.address.is_loopback() { self.advertised(port) } else { format!("127.0.0.1:{port}") }
+    }
+
+    /// Fails if the servers that are to be set up could not listen.
+    pub(super) fn check_ports(&self, for_master: bool, for_agent: bool) -> Result<(), ExitError> {
+        let flags = self.flags;
+        let ports = [
+            (for_master, "--https-port", flags.https_port, self.listening(flags.https_port)),
+            (for_master, "--http-port", flags.http_port, self.plain_http()),
+            (for_master, "--cluster-port", flags.cluster_port, self.listening(flags.cluster_port)),
+            (
+                for_agent && !flags.no_agent,
+                "--agent-port",
+                flags.agent_port,
+                self.listening(flags.agent_port),
+            ),
+        ];
+        // All stay open until the end, so that a port that is given twice fails, too.
+        let listeners =
+            ports.into_iter().filter(|(is_needed, ..)| *is_needed).map(|(_, flag, port, address)| {
+                TcpListener::bind(&address).map_err(|error| {
+                    let owner = process_on_port(port).map(|it| format!(" ({it})")).unwrap_or_default();
+                    let text = format!(
+                        "cannot listen on {address}: {error}{owner}; choose another port with {flag}"
+                    );
+                    ExitError::new(exit_code::PORT, text)
+                })
+            });
+        listeners.collect::<Result<Vec<_>, _>>().map(drop)
+    }
+
+    /// The start of the file. `masters` are cluster addresses.
+    pub(super) fn agent_settings(&self, layout: &Layout, masters: &[String]) -> String {
+        // The setting takes an odd number.
+        let masters = masters.iter().take(masters.len().saturating_sub(1) | 1).cloned();
+        let mut table = format!(
+            "[agent]
+data-dir = {}
+cluster-secret-file = {}
+# The agent learns the addresses of further masters from the cluster.
+masters = {}
+hostname = {}
+http = {}
+{}{}# attributes = \"rack:r1;zone:a\"
+# allow = \"exec\"
+",
+            quote_path(&layout.agent_dir),
+            quote_path(&layout.agent_key),
+            quote(&masters.collect::<Vec<_>>().join(",")),
+            quote(self.host()),
+            quote(&self.listening(self.flags.agent_port)),
+            self.ingress_setting("ingress-http", 80),
+            self.ingress_setting("ingress-https", 443),
+        );
+        if self.flags.no_agent {
+            let advice =
+                "To run tasks here, uncomment this table, and repeat the command that set up this machine.";
+            table = std::iter::once(advice).chain(table.lines()).map(|line| format!("# {line}\n")).collect();
+        }
+        format!(
+            "{HEADER}
+# Keys are the flags of 'platformd agent' and 'platformd master'. Restart the service after a change.
+
+{table}"
+        )
+    }
+
+    /// Is a comment if another program has the port, since the proxy would take it when that program restarts.
+    fn ingress_setting(&self, key: &str, port: u16) -> String {
+        let setting = format!("{key} = {}\n", quote(&self.listening(port)));
+        let Some(owner) = process_on_port(port).filter(|_| !self.flags.no_agent) else { return setting };
+        print_note(&format!(
+            "port {port} is in use by {owner}; to serve host names here, free it and set {key} in the settings"
+        ));
+        format!("# {setting}")
+    }
+
+    /// The table that follows [`Self::agent_settings`] on a master.
+    pub(super) fn master_settings(&self, layout: &Layout, masters: &[String]) -> String {
+        let MachineFlags { https_port, cluster_port, .. } = *self.flags;
+        format!(
+            "
+[master]
+data-dir = {}
+cluster-secret-file = {}
+http-credentials = {}
+# With an empty data directory, the master waits to be admitted instead of creating another cluster.
+join = {}
+cluster = {}
+advertise-cluster = {}
+https = {}
+advertise-https = {}
+http = {}
+# backup-dir = \"/mnt/backups/platformd\"
+",
+            quote_path(&layout.master_dir),
+            quote_path(&layout.cluster_secret),
+            quote_path(&layout.credentials),
+            quote(&masters.join(",")),
+            quote(&self.listening(cluster_port)),
+            quote(&self.advertised(cluster_port)),
+            quote(&self.listening(https_port)),
+            quote(&self.advertised(https_port)),
+            quote(&self.plain_http()),
+        )
+    }
+}
+
+/// Connecting a UDP socket sends nothing.
+fn source_address(target: &str) -> Option<IpAddr> {
+    ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|any| {
+        let socket = UdpSocket::bind(any).ok()?;
+        socket.connect(target).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    })
+}
+
+/// A string of JSON is one of TOML, too.
+fn quote(text: &str) -> String {
+    Json::of(&text).to_string()
+}
+
+fn quote_path(path: &Path) -> String {
+    quote(&path.to_string_lossy())
+}

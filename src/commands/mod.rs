@@ -1,0 +1,198 @@
+//! The whole command line: [`parse`] turns arguments, environment and settings file into a [`Command`], and [`run`] runs it.
+//!
+//! The commands here need this machine or the code of a server. All others are in `cli`.
+
+pub mod backup;
+pub mod doctor;
+pub mod install;
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use crate::cli::args::other_tools;
+use crate::cli::output::print_bytes;
+use crate::cli::{ClientCommand, ExitError, disk_advice, exit_code};
+use crate::daemon::{self, Stop};
+use crate::settings::{
+    AgentFlags, AgentSettings, DevFlags, DevSettings, MasterFlags, MasterSettings, ProxyFlags, SettingsFile,
+};
+
+/// A command whose settings have been merged and checked.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
+pub enum Command {
+    Client(ClientCommand),
+    Master(MasterSettings),
+    Agent(AgentSettings),
+    Dev(DevSettings),
+    Local(LocalCommand),
+}
+
+#[derive(Debug, Parser)]
+#[command(
+    name = "platformd",
+    version = env!("VERSION_WITH_COMMIT"),
+    about = "Run containers and processes on a cluster of your own machines",
+    after_help = "Start with 'platformd dev': a whole cluster on this machine.\n\
+                  Every master serves the documentation, for example at http://localhost:8080/ui/docs/.",
+    max_term_width = 100,
+    arg_required_else_help = true
+)]
+struct Arguments {
+    /// Read settings from a TOML file: tables master, agent and dev, with flags as keys
+    #[arg(long, global = true, env = "PLATFORMD_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(subcommand)]
+    command: CliCommand,
+}
+
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
+enum CliCommand {
+    #[command(flatten)]
+    Client(ClientCommand),
+    /// Run a master: serve the API, replicate the state, schedule apps
+    Master(MasterFlags),
+    /// Run an agent: start tasks on this machine
+    Agent(AgentFlags),
+    /// Run a whole cluster on this machine, for development
+    Dev(DevFlags),
+    #[command(flatten)]
+    Local(LocalCommand),
+}
+
+/// Commands that work on this machine, and have no table in the settings file.
+#[derive(Clone, Debug, PartialEq, Subcommand)]
+pub enum LocalCommand {
+    #[command(flatten)]
+    Install(install::InstallCommand),
+    #[command(flatten)]
+    Recovery(backup::RecoveryCommand),
+    /// Print completions for a shell, such as: source <(platformd completions bash)
+    Completions { shell: clap_complete::Shell },
+    /// Write a man page for each command, such as: platformd man /usr/local/share/man/man1
+    Man {
+        /// Directory, which must exist
+        dir: PathBuf,
+    },
+    /// Forward traffic from service ports to instances; started by agents
+    #[command(hide = true)]
+    Proxy(ProxyFlags),
+    /// Run an example app that responds to HTTP requests with one line of text
+    #[command(hide = true)]
+    Hello {
+        /// Port to listen on, on every interface
+        #[arg(long, env = "PORT0")]
+        port: u16,
+    },
+}
+
+/// Parses this process' arguments, environment and settings file.
+///
+/// # Errors
+/// Code 2 for invalid input. `--help` and `--version` are "errors" with code 0 and the text to print.
+pub fn parse() -> Result<Command, ExitError> {
+    parse_from(std::env::args_os())
+}
+
+/// [`parse`] for other arguments; the first is the program's name.
+pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, ExitError> {
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    other_tools::add_default_list_subcommand(&mut arguments);
+    let matches = command().try_get_matches_from(&arguments);
+    let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
+    let parsed =
+        parsed.map_err(|error| other_tools::usage_error(arguments.get(1..).unwrap_or_default(), &error))?;
+    let file = match parsed.command {
+        // The proxy must start even if the file has become invalid, and `doctor` reports that.
+        CliCommand::Local(LocalCommand::Proxy(_) | LocalCommand::Install(_)) => SettingsFile::default(),
+        _ => SettingsFile::load(parsed.config.as_deref())?,
+    };
+    Ok(match parsed.command {
+        CliCommand::Client(command) => Command::Client(command),
+        CliCommand::Master(flags) => Command::Master(MasterSettings::from_flags(flags.or(file.master))?),
+        CliCommand::Agent(flags) => Command::Agent(AgentSettings::from_flags(flags.or(file.agent))?),
+        CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
+        CliCommand::Local(LocalCommand::Install(command)) => {
+            Command::Local(LocalCommand::Install(command.with_settings(parsed.config)))
+        }
+        CliCommand::Local(command) => Command::Local(command),
+    })
+}
+
+/// Runs a command to its end; servers run until `stop` is requested.
+pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
+    match command {
+        Command::Client(command) => daemon::main_runtime()?.block_on(command.run()),
+        Command::Master(settings) => daemon::serve_master(settings, stop),
+        Command::Agent(settings) => daemon::serve_agent(settings, stop),
+        Command::Dev(settings) => daemon::serve_dev(settings, stop),
+        Command::Local(command) => match command {
+            LocalCommand::Install(command) => {
+                daemon::main_runtime()?.block_on(Box::pin(install::run(command)))
+            }
+            LocalCommand::Recovery(command) => {
+                daemon::main_runtime()?.block_on(Box::pin(backup::run(command)))
+            }
+            LocalCommand::Completions { shell } => print_completions(shell),
+            LocalCommand::Man { dir } => write_man_pages(&dir),
+            LocalCommand::Proxy(flags) => daemon::serve_proxy(flags, stop),
+            LocalCommand::Hello { port } => crate::hello::serve(port).map_err(|error| {
+                ExitError::new(
+                    exit_code::PORT,
+                    format!("cannot listen on port {port}: {error}; choose another"),
+                )
+            }),
+        },
+    }
+}
+
+/// Prints a script that completes commands and flags in `shell`.
+fn print_completions(shell: clap_complete::Shell) -> Result<(), ExitError> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command(), "platformd", &mut script);
+    print_bytes(&script)
+}
+
+/// Writes a man page for each command to `dir`.
+fn write_man_pages(dir: &Path) -> Result<(), ExitError> {
+    let written = clap_mangen::generate_to(command(), dir);
+    written.map_err(|error| {
+        let text = format!("cannot write man pages to {}: {error}; {}", dir.display(), disk_advice(&error));
+        ExitError::new(exit_code::FAILED, text)
+    })
+}
+
+/// Commands that users run until a signal stops them.
+const SERVERS: [&str; 3] = ["master", "agent", "dev"];
+
+/// The command tree. The help of servers explains environment variables once instead of listing them for each flag.
+fn command() -> clap::Command {
+    Arguments::command().mut_subcommands(|command| {
+        if !SERVERS.contains(&command.get_name()) {
+            return command;
+        }
+        command.mut_args(|argument| argument.hide_env(true)).after_help(
+            "Every flag can also be set by an environment variable, such as PLATFORMD_DATA_DIR for --data-dir, or \
+             in the file given by --config.",
+        )
+    })
+}
+
+/// Whether the arguments, without the program's name, start a server, which runs until a signal stops
+/// it. The result for invalid arguments does not matter.
+pub fn runs_until_stopped(arguments: &[OsString]) -> bool {
+    let mut arguments = arguments.iter();
+    let mut command = arguments.next();
+    while let Some(flag) = command.filter(|argument| argument.as_encoded_bytes().starts_with(b"--")) {
+        if flag == "--config" {
+            arguments.next();
+        }
+        command = arguments.next();
+    }
+    command.is_some_and(|command| command == "proxy" || SERVERS.iter().any(|server| command == server))
+}

@@ -1,0 +1,162 @@
+//! Tests of parsing the command line.
+
+use super::*;
+use crate::cli::commands::agents::AgentsCommand;
+use crate::cli::{AppCommand, DrainFlags, JobCommand, MasterAddress, OutputFormat, PortFlag, commands};
+
+fn parse_line(line: &str) -> Result<Command, ExitError> {
+    parse_from(std::iter::once("platformd").chain(line.split_whitespace()).map(OsString::from))
+}
+
+fn client_command(line: &str) -> ClientCommand {
+    match parse_line(line) {
+        Ok(Command::Client(command)) => command,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn defines_valid_command_tree() {
+    command().debug_assert();
+}
+
+#[test]
+fn maps_every_setting_to_environment_variable() {
+    for subcommand in Arguments::command().get_subcommands() {
+        for argument in subcommand.get_arguments().filter(|argument| !argument.is_positional()) {
+            let Some(long) = argument.get_long() else { continue };
+            let is_setting = SERVERS.contains(&subcommand.get_name()) && long != "config"
+                || ["url", "http-credentials", "ca-file"].contains(&long);
+            if !is_setting || ["help", "version"].contains(&long) {
+                continue;
+            }
+            let variable = format!("PLATFORMD_{}", long.replace('-', "_").to_uppercase());
+            assert_eq!(argument.get_env().and_then(|name| name.to_str()), Some(variable.as_str()));
+        }
+    }
+}
+
+#[test]
+fn parses_arguments_into_commands() {
+    let Command::Dev(dev) = parse_line("dev --fresh app.json --masters 3").unwrap() else {
+        panic!("not dev");
+    };
+    assert!(dev.fresh);
+    assert_eq!((dev.file, dev.masters), (Some(PathBuf::from("app.json")), Some(3)));
+    let ClientCommand::WhatIf { scenario, .. } =
+        client_command("what-if --lose a --add 2 cpus:8;mem:1 --add 1 cpus:1;mem:1 --scale /web 50")
+    else {
+        panic!("not what-if");
+    };
+    assert_eq!(
+        (scenario.lose.len(), scenario.add.len(), scenario.scale),
+        (1, 4, vec!["/web".into(), "50".into()])
+    );
+    let ClientCommand::Agents(AgentsCommand::Drain { flags, .. }) =
+        client_command("agents drain h1 h2 --deadline 90m --wait")
+    else {
+        panic!("not agents drain");
+    };
+    let deadline = Some(commands::drain::Deadline::After(std::time::Duration::from_secs(5400)));
+    assert_eq!(flags, DrainFlags { agents: vec!["h1".into(), "h2".into()], deadline, wait: true });
+    assert_eq!(
+        client_command("members replace 7 127.0.0.1:5052 --url http://m:1"),
+        ClientCommand::Members(commands::members::MembersCommand::Replace {
+            master: MasterAddress { url: Some("http://m:1".into()), ..Default::default() },
+            old: "7".into(),
+            new: "127.0.0.1:5052".into()
+        })
+    );
+}
+
+#[test]
+fn parses_output_format_of_lists() {
+    let output = |line: &str| match client_command(line) {
+        ClientCommand::Agents(AgentsCommand::List { output, .. })
+        | ClientCommand::Members(commands::members::MembersCommand::List { output, .. }) => output,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(output("agents list"), OutputFormat::Table);
+    assert_eq!(output("agents list -o wide"), OutputFormat::Wide);
+    assert_eq!(output("members ls --output json"), OutputFormat::Json);
+    assert_eq!(output("agents"), OutputFormat::Table);
+    assert_eq!(output("members -o wide"), OutputFormat::Wide);
+    assert!(matches!(client_command("job"), ClientCommand::Job(JobCommand::Ls { .. })));
+    assert!(matches!(client_command("kv"), ClientCommand::App(AppCommand::Kv(_))));
+    assert_eq!(parse_line("agents --help").unwrap_err().code, exit_code::OK);
+}
+
+#[test]
+fn distinguishes_server_commands_from_queries() {
+    let runs =
+        |line: &str| runs_until_stopped(&line.split_whitespace().map(OsString::from).collect::<Vec<_>>());
+    for line in ["master", "agent --http 1:2", "--config f dev app.json", "--config=f master"] {
+        assert!(runs(line), "{line}");
+    }
+    for line in ["", "secret agent", "--config dev members list", "hello", "--help", "--version"] {
+        assert!(!runs(line), "{line}");
+    }
+}
+
+#[test]
+fn reports_usage_error_on_last_line() {
+    for (line, expected) in [
+        ("master --frobnicate", "'--frobnicate'"),
+        ("dev --agents -1", "-1"),
+        ("dev --agents many", "'many'"),
+        ("members replace", "<OLD> <NEW>"),
+        ("rebalance --apply --stop", "--stop"),
+        ("agents drain a --deadline soon", "expected a number with ms, s, m, h or d"),
+        ("agents drain a --deadline -1s", "expected a number with ms, s, m, h or d"),
+        ("frobnicate", "'frobnicate'"),
+        ("", "missing command"),
+        ("secret", "missing command"),
+    ] {
+        let error = parse_line(line).unwrap_err();
+        let last = error.message.lines().last().unwrap_or_default();
+        assert!(last.starts_with("error: ") && last.contains(expected), "{line:?}: {:?}", error.message);
+        assert_eq!(error.code, exit_code::USAGE);
+    }
+}
+
+#[test]
+fn understands_flags_of_docker_and_kubectl() {
+    let ClientCommand::App(AppCommand::Run { flags, .. }) =
+        client_command("run nginx --replicas 3 -p 8080:80 -p 443")
+    else {
+        panic!("not run");
+    };
+    let ports = [PortFlag { service: Some(8080), port: 80 }, PortFlag { service: None, port: 443 }];
+    assert_eq!((flags.instances, flags.port.as_slice()), (3, ports.as_slice()));
+    assert!(parse_line("run nginx -p 80/tcp").unwrap_err().message.contains("such as 80 or 8080:80"));
+    // The message omits clap's hint to pass the unknown flag as a value.
+    let unknown = parse_line("scale web --replicas 3").unwrap_err();
+    assert!(unknown.message.starts_with("Usage: platformd scale <APP> <INSTANCES>"), "{unknown}");
+}
+
+#[test]
+fn exits_with_code_2_on_usage_errors() {
+    assert_eq!(parse_line("master --masters a").unwrap_err().code, exit_code::USAGE);
+    assert_eq!(parse_line("master --nonsense").unwrap_err().code, exit_code::USAGE);
+    assert_eq!(parse_line("--config /nonexistent.toml dev").unwrap_err().code, exit_code::USAGE);
+    assert_eq!(parse_line("--help").unwrap_err().code, exit_code::OK);
+}
+
+#[test]
+fn explains_arguments_of_other_tools() {
+    let parse = |line: &str| parse_from(line.split(' ').map(OsString::from));
+    for (line, expected) in [
+        ("platformd run busybox sh -c date", "'sh'; a command goes after '--'"),
+        ("platformd run --rm busybox", "platformd job run"),
+        ("platformd run -it busybox", "platformd exec -it"),
+        ("platformd run -v /a:/b busybox", "platformd deploy --help"),
+        ("platformd deploy -f app.json", "'-f'; files need no flag"),
+        ("platformd ps -a", "also stopped ones"),
+        ("platformd stats", "platformd top"),
+        ("platformd run --frobnicate", "see --help"),
+    ] {
+        let error = parse(line).unwrap_err();
+        assert!(error.code == exit_code::USAGE && error.message.contains(expected), "{line}: {error}");
+    }
+    parse("platformd run --memory 1g busybox").unwrap();
+}

@@ -1,0 +1,51 @@
+//! Changes of apps and groups as clients request them.
+
+use std::collections::BTreeMap;
+
+use crate::domain::{AppId, GroupDefinition, RunSpec, SpecVersion};
+
+/// A change of one app.
+#[derive(Clone, Debug)]
+pub enum Edit {
+    /// Creates the app. Fails if it exists.
+    Create(Box<RunSpec>),
+    /// Sets the definition, regardless of the current one. Creates the app if it does not exist.
+    Put(Box<RunSpec>),
+    /// Sets a definition that the caller derived from version `base`, or from nothing if the app did not
+    /// exist. Fails with a version conflict if the app is at another version now.
+    Update {
+        spec: Box<RunSpec>,
+        base: Option<SpecVersion>,
+    },
+    /// Restores the definition of an earlier version.
+    Rollback(SpecVersion),
+    /// Like `Put`, but runs the images that version `images_of` ran.
+    PutBack {
+        spec: Box<RunSpec>,
+        images_of: SpecVersion,
+    },
+    /// Like `Put` or `PutBack`, but an existing app keeps the number of instances that it has when the change is recorded.
+    Redefine {
+        spec: Box<RunSpec>,
+        images_of: Option<SpecVersion>,
+    },
+    /// Sets the number of instances.
+    Scale(u32),
+    /// Lowers the number of instances by this many.
+    ScaleDown(u32),
+    /// Replaces all instances.
+    Restart,
+    Remove,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Definitions {
+    /// Apps and pods, also those in groups.
+    pub apps: Vec<(AppId, Edit)>,
+    /// The settings of groups and subgroups, without their members.
+    pub groups: Vec<GroupDefinition>,
+    /// Where the request defines each app. Violations are reported below these paths.
+    pub paths: BTreeMap<AppId, String>,
+    /// Removes everything in `groups` that is not defined here.
+    pub prune: bool,
+}

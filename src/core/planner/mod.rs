@@ -1,0 +1,63 @@
+//! Decides which instances to create and to stop. The scheduler chooses their agents.
+//!
+//! [`plan_deployment`] turns a change of apps into steps, [`advance()`] carries out the current step of a
+//! deployment, and [`reconcile()`] keeps apps at their number of instances. All are functions of the
+//! state, so repeating one before its intents are recorded does no harm.
+
+mod advance;
+mod app_instances;
+mod autoscale;
+mod brake;
+mod capacity;
+pub mod certificates;
+mod change_app;
+mod config_keys;
+mod dependency_order;
+mod drain_deadline;
+mod edit;
+mod every_agent;
+mod images;
+mod intent;
+mod jobs;
+mod kill_selection;
+mod plan;
+mod reconcile;
+mod relocate;
+mod rollback;
+mod rollout;
+pub mod scheduled_backups;
+mod secrets;
+mod spread_victims;
+mod unhealthy;
+mod unreachable;
+mod unready;
+mod unsuccessful;
+
+pub use advance::advance;
+pub use autoscale::{AutoscaleMemory, autoscale};
+pub use brake::{MissingAgents, plan_brake};
+pub use change_app::{SpecSource, change_app, next_version, replaces_instances};
+pub use config_keys::{changed_keys, resolve_keys, update_keys};
+pub use dependency_order::CyclicDependencies;
+pub use edit::{Definitions, Edit};
+pub use every_agent::fit_to_agents;
+pub use intent::Intent;
+pub use jobs::{JobIntent, JobPlan, JobPlanner, plan_start};
+pub use plan::{TargetApp, plan_deployment};
+pub use reconcile::{Reconciler, Reconciliation, reconcile};
+pub use relocate::starts_replacement_first;
+pub use rollback::{NewIds, advance_deployments, rollback_target, rollout_failure};
+pub use rollout::{RolloutCounts, promote, rollout_counts};
+pub use secrets::resolve_secrets;
+pub use unready::unready_reason;
+pub use unsuccessful::{record_unsuccessful, unsuccessful_versions};
+
+/// Maximum instances per [`Intent::Create`], so that log entries stay small.
+pub const INSTANCES_PER_CREATE_MAX: u32 = 1_000;
+
+/// Maximum instances created for one app per pass. The next pass creates more, unless the app was
+/// changed in the meantime.
+const CREATED_PER_PASS_MAX: u32 = 50_000;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,13 @@
+//! Fills the bodies of `api_types` from the state.
+
+pub mod access;
+pub mod brake;
+pub mod explain;
+pub mod failure;
+pub mod rollout;
+mod rollout_progress;
+pub mod volumes;
+
+pub use rollout_progress::{
+    RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
+};

@@ -1,0 +1,120 @@
+//! Creates the cluster's data key, keeps it sealed for the leader's cluster secrets, and encrypts secrets that were set
+//! before the cluster had one.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::{Controller, ControllerError, LeaderStore};
+use crate::keyring::{Keyring, KeyringError};
+use platformd_core::state::{ClusterState, Command, DatacenterChange, LinkRow, Sealed, SecretChange, Table};
+
+/// Maximum number of values that one pass encrypts.
+const VALUES_PER_PASS_MAX: usize = 16;
+
+pub(super) struct DataKeySealer {
+    store: LeaderStore,
+    keyring: Keyring,
+    /// The error of the last pass, so that it is logged once.
+    logged: Option<KeyringError>,
+    /// The values at the last pass that found none in the clear.
+    encrypted: Table<(String, u64), Sealed>,
+}
+
+impl DataKeySealer {
+    pub(super) fn new(store: LeaderStore, keyring: Keyring) -> Self {
+        Self { store, keyring, logged: None, encrypted: Table::default() }
+    }
+
+    async fn seal(&mut self) -> Result<(), ControllerError> {
+        let (view, _) = self.store.snapshot();
+        let next = self.keyring.next_data_key(&view);
+        let error = next.as_ref().err().copied();
+        if let Some(error) = error.filter(|error| self.logged != Some(*error)) {
+            tracing::error!(%error, "failed to open the data key; tasks that need a secret cannot start");
+        }
+        self.logged = error;
+        if let Ok(Some(data_key)) = next {
+            let (expected, seals) = (view.data_key().cloned(), data_key.seals.len());
+            let command = Command::SetDataKey { expected, data_key: Arc::new(data_key) };
+            if self.store.propose(vec![command]).await?.iter().all(|applied| applied.refusal().is_none()) {
+                tracing::info!(seals, "data key sealed");
+            }
+            return Ok(());
+        }
+        self.encrypt_link_tokens(&view).await?;
+        self.encrypt_values(&view).await
+    }
+
+    async fn encrypt_link_tokens(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+        let mut commands = Vec::new();
+        for (name, link) in state.datacenters.links().iter().filter(|_| state.data_key().is_some()) {
+            let Some(expected) = link.token.clone().filter(Sealed::is_clear) else { continue };
+            let token_name = LinkRow::token_name(name);
+            let opened = self.keyring.open(state, &token_name, &expected);
+            let sealed = opened.and_then(|token| self.keyring.seal(state, &token_name, &token));
+            if let Some(token) = sealed.ok().filter(|token| !token.is_clear()) {
+                let change = DatacenterChange::EncryptToken { expected, token };
+                commands.push(Command::ChangeDatacenter { name: name.clone(), change });
+            }
+        }
+        if !commands.is_empty() {
+            self.store.propose(commands).await?;
+            tracing::warn!(
+                "tokens of links encrypted; earlier log entries and backups have them in the clear"
+            );
+        }
+        Ok(())
+    }
+
+    async fn encrypt_values(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+        if state.data_key().is_none() {
+            return Ok(());
+        }
+        let changed = state.secret_values.keys_changed_since(&self.encrypted);
+        let is_clear = |(name, revision): &(String, u64)| {
+            state.secret_value(name, *revision).is_some_and(Sealed::is_clear)
+        };
+        let clear: Vec<(String, u64)> =
+            changed.into_iter().filter(is_clear).take(VALUES_PER_PASS_MAX).collect();
+        if clear.is_empty() {
+            self.encrypted = state.secret_values.clone();
+            return Ok(());
+        }
+        let encrypt = |(name, revision): (String, u64)| {
+            let value = self.keyring.open_secret(state, &name, state.secret_value(&name, revision)?).ok()?;
+            let value =
+                self.keyring.seal_secret(state, &name, &value).ok().filter(|value| !value.is_clear())?;
+            Some(Command::ChangeSecret { name, change: SecretChange::Encrypt { revision, value } })
+        };
+        let commands: Vec<Command> = clear.into_iter().filter_map(encrypt).collect();
+        let values = commands.len();
+        if values > 0 {
+            self.store.propose(commands).await?;
+            tracing::warn!(
+                values,
+                "secrets encrypted; earlier log entries and backups have them in the clear"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Controller for DataKeySealer {
+    fn name(&self) -> &'static str {
+        "data_key"
+    }
+
+    fn scans_everything(&self) -> bool {
+        false
+    }
+
+    fn runs_after_restore(&self) -> bool {
+        true
+    }
+
+    fn reconcile(&mut self) -> BoxFuture<'_, Result<Option<Instant>, ControllerError>> {
+        Box::pin(async { self.seal().await.map(|()| None) })
+    }
+}

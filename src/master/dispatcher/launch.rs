@@ -1,0 +1,222 @@
+//! Builds the [`TaskLaunch`] of a task from the cluster state.
+
+use std::collections::BTreeMap;
+
+use super::{images, pod, task_env};
+use platformd_core::domain::{
+    AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
+    LaunchContainer, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port, PortBinding, Process,
+    Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+};
+use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
+
+/// `None` if the state has lost the app version or one of its files, which is a bug that `state::invariants` detects.
+pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<TaskLaunch> {
+    let spec = &state.app_version_of(row)?.spec;
+    if matches!(row.owner(), platformd_core::domain::Owner::Framework(_)) {
+        return super::frameworks::launch_of(state, row, task, spec);
+    }
+    let private =
+        spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_port(port.index));
+    let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
+    let launch = TaskLaunch { private_ports, ..launch(state, row, task, spec, &task.ports)? };
+    if spec.pod.is_none() {
+        let (env, resources) = (task_env::environment(state, row, task, spec), task.resources.clone());
+        return Some(TaskLaunch { env, resources, ..launch });
+    }
+    let containers = pod::containers(state, row, task, spec)?;
+    let (secrets, resources) = (BTreeMap::new(), task.resources.clone());
+    Some(TaskLaunch { containers, secrets, resources, ..launch })
+}
+
+/// Builds a launch with an empty environment and no resources. `ports` are the host ports.
+pub(super) fn launch(
+    state: &ClusterState,
+    row: &InstanceRow,
+    task: &TaskRow,
+    spec: &RunSpec,
+    ports: &[u16],
+) -> Option<TaskLaunch> {
+    // A new field does not compile until someone has decided whether the task gets it.
+    #[rustfmt::skip]
+    let RunSpec {
+        container, fetch, user, limits, upgrade,
+        // Read by the functions that are called here.
+        cmd: _, args: _, env_secrets: _, secrets: _, networks: _, port_definitions: _, health_checks: _,
+        readiness_checks: _, kill_grace: _, tty: _,
+        // Added by the callers.
+        env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
+        // Not sent to agents.
+        instances: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _, role: _,
+        require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _,
+    } = spec;
+    let app_version = state.app_version_of(row)?;
+    Some(TaskLaunch {
+        task: task.id.clone(),
+        app: row.app.to_string(),
+        process: process(spec),
+        container: container
+            .as_ref()
+            .and_then(|container| launch_container(spec, container, state.instance_images(row))),
+        env: BTreeMap::new(),
+        secrets: secrets(spec),
+        secret_values: BTreeMap::new(),
+        fetch: fetch.clone(),
+        volumes: process_volumes(spec),
+        agent_volumes: agent_volumes(state, spec)?,
+        mounts: Vec::new(),
+        // As in Mesos, a DOCKER container runs as the user of its image.
+        user: user.clone().filter(|_| spec.docker_image().is_none()),
+        resources: Resources::default(),
+        limits: *limits,
+        ports: bindings(spec, ports),
+        private_ports: Vec::new(),
+        health_checks: checks(spec, ports, app_version.spec.pod.is_some()),
+        readiness_check: readiness_check(spec, ports),
+        kill_grace: spec.kill_grace(),
+        min_ready: upgrade.options.min_ready(),
+        reload_index: reload_index(app_version),
+        containers: Vec::new(),
+        executor: None,
+    })
+}
+
+/// Log index up to which the instance must have reloaded its keys; the task gets SIGHUP when it increases.
+/// 0 if the app restarts its instances on key changes instead.
+pub(super) fn reload_index(app_version: &AppVersion) -> u64 {
+    let is_signalled = app_version.spec.upgrade.options.on_key_change() == KeyChangeAction::Signal;
+    if is_signalled { app_version.keys_index } else { 0 }
+}
+
+fn process_volumes(spec: &RunSpec) -> Vec<Volume> {
+    let container = spec.container.as_ref().filter(|container| container.docker.is_none());
+    container.map(host_volumes).unwrap_or_default()
+}
+
+fn host_volumes(container: &Container) -> Vec<Volume> {
+    container.volumes.iter().filter(|volume| volume.is_host()).cloned().collect()
+}
+
+fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
+    let source = |volume: &Volume| match (&volume.secret, &volume.kv) {
+        (Some(secret), _) => Some(VolumeSource::Secret(spec.secrets.get(secret)?.clone())),
+        (None, Some(file)) => Some(VolumeSource::File(state.kv.file(file)?.clone())),
+        (None, None) => Some(VolumeSource::Persistent),
+    };
+    let volumes = spec.container.iter().flat_map(|container| &container.volumes);
+    let provided = volumes.filter(|volume| !volume.is_host());
+    provided
+        .map(|volume| {
+            Some(LaunchVolume { container_path: volume.container_path.clone(), source: source(volume)? })
+        })
+        .collect()
+}
+
+/// Maps each environment variable whose value is a secret to the source of that secret.
+fn secrets(spec: &RunSpec) -> BTreeMap<String, String> {
+    let source =
+        |(variable, name): (&String, &String)| Some((variable.clone(), spec.secrets.get(name)?.clone()));
+    spec.env_secrets.iter().filter_map(source).collect()
+}
+
+fn process(spec: &RunSpec) -> Process {
+    match &spec.cmd {
+        Some(cmd) => Process::Shell(cmd.clone()),
+        None if spec.args.is_empty() => Process::Image,
+        None => Process::Args(spec.args.clone()),
+    }
+}
+
+fn launch_container(
+    spec: &RunSpec,
+    container: &Container,
+    pinned: Option<&PinnedImages>,
+) -> Option<LaunchContainer> {
+    let docker = container.docker.as_ref()?;
+    let DockerImage { image, force_pull, privileged, parameters, pull_secret } = docker;
+    let mut launch = LaunchContainer {
+        image: image.clone(),
+        force_pull: *force_pull,
+        resolves_tag: false,
+        privileged: *privileged,
+        parameters: parameters.clone(),
+        host_network: spec.is_host_network(),
+        network: spec.networks.iter().find_map(|network| match network {
+            Network::Named { name, .. } => Some(name.clone()),
+            Network::Host | Network::Bridge => None,
+        }),
+        volumes: host_volumes(container),
+        tty: spec.tty,
+        pull_secret: pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
+    };
+    images::pin(&mut launch, docker, pinned);
+    Some(launch)
+}
+
+/// Host ports with their container ports, in the order of the app definition.
+fn bindings(spec: &RunSpec, ports: &[u16]) -> Vec<PortBinding> {
+    let binding = |port: Port<'_>| {
+        let host = port.bound(ports)?;
+        let container = port.container_port.filter(|number| *number != 0).unwrap_or(host);
+        Some(PortBinding { host, container, transport: port.transport })
+    };
+    spec.ports().filter_map(binding).collect()
+}
+
+/// The port index of a check counts host ports in a pod, and all port mappings in an app.
+fn checks(spec: &RunSpec, ports: &[u16], is_pod: bool) -> Vec<LaunchCheck> {
+    // The host port, or else the container port.
+    let counted = spec.ports().filter(|port| !is_pod || port.host_port.is_some());
+    let indexed: Vec<(Option<u16>, Option<u16>)> = counted
+        .map(|port| (port.bound(ports), port.container_port.filter(|_| port.host_port.is_none())))
+        .collect();
+    let launch = |(index, check): (u32, &HealthCheck)| {
+        let (host_port, port) = match check.port {
+            _ if check.protocol == HealthProtocol::Command => (None, check.port),
+            Some(port) if spec.is_host_network() => (Some(port), check.port),
+            Some(port) => {
+                let binding = PortBinding::find(&bindings(spec, ports), port, check.protocol.is_mesos());
+                (binding.map(|binding| binding.host), check.port)
+            }
+            None => {
+                let at = usize::try_from(check.port_index.unwrap_or(0)).unwrap_or(usize::MAX);
+                indexed.get(at).copied().unwrap_or_default()
+            }
+        };
+        LaunchCheck { index, check: HealthCheck { port, ..check.clone() }, host_port }
+    };
+    (0u32..).zip(&spec.health_checks).map(launch).collect()
+}
+
+fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck> {
+    let (check, container_port) = (spec.readiness_checks.first()?, spec.unpublished_readiness_port());
+    let host_port = match container_port {
+        Some(_) => 0,
+        None => *ports.get(spec.host_port_index(&check.port_name)?)?,
+    };
+    Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use platformd_core::domain::PortMapping;
+    use platformd_core::testkit::an_app;
+
+    #[test]
+    fn port_index_of_health_check_counts_unpublished_ports() {
+        let mapping = |host_port| PortMapping { host_port, ..PortMapping::default() };
+        let container =
+            Container { port_mappings: vec![mapping(None), mapping(Some(0))], ..Container::default() };
+        let mut spec = RunSpec {
+            networks: vec![Network::Bridge],
+            container: Some(container),
+            ..an_app("/web").health_check().spec()
+        };
+        for (index, expected) in [(0, None), (1, Some(31_000))] {
+            spec.health_checks[0].protocol = HealthProtocol::Http;
+            spec.health_checks[0].port_index = Some(index);
+            assert_eq!(checks(&spec, &[31_000], false)[0].host_port, expected);
+        }
+    }
+}

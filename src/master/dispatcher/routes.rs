@@ -1,0 +1,241 @@
+//! Sends routing tables to agents with a proxy.
+//!
+//! [`publish`] computes the table of the latest state, and each session sends it to its agent: in full after the first
+//! report of the proxy, then the differences.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::MasterAddresses;
+use super::certificates::{SentCertificates, ServedCertificates};
+use super::handover::Handover;
+use crate::keyring::Keyring;
+use platformd_base::store::{Leadership, StateStore, View};
+use platformd_core::domain::{AppId, Level};
+use platformd_core::endpoints::{AppHosts, RouteChanges, RoutingTable, cluster_hosts};
+use platformd_core::protocol::{Fence, Routes};
+
+/// Changes of the state within this time are sent together.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Keeps messages far below the maximum frame size: an endpoint or a host name takes about 200 bytes.
+const ENDPOINTS_PER_MESSAGE_MAX: usize = 50_000;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct PublishedRoutes {
+    /// Latest term in which this master computed a table as the leader, or 0. The table contains every
+    /// change of earlier leaders.
+    term: u64,
+    /// State index from which the table was computed.
+    index: u64,
+    table: RoutingTable,
+    cluster_hosts: ClusterHosts,
+    certificates: ServedCertificates,
+    pub(super) handover: Handover,
+}
+
+/// The hosts that private ports accept. Empty while there is no such port, since every change goes to all agents.
+#[derive(Clone, Debug, Default)]
+struct ClusterHosts {
+    all: Arc<Vec<String>>,
+    /// The state index and the masters from which `all` was computed.
+    source: Option<(u64, Vec<String>)>,
+}
+
+impl ClusterHosts {
+    /// Returns whether the list has changed.
+    fn update(&mut self, view: &View, table: &RoutingTable, masters: &MasterAddresses) -> bool {
+        if !table.has_private_ports() {
+            return !std::mem::take(self).all.is_empty();
+        }
+        let masters: Vec<String> = masters().into_iter().map(|master| master.host).collect();
+        if self
+            .source
+            .as_ref()
+            .is_some_and(|(at, known)| view.agents_unchanged_since(*at) && *known == masters)
+        {
+            return false;
+        }
+        let all = cluster_hosts(view, &masters);
+        let is_changed = all != *self.all;
+        if is_changed {
+            self.all = Arc::new(all);
+        }
+        self.source = Some((view.index, masters));
+        is_changed
+    }
+}
+
+/// Keeps `published` up to date while any agent has a proxy. Notifies sessions of changes that a proxy must apply or
+/// acknowledge.
+pub(super) async fn publish(
+    store: Arc<dyn StateStore>,
+    published: Arc<watch::Sender<PublishedRoutes>>,
+    (masters, app_hosts): (MasterAddresses, AppHosts),
+    shutdown: CancellationToken,
+) {
+    let (mut applied, mut leadership) = (store.applied_index(), store.leadership());
+    let mut previous = View::default();
+    let (mut table, mut handover) = (RoutingTable::new(app_hosts), Handover::default());
+    let mut hosts = ClusterHosts::default();
+    let mut certificates = ServedCertificates::default();
+    loop {
+        applied.borrow_and_update();
+        let term =
+            Some(leadership.borrow_and_update().clone()).filter(|now| now.is_leader).map(|now| now.term);
+        // Read after the term, so that the snapshot contains everything that earlier leaders have sent.
+        let view = store.snapshot();
+        let current = if view.has_proxies() { View::clone(&view) } else { View::default() };
+        let is_changed = table.update(&previous, &current) | handover.update(&view, Instant::now());
+        let is_changed = is_changed | hosts.update(&view, &table, &masters) | certificates.update(&current);
+        previous = current;
+        published.send_if_modified(|published| {
+            // The first agent that returns after all were lost must not get the empty table.
+            let term = if view.has_proxies() { term.unwrap_or(published.term) } else { 0 };
+            let must_notify = is_changed || term != published.term;
+            let (table, handover) = (table.clone(), handover.clone());
+            *published = PublishedRoutes {
+                term,
+                index: view.index,
+                table,
+                cluster_hosts: hosts.clone(),
+                certificates: certificates.clone(),
+                handover,
+            };
+            must_notify
+        });
+        let change = wait_for_change(&mut applied, &mut leadership, &shutdown);
+        let is_running = match handover.deadline() {
+            Some(deadline) => timeout_at(deadline, change).await.unwrap_or(true),
+            None => change.await,
+        };
+        if !is_running {
+            return;
+        }
+    }
+}
+
+/// Waits for [`PUBLISH_INTERVAL`] and then for a change of the state or leadership. Returns false when the master stops.
+pub(super) async fn wait_for_change(
+    applied: &mut watch::Receiver<u64>,
+    leadership: &mut watch::Receiver<Leadership>,
+    shutdown: &CancellationToken,
+) -> bool {
+    let change = async {
+        sleep(PUBLISH_INTERVAL).await;
+        tokio::select! {
+            changed = applied.changed() => changed.is_ok(),
+            changed = leadership.changed() => changed.is_ok(),
+        }
+    };
+    shutdown.run_until_cancelled(change).await.unwrap_or(false)
+}
+
+/// The table that was sent to one proxy.
+pub(super) struct SentRoutes {
+    published: watch::Receiver<PublishedRoutes>,
+    /// `None` until the proxy has reported to this session.
+    sent: Option<RoutingTable>,
+    /// Whether the proxy has a table from before this session.
+    has_earlier_table: bool,
+    /// Apps whose routes were not sent, because of a [`Handover`].
+    left_out: Arc<BTreeSet<AppId>>,
+    /// The lower one of the cluster's and the agent's.
+    level: Level,
+    cluster_hosts: Option<Arc<Vec<String>>>,
+    pub(super) certificates: SentCertificates,
+}
+
+impl SentRoutes {
+    pub(super) fn new(
+        published: watch::Receiver<PublishedRoutes>,
+        has_earlier_table: bool,
+        level: Level,
+        keyring: Keyring,
+    ) -> Self {
+        Self {
+            published,
+            sent: None,
+            has_earlier_table,
+            left_out: Arc::default(),
+            level,
+            cluster_hosts: None,
+            certificates: SentCertificates::new(keyring),
+        }
+    }
+
+    /// The next messages for the proxy. They carry the session's `fence`, with the index of the table.
+    pub(super) fn next_messages(&mut self, fence: &Fence) -> Vec<Routes> {
+        let published = self.published.borrow().clone();
+        if published.term != fence.term || published.handover.is_braked() {
+            return Vec::new(); // The sessions are notified when the table of this term is ready.
+        }
+        let fence = Fence { index: published.index, ..fence.clone() };
+        let waiting = if self.has_earlier_table { published.handover.waiting_apps() } else { Arc::default() };
+        let left_out = std::mem::replace(&mut self.left_out, Arc::clone(&waiting));
+        let sent = self.sent.replace(published.table.clone());
+        let mut changes = sent.as_ref().map(|sent| published.table.changes_since(sent)).unwrap_or_default();
+        let sends_all = sent.is_none() || left_out != waiting;
+        if sends_all {
+            changes.services = published.table.services().cloned().collect();
+        }
+        // Changes leave the other routes of a proxy as they are, while a full table replaces them.
+        changes.services.retain(|routes| !waiting.contains(&routes.app));
+        if self.level < Level::INGRESS {
+            for routes in std::mem::take(&mut changes.services) {
+                let port = routes.service_port;
+                match routes.without_ingress() {
+                    Some(routes) => changes.services.push(routes),
+                    None => changes.removed.push(port),
+                }
+            }
+        }
+        let is_full = sends_all && waiting.is_empty();
+        if is_full {
+            changes.removed.clear();
+        }
+        let mut messages = messages(&fence, is_full, changes);
+        self.certificates.add_to(&mut messages, &published.certificates);
+        let hosts = published.cluster_hosts.all;
+        let is_new = self.cluster_hosts.replace(Arc::clone(&hosts)).is_none_or(|sent| sent != hosts);
+        if let Some(first) = messages.first_mut().filter(|_| is_new && self.level >= Level::INGRESS) {
+            first.ingress.cluster_hosts = Some(hosts.to_vec());
+        }
+        messages
+    }
+}
+
+/// Splits changes into messages. Returns at least one, so that the proxy learns the index of the fence.
+fn messages(fence: &Fence, is_full: bool, changes: RouteChanges) -> Vec<Routes> {
+    let mut messages = vec![Routes {
+        fence: fence.clone(),
+        full: is_full,
+        services: Vec::new(),
+        removed: changes.removed,
+        ingress: Default::default(),
+    }];
+    let mut endpoints = 0;
+    for routes in changes.services {
+        let count = routes.endpoints.len() + routes.exposure.hosts.len();
+        endpoints += count;
+        if endpoints > ENDPOINTS_PER_MESSAGE_MAX {
+            endpoints = count;
+            messages.push(Routes {
+                fence: fence.clone(),
+                full: false,
+                services: Vec::new(),
+                removed: Vec::new(),
+                ingress: Default::default(),
+            });
+        }
+        if let Some(last) = messages.last_mut() {
+            last.services.push(routes);
+        }
+    }
+    messages
+}

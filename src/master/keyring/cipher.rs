@@ -1,0 +1,43 @@
+//! Keys, and authenticated encryption with them: ChaCha20-Poly1305 with random nonces.
+
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::KeyringError;
+use platformd_core::domain::FileContent;
+
+pub const KEY_BYTES: usize = 32;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Key(pub(super) [u8; KEY_BYTES]);
+
+impl Key {
+    /// Returns nonce, ciphertext and tag. They open only with the same `name`.
+    pub(super) fn encrypt(&self, name: &str, value: &[u8]) -> Result<FileContent, KeyringError> {
+        let (nonce, mut bytes) = (random::<NONCE_LEN>()?, value.to_vec());
+        let cipher = self.cipher().ok_or(KeyringError::Damaged)?;
+        cipher
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(name), &mut bytes)
+            .map_err(|_| KeyringError::Damaged)?;
+        Ok(FileContent::new(&[nonce.as_slice(), bytes.as_slice()].concat()))
+    }
+
+    pub(super) fn decrypt(&self, name: &str, sealed: &FileContent) -> Option<Vec<u8>> {
+        let (nonce, rest) = sealed.as_bytes().split_first_chunk::<NONCE_LEN>()?;
+        let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), rest.to_vec());
+        let length = self.cipher()?.open_in_place(nonce, Aad::from(name), &mut bytes).ok()?.len();
+        bytes.truncate(length);
+        Some(bytes)
+    }
+
+    fn cipher(&self) -> Option<LessSafeKey> {
+        UnboundKey::new(&CHACHA20_POLY1305, &self.0).ok().map(LessSafeKey::new)
+    }
+}
+
+/// Uses the system's random numbers. The simulator has no cluster secret, and never needs any.
+pub(super) fn random<const N: usize>() -> Result<[u8; N], KeyringError> {
+    let mut bytes = [0; N];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| KeyringError::NoRandomness)?;
+    Ok(bytes)
+}

@@ -1,0 +1,12 @@
+//! The work of a master, apart from replication and HTTP.
+//!
+//! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
+
+// Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
+
+pub mod controllers;
+pub mod dispatcher;
+pub mod keyring;
+pub mod measurements;
+pub mod service;

@@ -1,0 +1,115 @@
+//! Decides how an app is doing. `ps`, `status` and the web UI show this, and have no rules of their own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use platformd_core::api_types::apps::AppStatus;
+use platformd_core::api_types::status::ProblemCode;
+use platformd_core::domain::{AppId, AppVersion, TaskId, TaskState, Timestamp};
+use platformd_core::state::{AppRow, ClusterState, InstanceRow, InstanceState, TaskFailure};
+
+/// How long after the end of its backoff a failure counts as recent.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
+
+/// An instance may wait this long for its placement without anything being wrong.
+const PLACEMENT_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug)]
+pub struct AppHealth<'a> {
+    pub app: &'a AppId,
+    pub status: AppStatus,
+    /// The most urgent one.
+    pub problem: Option<ProblemCode>,
+    /// For a failing app the time of its latest failure, for a pending one the start of the longest wait.
+    pub since: Option<Timestamp>,
+    pub desired: usize,
+    /// At most `desired`, although more may be ready during an upgrade.
+    pub ready: usize,
+    /// Tasks that count as `ready`, but have no checks and have not opened their ports.
+    pub not_listening: Vec<TaskId>,
+    /// Tasks that run although a restored state does not know them.
+    pub unknown_tasks: usize,
+    /// The latest failure of the current definition, until the app has recovered.
+    pub failure: Option<&'a TaskFailure>,
+}
+
+/// Of one app, or of all in the order of their ids. Reads their instances, but no agents.
+pub fn app_health<'a>(state: &'a ClusterState, only: Option<&AppId>, now: Timestamp) -> Vec<AppHealth<'a>> {
+    let mut unknown_tasks: BTreeMap<AppId, usize> = BTreeMap::new();
+    state.apps_of_unknown_tasks().for_each(|app| *unknown_tasks.entry(app).or_default() += 1);
+    let actions =
+        state.deployments.values().flat_map(|row| row.actions().map(|it| (&it.app, row.started_at)));
+    let deploying_since: BTreeMap<&AppId, Timestamp> = actions.collect();
+    let rows = state.apps.values().filter(|row| only.is_none_or(|only| *only == row.id));
+    let health = rows.filter_map(|row| {
+        let unknown_tasks = unknown_tasks.get(&row.id).copied().unwrap_or(0);
+        Some(health(
+            state,
+            row,
+            state.current(&row.id)?,
+            deploying_since.get(&row.id).copied(),
+            unknown_tasks,
+            now,
+        ))
+    });
+    health.collect()
+}
+
+fn health<'a>(
+    state: &ClusterState,
+    row: &'a AppRow,
+    current: &AppVersion,
+    deploying_since: Option<Timestamp>,
+    unknown_tasks: usize,
+    now: Timestamp,
+) -> AppHealth<'a> {
+    let instances: Vec<&InstanceRow> = state.app_instances(&row.id).filter(|it| !it.expunged).collect();
+    let tasks = || instances.iter().filter_map(|it| it.task.as_ref()).filter(|task| task.is_live());
+    let running =
+        tasks().filter(|it| it.unreachable_since.is_none() && it.status.state == TaskState::Running).count();
+    let has = |wanted| instances.iter().any(|it| state.instance_state(it) == Some(wanted));
+    let desired = current.spec.instances as usize;
+    let ready = instances.iter().filter(|it| it.is_counted() && state.serves(it)).count().min(desired);
+
+    let backoff = row.delay.map_or(Duration::ZERO, |delay| delay.pause);
+    let is_during_deployment =
+        |failure: &TaskFailure| deploying_since.is_some_and(|since| failure.at >= since);
+    let failure = row.last_failure.as_ref().filter(|failure| {
+        let is_recent = now.since(failure.at) < backoff.saturating_add(RECOVERY_PERIOD);
+        failure.version >= current.last_config_change && (is_recent || is_during_deployment(failure))
+    });
+    // An app that keeps crashing runs between two crashes.
+    let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
+    let is_failing = desired > 0
+        && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
+    let status = match () {
+        () if unknown_tasks > 0 => AppStatus::Differs,
+        () if is_failing => AppStatus::Failing,
+        () if deploying_since.is_some() => AppStatus::Deploying,
+        () if desired == 0 && running == 0 => AppStatus::Stopped,
+        () if tasks().any(|task| task.is_healthy() == Some(false)) => AppStatus::Unhealthy,
+        () if running < desired => AppStatus::Pending,
+        () => AppStatus::Running,
+    };
+
+    let backoff_end = row.delay.map(|delay| delay.until()).unwrap_or_default();
+    let pending_since = instances.iter().filter(|it| it.is_pending()).map(|it| it.pending_since).min();
+    let pending_since = pending_since.filter(|since| now.since(backoff_end.max(*since)) > PLACEMENT_TIME);
+    let is_short = ready < desired && deploying_since.is_none();
+    let (problem, since) = match status {
+        // The brake lists these apps, whose instances are missing only in the restored state.
+        AppStatus::Differs => (None, None),
+        AppStatus::Failing => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
+        _ if has(InstanceState::Unhealthy) => (Some(ProblemCode::AppUnhealthy), None),
+        _ if pending_since.is_some() && (is_short || deploying_since.is_some()) => {
+            (Some(ProblemCode::AppPending), pending_since)
+        }
+        _ if state.is_paused(&row.id) => (Some(ProblemCode::UpgradePaused), None),
+        _ if is_short && has(InstanceState::Unreachable) => (Some(ProblemCode::AppUnreachable), None),
+        _ if is_short => (Some(ProblemCode::AppStarting), None),
+        _ => (failure.map(|_| ProblemCode::AppRecovering), None),
+    };
+    let not_listening = instances.iter().filter(|it| state.is_not_listening(it, now));
+    let not_listening = not_listening.filter_map(|it| Some(it.task.as_ref()?.id.clone())).collect();
+    AppHealth { app: &row.id, status, problem, since, desired, ready, not_listening, unknown_tasks, failure }
+}

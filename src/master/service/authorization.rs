@@ -1,0 +1,345 @@
+//! Checks changes against the role and the scope of their caller, on the state that they are planned for.
+//!
+//! A denial names only what the caller has named, or what is in its scope.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+
+use super::ServiceError;
+use super::groups::Edits;
+use platformd_core::domain::Permission::Deploy;
+use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::{
+    ANY_ROLE, Access, AccessRole, AppId, Denial, GroupSettings, JobDefinition, JobId, Object, RunSpec, Scope,
+    TaskId, Violation, authorize, confinement, dns_label,
+};
+use platformd_core::state::{ClusterState, DeploymentRow, KvOperation, Session};
+
+/// The service under which clients find the masters.
+const MASTERS_SERVICE: &str = "consul";
+
+/// Endings of the labels of marathon-lb that affect only their own app. Others are templates of its configuration.
+const PLAIN_PROXY_LABELS: [&str; 6] = ["GROUP", "VHOST", "MODE", "PATH", "STICKY", "REDIRECT_TO_HTTPS"];
+
+fn is_admin(access: &Access) -> bool {
+    access.role == AccessRole::Admin
+}
+
+/// Allows a change of something that has the definition `existing`, if the caller could have submitted that.
+fn existing(access: &Access, object: Object<'_>, existing: Option<&RunSpec>) -> Result<(), Denial> {
+    authorize(access, Deploy, object)?;
+    match existing.and_then(|spec| confinement::violations(access, spec).into_iter().next()) {
+        Some(violation) => Err(Denial::Protected { object: object.to_string(), violation }),
+        None => Ok(()),
+    }
+}
+
+fn submitted(object: Object<'_>, violations: Vec<Violation>) -> Result<(), Denial> {
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(Denial::Definition { object: object.to_string(), violations })
+    }
+}
+
+/// Allows creating, changing or removing an app or a pod, whatever its new definition is.
+pub(super) fn app(access: &Access, state: &ClusterState, app: &AppId) -> Result<(), Denial> {
+    existing(access, Object::App(app), state.current(app).map(|current| &current.spec))
+}
+
+pub(super) fn job(access: &Access, state: &ClusterState, job: &JobId) -> Result<(), Denial> {
+    existing(access, Object::Job(job.as_str()), state.jobs.get(job).map(|row| &row.definition.spec))
+}
+
+pub(super) fn run(access: &Access, state: &ClusterState, job: &JobId, run: &AppId) -> Result<(), Denial> {
+    let version = state.runs.get(run).and_then(|row| state.versions.get(&(run.clone(), row.version)));
+    existing(access, Object::Job(job.as_str()), version.map(|version| &version.spec))
+}
+
+/// Allows reading the output of a task. Needs no state, since the id names the app.
+///
+/// # Errors
+/// If the task is outside the caller's scope.
+pub fn authorize_output(access: &Access, task: &TaskId) -> Result<(), Denial> {
+    let is_covered = |scope: &&Scope| task.app().is_some_and(|app| scope.covers_app(&app));
+    match access.scope.as_ref().filter(|scope| !is_covered(scope)) {
+        Some(scope) => Err(Denial::outside(scope, format!("task '{task}'"))),
+        None => Ok(()),
+    }
+}
+
+/// Allows killing a task, running a command in it, and reading its sandbox. The version that the task runs counts, and
+/// also the current one.
+///
+/// # Errors
+/// If the task is outside the caller's scope, or has a definition that the caller could not have submitted.
+pub fn authorize_task(access: &Access, state: &ClusterState, task: &TaskId) -> Result<(), Denial> {
+    if is_admin(access) {
+        return Ok(());
+    }
+    authorize_output(access, task)?;
+    let (id, object) = (task.without_container(), || format!("task '{task}'"));
+    let Some(owner) = id.app() else { return Err(Denial::UnknownDefinition { object: object() }) };
+    let failure = || state.apps.get(&owner)?.last_failure.as_ref().filter(|failure| failure.task == id);
+    let version = state.task(&id).map(|(row, _)| row.version).or_else(|| Some(failure()?.version));
+    let version = version.and_then(|version| state.versions.get(&(owner.clone(), version)).map(|it| &**it));
+    // A task of a framework runs what its executor runs, if it has one.
+    let of_framework = || {
+        let (row, _) = state.task(&id)?;
+        let executor = state.frameworks.tasks.get(&row.id).and_then(|task| task.executor.as_ref());
+        state.app_version_of(state.instances.get(executor.unwrap_or(&row.id))?)
+    };
+    let version = version.or_else(of_framework);
+    let version = version.ok_or_else(|| Denial::UnknownDefinition { object: object() })?;
+    existing(access, Object::App(&owner), Some(&version.spec))?;
+    app(access, state, &owner)
+}
+
+/// Allows pausing, promoting or cancelling a deployment, if the caller may change all of its apps.
+pub(super) fn deployment(access: &Access, state: &ClusterState, row: &DeploymentRow) -> Result<(), Denial> {
+    if is_admin(access) {
+        return Ok(());
+    }
+    for id in row.actions().map(|action| &action.app).chain(row.changes.iter().map(|change| &change.app)) {
+        if let Some(scope) = access.scope.as_ref().filter(|scope| !scope.covers_app(id)) {
+            return Err(Denial::outside(scope, format!("all apps of deployment {}", row.id)));
+        }
+        // The latest version also exists for an app that is being removed.
+        let latest = state.current(id).or_else(|| Some(state.app_versions(id).last()?.1));
+        existing(access, Object::App(id), latest.map(|version| &version.spec))?;
+    }
+    Ok(())
+}
+
+/// Allows naming a group in a request that does not change its members. Groups above the scope may be named, too.
+pub(super) fn enclosing_group(access: &Access, group: &str) -> Result<(), Denial> {
+    match &access.scope {
+        Some(scope) if is_in_group(scope.as_str(), group) => Ok(()),
+        _ => authorize(access, Deploy, Object::Group(group)),
+    }
+}
+
+/// Allows the changes of groups in `edits`, and that their apps are changed.
+pub(super) fn edits(access: &Access, state: &ClusterState, edits: &Edits) -> Result<(), Denial> {
+    if is_admin(access) {
+        return Ok(());
+    }
+    edits.apps.iter().try_for_each(|(id, _)| app(access, state, id))?;
+    let Some(scope) = &access.scope else { return Ok(()) };
+    let no_settings = GroupSettings::default();
+    for (group, new) in &edits.groups {
+        let old = state.groups.get(group).map_or(&no_settings, |settings| &**settings);
+        let new = new.as_ref().unwrap_or(&no_settings);
+        // A group above the scope gets a row without settings when its last app is removed.
+        let is_implied = is_in_group(scope.as_str(), group) && old == new;
+        if !scope.covers_path(group) && !is_implied {
+            return Err(Denial::outside(scope, "all groups that this request changes"));
+        }
+        let added = new.dependencies.difference(&old.dependencies).map(String::as_str);
+        submitted(Object::Group(group), foreign_paths(scope, "/dependencies", added))?;
+    }
+    Ok(())
+}
+
+fn foreign_paths<'a>(scope: &Scope, at: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Violation> {
+    let foreign = paths.filter(|path| !scope.covers_path(path));
+    foreign.map(|path| Violation::new(at, format!("'{path}' is not below {scope}"))).collect()
+}
+
+/// Allows a new definition of a job.
+pub(super) fn job_definition(
+    access: &Access,
+    state: &ClusterState,
+    job: &JobId,
+    new: &JobDefinition,
+) -> Result<(), Denial> {
+    let violations = confinement::violations(access, &new.spec);
+    let mut violations: Vec<Violation> = violations.into_iter().map(|it| it.below("/run")).collect();
+    if let Some(scope) = &access.scope {
+        let old = state.jobs.get(job).map(|row| &row.definition.dependencies);
+        let added = new.dependencies.iter().filter(|id| old.is_none_or(|old| !old.contains(id)));
+        let message = |id: &JobId| format!("'{id}' does not start with {}", scope.job_prefix());
+        let foreign = added.filter(|id| !scope.covers_job(id.as_str()));
+        violations.extend(foreign.map(|id| Violation::new("/dependencies", message(id))));
+    }
+    submitted(Object::Job(job.as_str()), violations)
+}
+
+/// Whether the caller may see and use a session: one that a token of its scope has created.
+pub fn can_use_session(access: &Access, session: &Session) -> bool {
+    let is_within = |scope: &Scope| session.scope.as_ref().is_some_and(|own| scope.covers_path(own.as_str()));
+    access.scope.as_ref().is_none_or(is_within)
+}
+
+/// Allows an unknown session, too, for which the request has its own error.
+pub(super) fn session(access: &Access, state: &ClusterState, id: &str) -> Result<(), Denial> {
+    let is_foreign = state.kv.sessions.get(id).is_some_and(|session| !can_use_session(access, session));
+    match access.scope.as_ref().filter(|_| is_foreign) {
+        Some(scope) => Err(Denial::outside(scope, format!("session '{id}'"))),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn keys(access: &Access, state: &ClusterState, operations: &[KvOperation]) -> Result<(), Denial> {
+    for operation in operations {
+        authorize(access, Deploy, Object::Key(operation.key()))?;
+        if let KvOperation::Lock(_, id) | KvOperation::Unlock(_, id) | KvOperation::CheckSession(_, id) =
+            operation
+        {
+            session(access, state, id)?;
+        }
+    }
+    Ok(())
+}
+
+/// A name under which clients reach an app.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PublicName {
+    Service(String),
+    /// As in mesos-dns.
+    ReversedPath(String),
+    /// A virtual host of marathon-lb.
+    Host(String),
+}
+
+fn public_names(app: &AppId, spec: &RunSpec) -> BTreeSet<PublicName> {
+    let services = spec.named_ports(app).into_iter().flat_map(|port| port.services);
+    let hosts = spec.labels.iter().filter(|(name, _)| proxy_label(name) == Some("VHOST"));
+    let hosts = hosts.flat_map(|(_, hosts)| hosts.split(','));
+    let hosts = hosts.map(|host| PublicName::Host(host.trim().to_ascii_lowercase()));
+    let names = services.map(|service| PublicName::Service(service.name)).chain(hosts);
+    names.chain(app.reversed_label().map(PublicName::ReversedPath)).collect()
+}
+
+/// `VHOST` for `HAPROXY_0_VHOST`. `None` unless marathon-lb reads the label.
+fn proxy_label(name: &str) -> Option<&str> {
+    let rest = name.strip_prefix("HAPROXY_")?;
+    Some(rest.trim_start_matches(|it: char| it.is_ascii_digit()).trim_start_matches('_'))
+}
+
+/// Checks the new definitions of one request. An app may keep the names, ports, roles and dependencies that it has.
+pub(super) struct DefinitionCheck<'a> {
+    access: &'a Access,
+    state: &'a ClusterState,
+    service_ports: (u16, u16),
+    /// Of all apps outside the scope. Computed only if a definition has a new name.
+    foreign_names: OnceCell<BTreeSet<PublicName>>,
+}
+
+impl<'a> DefinitionCheck<'a> {
+    pub(super) fn new(access: &'a Access, state: &'a ClusterState, service_ports: (u16, u16)) -> Self {
+        Self { access, state, service_ports, foreign_names: OnceCell::new() }
+    }
+
+    pub(super) fn check(&self, app: &AppId, spec: &RunSpec) -> Result<(), ServiceError> {
+        if is_admin(self.access) {
+            return Ok(());
+        }
+        let current = self.state.current(app).map(|current| &current.spec);
+        let mut violations = confinement::violations(self.access, spec);
+        let own_ports = current.map(RunSpec::service_ports).unwrap_or_default();
+        let ports = spec.service_ports().into_iter().filter(|port| *port != 0 && !own_ports.contains(port));
+        violations.extend(ports.filter_map(|port| self.check_port(port)));
+        let own_names = current.map(|current| public_names(app, current)).unwrap_or_default();
+        violations
+            .extend(public_names(app, spec).difference(&own_names).filter_map(|it| self.check_name(it)));
+        if let Some(scope) = &self.access.scope {
+            violations.extend(check_additions(scope, current.unwrap_or(&RunSpec::default()), spec));
+            // Virtual hosts that are refused above are not reported twice.
+            if violations.is_empty() {
+                violations.extend(self.check_hosts(scope, current, spec));
+            }
+        }
+        Ok(submitted(Object::App(app), violations)?)
+    }
+
+    /// Every agent listens on a service port, so any other one might be that of a master or of the host's own services.
+    fn check_port(&self, port: u16) -> Option<Violation> {
+        let (first, last) = self.service_ports;
+        let mut users = self.state.apps_with_service_port(port).iter();
+        let problem = if !(first..=last).contains(&port) {
+            format!("is not between {first} and {last}")
+        } else if users.any(|app| !self.access.can_see(Object::App(app))) {
+            "belongs to another scope".to_owned()
+        } else {
+            return None;
+        };
+        Some(Violation::new("/container/portMappings", format!("service port {port} {problem}; use 0")))
+    }
+
+    /// A new path or a more exact name would take requests, and cookies, from the app that gets them now.
+    fn check_hosts(&self, scope: &Scope, current: Option<&RunSpec>, spec: &RunSpec) -> Option<Violation> {
+        let own = current.into_iter().flat_map(RunSpec::port_hosts);
+        let own: BTreeSet<String> = own.map(|host| host.route.to_string()).collect();
+        let mut added = spec.port_hosts();
+        added.retain(|host| !own.contains(&host.route.to_string()));
+        let is_foreign = |app: &&AppId| !scope.covers_app(app);
+        let taken =
+            added.iter().find(|host| self.state.apps_sharing_host(&host.route).iter().any(is_foreign))?;
+        let message = format!(
+            "the host name '{}' overlaps with one of another scope; choose another",
+            taken.route.host
+        );
+        Some(Violation::new("/labels", message))
+    }
+
+    fn check_name(&self, name: &PublicName) -> Option<Violation> {
+        if matches!(name, PublicName::Service(service) if service == MASTERS_SERVICE) {
+            return Some(Violation::new(
+                "/labels",
+                format!("the service '{MASTERS_SERVICE}' is the masters"),
+            ));
+        }
+        let scope = self.access.scope.as_ref()?;
+        let prefix = dns_label(scope.as_str()).unwrap_or_default();
+        let has_prefix = |name: &str| name == prefix || name.starts_with(&format!("{prefix}-"));
+        let (path, kind, text) = match name {
+            PublicName::Service(text) if !has_prefix(text) => {
+                let message = format!("the service name '{text}' must start with '{prefix}-'");
+                return Some(Violation::new("/labels", message));
+            }
+            PublicName::Service(text) => ("/labels", "service name", text),
+            PublicName::ReversedPath(text) => ("/id", "DNS name", text),
+            PublicName::Host(text) => ("/labels", "host name", text),
+        };
+        let foreign = self.foreign_names.get_or_init(|| {
+            let apps = self.state.apps.iter().filter(|(app, _)| !scope.covers_app(app));
+            let current = apps.filter_map(|(app, _)| self.state.current(app));
+            current.flat_map(|current| public_names(&current.app, &current.spec)).collect()
+        });
+        let message = || format!("the {kind} '{text}' belongs to another scope; choose another");
+        foreign.contains(name).then(|| Violation::new(path, message()))
+    }
+}
+
+/// Checks what `new` adds to `old`.
+fn check_additions(scope: &Scope, old: &RunSpec, new: &RunSpec) -> Vec<Violation> {
+    let dependencies = new.dependencies.difference(&old.dependencies).map(String::as_str);
+    let mut found = foreign_paths(scope, "/dependencies", dependencies);
+    found.extend(foreign_paths(
+        scope,
+        "/placement/affinity",
+        affinities(new).difference(&affinities(old)).copied(),
+    ));
+    let own_role = scope.as_str().split('/').nth(1).unwrap_or_default();
+    for role in roles(new).difference(&roles(old)).filter(|role| ![ANY_ROLE, own_role].contains(role)) {
+        found.push(Violation::new("/role", format!("'{role}' must be '{own_role}' or '{ANY_ROLE}'")));
+    }
+    for (name, value) in new.labels.iter().filter(|(name, value)| old.labels.get(*name) != Some(*value)) {
+        let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.,/".contains(&byte));
+        if proxy_label(name).is_some_and(|kind| !is_plain || !PLAIN_PROXY_LABELS.contains(&kind)) {
+            let message = "may change the configuration of marathon-lb for other apps; remove it";
+            found.push(Violation::new(format!("/labels/{name}"), message));
+        }
+    }
+    found
+}
+
+fn affinities(spec: &RunSpec) -> BTreeSet<&str> {
+    spec.placement.iter().flat_map(|placement| &placement.affinity).map(|it| it.app.as_str()).collect()
+}
+
+/// The roles whose reservations the app may use.
+fn roles(spec: &RunSpec) -> BTreeSet<&str> {
+    spec.accepted_resource_roles.iter().chain([&spec.role]).map(String::as_str).collect()
+}

@@ -1,0 +1,90 @@
+//! Sets the policy of an autoscaler, and decides what a change of an autoscaled app does to its number of instances.
+
+use super::{Caller, ClusterService, Edit, ServiceError, authorization};
+use platformd_core::domain::{AppId, AutoscalePolicy, Level, RunSpec, SpecChange, Violation};
+use platformd_core::state::{ClusterState, Command};
+
+/// Every agent gets the list of autoscaled apps, and reports their load often.
+const AUTOSCALED_APPS_MAX: usize = 1_000;
+
+impl ClusterService {
+    /// `None` turns autoscaling off, and keeps the number of instances.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown app, and `Conflict` if the policy cannot scale it.
+    pub async fn set_autoscaling(
+        &self,
+        caller: &Caller,
+        app: &AppId,
+        policy: Option<AutoscalePolicy>,
+    ) -> Result<(), ServiceError> {
+        caller.note_object(app.as_str());
+        let state = self.store.consistent_snapshot().await?;
+        authorization::app(&caller.access, &state, app)?;
+        let missing = || ServiceError::NotFound(format!("App '{app}' does not exist"));
+        let (row, current) = state.apps.get(app).zip(state.current(app)).ok_or_else(missing)?;
+        if row.autoscaling == policy {
+            return Ok(());
+        }
+        if state.level() < Level::MEASUREMENTS {
+            return Err(ServiceError::NeedsLevel(Level::MEASUREMENTS));
+        }
+        if let Some(conflict) = policy.and_then(|policy| policy.conflict(&current.spec, state.level())) {
+            return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));
+        }
+        let autoscaled = state.apps.values().filter(|row| row.autoscaling.is_some());
+        if row.autoscaling.is_none() && autoscaled.count() >= AUTOSCALED_APPS_MAX {
+            return Err(ServiceError::Conflict(format!(
+                "At most {AUTOSCALED_APPS_MAX} apps can be autoscaled. Turn it off for another app first."
+            )));
+        }
+        let applied =
+            self.propose(caller, vec![Command::SetAutoscaling { app: app.clone(), policy }]).await?;
+        applied.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
+    }
+}
+
+/// Sets the number of instances in the new definition of an autoscaled app: only a change of nothing but the number
+/// chooses it, and 0 always stops the app. Returns a warning if the user may expect something else.
+pub(super) fn fit_instances(
+    state: &ClusterState,
+    app: &AppId,
+    edit: &Edit,
+    spec: &mut RunSpec,
+) -> Result<Option<String>, Violation> {
+    let policy = state.apps.get(app).and_then(|row| row.autoscaling);
+    let Some((policy, current)) = policy.zip(state.current(app).map(|current| &current.spec)) else {
+        return Ok(None);
+    };
+    if let Some(conflict) = policy.conflict(spec, state.level()) {
+        return Ok(Some(format!("{app} is not autoscaled with this definition: {conflict}")));
+    }
+    let requested = spec.instances;
+    if requested == 0 || requested == current.instances {
+        return Ok(None);
+    }
+    let is_only_number = spec.diff(current) == SpecChange::Scale && spec.upgrade == current.upgrade;
+    let (min, max) = (policy.min, policy.max);
+    spec.instances = match edit {
+        _ if current.instances == 0 => policy.limit(requested),
+        // Cancels a change of the number.
+        Edit::Rollback(_) if is_only_number => policy.limit(requested),
+        Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Update { .. } if is_only_number => {
+            if policy.limit(requested) != requested {
+                let message = format!(
+                    "is {requested}, but the app is autoscaled between {min} and {max}; change the limits with \
+                     'platformd autoscale {app}', or pass --off to it"
+                );
+                return Err(Violation::new("/instances", message));
+            }
+            let seconds = policy.cooldown_seconds;
+            return Ok(Some(format!(
+                "{app} is autoscaled, which may undo this after {seconds} s; 'platformd autoscale {app} --off' ends that"
+            )));
+        }
+        _ => current.instances,
+    };
+    let instances = spec.instances;
+    Ok((instances != requested)
+        .then(|| format!("{app} is autoscaled, so instances is {instances} instead of {requested}")))
+}

@@ -1,0 +1,87 @@
+//! Deploys the apps, pods and groups of users' files in one deployment, or previews that.
+
+use super::change_queue::{Change, ChangeRequest};
+use super::edits::{InstancesToKill, plan};
+use super::groups::Edits;
+use super::{Caller, ClusterService, ServiceError, StartedDeployment, WriteOptions, authorization};
+use platformd_core::domain::{AppId, DeploymentId, Object, Permission, RunSpec, Timestamp};
+use platformd_core::planner::{Definitions, next_version, replaces_instances};
+use platformd_core::state::{AppChange, ClusterState, GroupChanges};
+
+/// Checks the groups before their members are looked up. The apps are checked with the plan.
+fn authorize(definitions: &Definitions, caller: &Caller) -> Result<(), ServiceError> {
+    let groups = || definitions.groups.iter().map(|group| group.id.as_str());
+    caller.note_objects(definitions.apps.iter().map(|(app, _)| app.as_str()).chain(groups()));
+    groups().try_for_each(|group| match definitions.prune {
+        true => caller.authorize(Permission::Deploy, Object::Group(group)),
+        false => Ok(authorization::enclosing_group(&caller.access, group)?),
+    })
+}
+
+/// What a deployment would change.
+pub struct Preview {
+    pub apps: Vec<AppPreview>,
+    pub groups: GroupChanges,
+    /// Running deployments that it could only replace by force.
+    pub locked_by: Vec<DeploymentId>,
+    /// See [`StartedDeployment::warnings`].
+    pub warnings: Vec<(AppId, String)>,
+}
+
+pub struct AppPreview {
+    pub app: AppId,
+    /// `None` if the app would be removed.
+    pub spec: Option<RunSpec>,
+    pub replaces_instances: bool,
+}
+
+impl ClusterService {
+    /// # Errors
+    /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
+    pub async fn define(
+        &self,
+        definitions: Definitions,
+        options: WriteOptions,
+    ) -> Result<StartedDeployment, ServiceError> {
+        authorize(&definitions, &options.caller)?;
+        let change = Change::Definitions(definitions);
+        self.changes
+            .record(ChangeRequest { change, instances_to_kill: InstancesToKill::new(), options })
+            .await
+    }
+
+    /// Plans [`Self::define`] on `state`, and records nothing. Call it on a blocking thread.
+    ///
+    /// # Errors
+    /// Those of [`Self::define`], except for locked apps.
+    pub fn preview(
+        &self,
+        caller: &Caller,
+        state: &ClusterState,
+        definitions: &Definitions,
+    ) -> Result<Preview, ServiceError> {
+        caller.note_unchanged();
+        authorize(definitions, caller)?;
+        let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
+        let edits = Edits::of_definitions(state, definitions);
+        let planned =
+            plan(&caller.access, state, &edits, &InstancesToKill::new(), version, self.service_ports())?;
+        let affected = planned.plan.affected_apps();
+        let locks = state
+            .deployments
+            .values()
+            .filter(|row| row.actions().any(|action| affected.binary_search(&action.app).is_ok()));
+        let preview = |change: AppChange| AppPreview {
+            replaces_instances: replaces_instances(state, &change)
+                && state.current(&change.app).is_some_and(|current| current.spec.instances > 0),
+            spec: change.content.map(|version| version.spec),
+            app: change.app,
+        };
+        Ok(Preview {
+            apps: planned.changes.into_iter().map(preview).collect(),
+            groups: edits.groups,
+            warnings: planned.warnings,
+            locked_by: locks.map(|row| row.id.clone()).collect(),
+        })
+    }
+}

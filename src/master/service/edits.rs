@@ -1,0 +1,389 @@
+//! Plans edits of apps as a deployment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use super::authorization::{self, DefinitionCheck};
+use super::change_queue::{Change, ChangeRequest};
+use super::groups::Edits;
+use super::service_ports::FreePorts;
+use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
+use platformd_core::domain::group::enclosing_groups;
+use platformd_core::domain::{
+    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion, Violation, validate,
+};
+use platformd_core::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
+use platformd_core::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestResult, RequestRow};
+
+/// Maximum number of distinct new regular expressions in one request. Compiling this many takes up to 0.3 s, and blocks
+/// other changes.
+const PATTERNS_MAX: usize = 256;
+
+/// Instances that a scale-down removes first, by app.
+pub(super) type InstancesToKill = BTreeMap<AppId, Vec<InstanceId>>;
+
+impl ClusterService {
+    /// Changes apps in one deployment.
+    ///
+    /// # Errors
+    /// Every [`ServiceError`]. Nothing was recorded, except possibly for `OutcomeUnknown`.
+    pub async fn edit_apps(
+        &self,
+        edits: Vec<(AppId, Edit)>,
+        options: WriteOptions,
+    ) -> Result<StartedDeployment, ServiceError> {
+        self.edit_apps_and_kill(edits, InstancesToKill::new(), options).await
+    }
+
+    /// Lets a request fail before its changes are merged into definitions that its caller may not see.
+    ///
+    /// # Errors
+    /// `Forbidden`.
+    pub fn authorize_apps<'a>(
+        &self,
+        caller: &Caller,
+        mut apps: impl Iterator<Item = &'a AppId> + Clone,
+    ) -> Result<(), ServiceError> {
+        caller.note_objects(apps.clone());
+        let state = self.store.snapshot();
+        Ok(apps.try_for_each(|app| authorization::app(&caller.access, &state, app))?)
+    }
+
+    /// The result of an earlier request with the same idempotency key.
+    ///
+    /// # Errors
+    /// `IdempotencyKeyReused` if that was a different request.
+    pub fn idempotent_result(
+        &self,
+        options: &WriteOptions,
+    ) -> Result<Option<StartedDeployment>, ServiceError> {
+        idempotent_result(&self.store.snapshot(), options.request.as_ref())
+    }
+
+    pub(super) async fn edit_apps_and_kill(
+        &self,
+        edits: Vec<(AppId, Edit)>,
+        instances_to_kill: InstancesToKill,
+        options: WriteOptions,
+    ) -> Result<StartedDeployment, ServiceError> {
+        options.caller.note_objects(edits.iter().map(|(app, _)| app));
+        let change = Change::Apps(edits);
+        self.changes.record(ChangeRequest { change, instances_to_kill, options }).await
+    }
+}
+
+pub(super) fn idempotent_result(
+    state: &ClusterState,
+    request: Option<&RequestKey>,
+) -> Result<Option<StartedDeployment>, ServiceError> {
+    let Some(request) = request else { return Ok(None) };
+    let Some(row) = state.requests.get(&request.key) else { return Ok(None) };
+    if row.digest != request.digest {
+        return Err(ServiceError::IdempotencyKeyReused);
+    }
+    earlier_deployment(row).map(Some)
+}
+
+/// The deployment that an earlier request with the same idempotency key has started.
+pub(super) fn earlier_deployment(row: &RequestRow) -> Result<StartedDeployment, ServiceError> {
+    match row.result.clone() {
+        RequestResult::Deployment { id: deployment, version, created } => Ok(StartedDeployment {
+            deployment,
+            version,
+            created,
+            index: row.index,
+            app: None,
+            warnings: Vec::new(),
+        }),
+        RequestResult::Run(_) => Err(ServiceError::IdempotencyKeyReused),
+    }
+}
+
+/// Content of the `StartDeployment` command for a set of edits.
+pub(super) struct Planned {
+    pub(super) plan: Plan,
+    pub(super) changes: Vec<AppChange>,
+    pub(super) assigned_ports: Vec<u16>,
+    pub(super) created: bool,
+    /// See [`StartedDeployment::app`].
+    pub(super) requested: Option<AppVersion>,
+    pub(super) warnings: Vec<(AppId, String)>,
+}
+
+/// The new definition and its source, or `None` to remove the app.
+type EditedApp = Option<(RunSpec, SpecSource)>;
+
+pub(super) fn plan(
+    access: &Access,
+    state: &ClusterState,
+    edits: &Edits,
+    instances_to_kill: &InstancesToKill,
+    version: SpecVersion,
+    service_ports: (u16, u16),
+) -> Result<Planned, ServiceError> {
+    authorization::edits(access, state, edits)?;
+    let definition_check = DefinitionCheck::new(access, state, service_ports);
+    check_new_patterns(state, edits)?;
+    let mut free_ports =
+        FreePorts::without(service_ports, edits.apps.iter().flat_map(|(_, edit)| requested_ports(edit)));
+    let mut planned = Planned {
+        plan: Plan::default(),
+        changes: Vec::new(),
+        assigned_ports: Vec::new(),
+        created: false,
+        requested: None,
+        warnings: Vec::new(),
+    };
+    let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
+    for (app, edit) in &edits.apps {
+        let Some((mut spec, source)) = target(state, app, edit)? else {
+            targets.push((app.clone(), None));
+            planned.changes.push(AppChange {
+                app: app.clone(),
+                expected: version_of(state, app),
+                content: None,
+                same_as: None,
+                images: None,
+            });
+            continue;
+        };
+        definition_check.check(app, &spec)?;
+        if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_)) {
+            planner::resolve_secrets(state, app, source, &mut spec);
+        }
+        let warnings = requested_spec(edit).map(|_| super::missing_secrets(state, &spec)).unwrap_or_default();
+        planned.warnings.extend(warnings.into_iter().map(|warning| (app.clone(), warning)));
+        planner::fit_to_agents(state, &mut spec);
+        let current = state.current(app);
+        // A restart uses the current values of the app's keys, even if their deployment was rolled back.
+        let base = current.filter(|_| source != SpecSource::Restarted);
+        if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
+            return Err(invalid(app, violations, edits));
+        }
+        let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
+        let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
+        planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
+        if source == SpecSource::Edited && current.is_some_and(|current| current.spec == spec) {
+            targets.push((app.clone(), Some((spec, false))));
+            continue;
+        }
+        if enforces_role(state, &edits.groups, app) {
+            set_role(app, current, &mut spec);
+        }
+        let mut violations = validate::run_spec(app, &spec);
+        violations
+            .extend(validate::docker_parameters(state.app_versions(app).map(|(_, it)| &it.spec), &spec));
+        violations.extend(validate::port_labels(state.app_versions(app).map(|(_, it)| &it.spec), &spec));
+        violations.extend(current.and_then(|current| validate::forbidden_change(&current.spec, &spec)));
+        if !violations.is_empty() {
+            return Err(invalid(app, violations, edits));
+        }
+        super::level::check(state, current.map(|current| &current.spec), &spec)?;
+        if let Edit::Create(_) = edit {
+            let (app, spec) = (app.clone(), spec.clone());
+            planned.requested = Some(AppVersion {
+                app,
+                spec,
+                last_scaling: version,
+                last_config_change: version,
+                keys_index: 0,
+            });
+        }
+        planned.assigned_ports.extend(service_ports::assign(state, app, &mut spec, &mut free_ports)?);
+        planned.created |= current.is_none();
+        let change = change_app(state, app, spec.clone(), version, source);
+        let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
+        planned.changes.extend(change);
+        let unjudged =
+            current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
+        planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
+        targets.push((app.clone(), Some((spec, is_replaced))));
+    }
+    check_paths(state, &targets, &edits.groups)?;
+    super::hosts::check(access, state, &planned.changes)?;
+    planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {
+        let marathon_error = Violation::new("/", "Dependency graph has cyclic dependencies.");
+        // The apps that depend on a cycle may be in other scopes.
+        let apps = access.scope.is_none().then(|| Violation::new("/", error.to_string()));
+        ServiceError::Violations([marathon_error].into_iter().chain(apps).collect())
+    })?;
+    for action in planned.plan.steps.iter_mut().flat_map(|step| &mut step.actions) {
+        if let Some(ids) = instances_to_kill.get(&action.app) {
+            action.tasks_to_kill = ids.clone();
+        }
+    }
+    Ok(planned)
+}
+
+/// Prefixes the path of each violation with the app's place in the request, or with its id.
+fn invalid(app: &AppId, violations: Vec<Violation>, edits: &Edits) -> ServiceError {
+    let by_id = || edits.include_app_in_errors.then(|| format!("/apps/{app}"));
+    ServiceError::Violations(match edits.paths.get(app).cloned().or_else(by_id) {
+        Some(parent) => violations.into_iter().map(|violation| violation.below(&parent)).collect(),
+        None => violations,
+    })
+}
+
+/// The definition that the client sent, unless the edit uses a stored one.
+pub(super) fn requested_spec(edit: &Edit) -> Option<&RunSpec> {
+    match edit {
+        Edit::Create(spec)
+        | Edit::Put(spec)
+        | Edit::PutBack { spec, .. }
+        | Edit::Redefine { spec, .. }
+        | Edit::Update { spec, .. } => Some(spec),
+        Edit::Rollback(_) | Edit::Scale(_) | Edit::ScaleDown(_) | Edit::Restart | Edit::Remove => None,
+    }
+}
+
+/// Limits the cost of compiling regular expressions. Those of stored versions do not count, so that these can always be
+/// scaled and restored.
+fn check_new_patterns(state: &ClusterState, edits: &Edits) -> Result<(), ServiceError> {
+    let mut all = BTreeSet::new();
+    for (app, edit) in &edits.apps {
+        let mut new: BTreeSet<&str> = requested_spec(edit).into_iter().flat_map(RunSpec::patterns).collect();
+        if new.is_empty() {
+            continue;
+        }
+        for stored in state.app_versions(app).flat_map(|(_, version)| version.spec.patterns()) {
+            new.remove(stored);
+        }
+        new.retain(|pattern| all.insert(*pattern));
+        if all.len() > PATTERNS_MAX {
+            return Err(ServiceError::Violations(vec![too_many_patterns()]));
+        }
+        if let Some(violation) = validate::costly_pattern(new) {
+            return Err(invalid(app, vec![violation], edits));
+        }
+    }
+    Ok(())
+}
+
+/// Service ports that a new definition names.
+fn requested_ports(edit: &Edit) -> Vec<u16> {
+    let mut ports = requested_spec(edit).map(RunSpec::service_ports).unwrap_or_default();
+    ports.retain(|port| *port != 0);
+    ports
+}
+
+fn too_many_patterns() -> Violation {
+    let message = format!(
+        "the constraints of all apps in one request may have at most {PATTERNS_MAX} different regular expressions; \
+         send the apps in several requests"
+    );
+    Violation::new("/", message)
+}
+
+/// Rejects paths that would name both an app and a group.
+fn check_paths(
+    state: &ClusterState,
+    targets: &[(AppId, TargetApp)],
+    groups: &GroupChanges,
+) -> Result<(), ServiceError> {
+    let changed: BTreeMap<AppId, bool> =
+        targets.iter().map(|(app, target)| (app.clone(), target.is_some())).collect();
+    let will_exist = |app: &AppId| changed.get(app).copied().unwrap_or_else(|| state.apps.contains(app));
+    let is_app = |path: &str| AppId::parse(path).is_ok_and(|app| will_exist(&app));
+    let is_below_app = |path: &str| enclosing_groups(path).any(is_app);
+    let is_new = |app: &AppId| !state.apps.contains(app);
+    let mut is_ambiguous =
+        groups.iter().any(|(group, settings)| settings.is_some() && (is_app(group) || is_below_app(group)));
+    for (app, _) in targets.iter().filter(|(app, target)| target.is_some() && is_new(app)) {
+        let below = format!("{app}/");
+        let changed_below = changed
+            .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
+            .map(|(other, _)| other);
+        let mut changed_below = changed_below.take_while(|other| other.as_str().starts_with(&below));
+        is_ambiguous |= changed_below.any(will_exist)
+            || state.apps_in_group(app.as_str()).any(will_exist)
+            || is_below_app(app.as_str());
+    }
+    if is_ambiguous {
+        let message = "Groups and Applications may not have the same identifier.";
+        return Err(ServiceError::Violations(vec![Violation::new("/id", message)]));
+    }
+    Ok(())
+}
+
+/// Whether the top-level group of an app enforces its role after the change.
+fn enforces_role(state: &ClusterState, groups: &GroupChanges, app: &AppId) -> bool {
+    let Some(top) = enclosing_groups(app.as_str()).next() else { return false };
+    let settings = match groups.get(top) {
+        Some(changed) => changed.as_ref(),
+        None => state.groups.get(top).map(|settings| &**settings),
+    };
+    settings.is_some_and(|settings| settings.enforce_role == Some(true))
+}
+
+/// An app without a role gets the role of its top-level group, unless it already exists without one.
+fn set_role(app: &AppId, current: Option<&AppVersion>, spec: &mut RunSpec) {
+    let had_none = current.is_some_and(|current| current.spec.role == ANY_ROLE);
+    if spec.role == ANY_ROLE && !had_none {
+        let top = enclosing_groups(app.as_str()).next().unwrap_or_default();
+        spec.role = top.trim_start_matches('/').to_owned();
+    }
+}
+
+fn version_of(state: &ClusterState, app: &AppId) -> Option<SpecVersion> {
+    state.apps.get(app).map(|row| row.version)
+}
+
+fn target(state: &ClusterState, app: &AppId, edit: &Edit) -> Result<EditedApp, ServiceError> {
+    let current = state.current(app).map(|current| &current.spec);
+    let existing = || current.ok_or_else(|| ServiceError::NotFound(format!("App '{app}' does not exist")));
+    let scaled = |instances: u32| {
+        if let Some(violation) = existing()?.scaling_violation() {
+            return Err(ServiceError::Violations(vec![violation]));
+        }
+        let spec = RunSpec { instances, ..existing()?.clone() };
+        Ok(Some((spec, SpecSource::Edited)))
+    };
+    let earlier = |version| {
+        let missing = || ServiceError::NotFound(format!("App '{app}' does not exist in version {version}"));
+        state.versions.get(&(app.clone(), version)).ok_or_else(missing)
+    };
+    let is_other_kind =
+        |spec: &RunSpec| current.is_some_and(|current| current.pod.is_some() != spec.pod.is_some());
+    match edit {
+        Edit::Create(spec)
+        | Edit::Put(spec)
+        | Edit::PutBack { spec, .. }
+        | Edit::Redefine { spec, .. }
+        | Edit::Update { spec, .. }
+            if is_other_kind(spec) =>
+        {
+            let message = "Applications and Pods may not share the same id.";
+            Err(ServiceError::Violations(vec![Violation::new("/id", message)]))
+        }
+        Edit::Create(_) if current.is_some() => Err(ServiceError::AppExists(app.clone())),
+        Edit::Update { base, .. } if version_of(state, app) != *base => {
+            Err(ServiceError::VersionConflict(app.clone()))
+        }
+        Edit::Create(spec) | Edit::Put(spec) | Edit::Update { spec, .. } => {
+            Ok(Some(((**spec).clone(), SpecSource::Edited)))
+        }
+        Edit::Rollback(version) => {
+            Ok(Some((earlier(*version)?.spec.clone(), SpecSource::Restored(*version))))
+        }
+        Edit::PutBack { spec, images_of } => {
+            existing().and(earlier(*images_of))?;
+            Ok(Some(((**spec).clone(), SpecSource::PutBack(*images_of))))
+        }
+        Edit::Redefine { spec, images_of } => {
+            let instances = current.map_or(spec.instances, |current| current.instances);
+            let source = match images_of {
+                Some(version) => existing().and(earlier(*version)).map(|_| SpecSource::PutBack(*version))?,
+                None => SpecSource::Edited,
+            };
+            Ok(Some((RunSpec { instances, ..(**spec).clone() }, source)))
+        }
+        Edit::Scale(instances) => scaled(*instances),
+        Edit::ScaleDown(by) => scaled(existing()?.instances.saturating_sub(*by)),
+        Edit::Restart => {
+            let mut spec = existing()?.clone();
+            spec.reset_keys();
+            Ok(Some((spec, SpecSource::Restarted)))
+        }
+        Edit::Remove => existing().map(|_| None),
+    }
+}

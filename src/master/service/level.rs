@@ -1,0 +1,26 @@
+//! Refuses definitions that need a higher level than the cluster has.
+
+use super::ServiceError;
+use platformd_core::domain::{Level, Pattern, RunSpec};
+use platformd_core::state::ClusterState;
+
+/// A definition that needs no more than the `stored` one is accepted, so that this one can still be scaled.
+pub(super) fn check(
+    state: &ClusterState,
+    stored: Option<&RunSpec>,
+    spec: &RunSpec,
+) -> Result<(), ServiceError> {
+    let needed = level(spec);
+    if needed <= state.level() || stored.is_some_and(|stored| needed <= level(stored)) {
+        return Ok(());
+    }
+    Err(ServiceError::NeedsLevel(needed))
+}
+
+/// Only masters evaluate patterns, so they are not among the capabilities that an agent needs.
+fn level(spec: &RunSpec) -> Level {
+    let patterns = spec.patterns().filter_map(|text| Some(Pattern::parse(text).ok()?.level()));
+    let labels = spec.has_ingress_labels().then_some(Level::INGRESS);
+    let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
+    patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
+}

@@ -1,0 +1,189 @@
+//! Requests of clients, independent of HTTP and JSON.
+//!
+//! [`ClusterService`] plans changes of apps one after another, each based on the result of the previous one.
+
+mod app_health;
+mod authorization;
+mod autoscaling;
+mod brake;
+mod caller;
+mod certificates;
+mod change_queue;
+mod datacenters;
+mod definitions;
+mod deployments;
+mod drain;
+mod edits;
+mod error;
+mod flags;
+pub mod frameworks;
+mod groups;
+mod hosts;
+mod jobs;
+mod joins;
+mod key_status;
+mod kv;
+mod level;
+mod quotas;
+mod rebalance;
+mod rollouts;
+mod secrets;
+mod service_ports;
+mod tasks;
+mod tokens;
+mod volumes;
+mod what_if;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use crate::keyring::Keyring;
+use platformd_base::env::Clock;
+use platformd_base::store::{SessionRenewals, StateStore};
+use platformd_core::domain::{AgentId, AppId, AppVersion, DeploymentId, SpecVersion, Strategy};
+use platformd_core::state::{Applied, Command, InstanceRow, RequestKey};
+use platformd_core::what_if::ResilienceReport;
+
+pub use app_health::{AppHealth, app_health};
+pub use authorization::{authorize_output, authorize_task, can_use_session};
+pub use caller::Caller;
+pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCertificate, host_statuses};
+use change_queue::ChangeQueue;
+pub use datacenters::check_new_link;
+pub use definitions::{AppPreview, Preview};
+pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress, find_agent};
+pub use error::ServiceError;
+pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
+pub use groups::GroupEdit;
+pub use jobs::{JobError, NewSchedules, ScheduleChange};
+pub use joins::{JOIN_TOKEN_TTL, find_unregistered_agent, secret_digest, unregistered_agents};
+pub use key_status::{KeyStatus, key_status};
+pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
+pub use platformd_core::api_types::outcome as progress;
+pub use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
+pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
+pub use platformd_core::planner::{Definitions, Edit, unsuccessful_versions};
+pub use platformd_core::responses::{
+    RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
+};
+pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
+pub use platformd_core::state::kv::FLAGS_PREFIX;
+pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
+pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_users};
+pub use tasks::KillMode;
+pub use tokens::{TOKEN_PREFIX, token_digest};
+pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};
+pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
+
+/// Maximum number of concurrent deployments. Source: Marathon's `max_running_deployments`.
+pub const DEPLOYMENTS_MAX: usize = 100;
+
+#[derive(Clone, Debug, Default)]
+pub struct WriteOptions {
+    /// Cancels running deployments of the same apps.
+    pub force: bool,
+    /// Idempotency key: a repeated request returns the first result.
+    pub request: Option<RequestKey>,
+    pub caller: Caller,
+    /// The path of the request, if Marathon's events report it.
+    pub app_uri: Option<String>,
+}
+
+/// A deployment that a request started.
+#[derive(Clone, Debug)]
+pub struct StartedDeployment {
+    pub deployment: DeploymentId,
+    /// New version of the changed apps.
+    pub version: SpecVersion,
+    /// Whether the request created an app.
+    pub created: bool,
+    /// Log index of the change.
+    pub index: u64,
+    /// After [`Edit::Create`]: the app as requested, without assigned service ports.
+    pub app: Option<AppVersion>,
+    /// About the definitions in the request, each with its app.
+    pub warnings: Vec<(AppId, String)>,
+}
+
+pub struct ClusterService {
+    store: Arc<dyn StateStore>,
+    clock: Arc<dyn Clock>,
+    changes: Arc<ChangeQueue>,
+    frameworks: Arc<frameworks::Frameworks>,
+    /// One permit for each simulation that may run.
+    simulations: Arc<tokio::sync::Semaphore>,
+    /// The latest complete resilience report, with the agents that were ineligible when it was computed.
+    resilience_report: Mutex<Option<(BTreeSet<AgentId>, Arc<ResilienceReport>)>>,
+    /// Placement strategy of apps that do not set one.
+    strategy: Strategy,
+    renewals: Arc<SessionRenewals>,
+    keyring: Keyring,
+}
+
+impl ClusterService {
+    pub fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, strategy: Strategy) -> Self {
+        let simulations = Arc::new(tokio::sync::Semaphore::new(SIMULATIONS_MAX));
+        let frameworks = Arc::new(frameworks::Frameworks::new(Arc::clone(&store), Arc::clone(&clock)));
+        let changes = Arc::new(ChangeQueue::new(Arc::clone(&store), Arc::clone(&clock)));
+        let (resilience_report, renewals, keyring) = Default::default();
+        Self {
+            store,
+            clock,
+            changes,
+            frameworks,
+            simulations,
+            resilience_report,
+            strategy,
+            renewals,
+            keyring,
+        }
+    }
+
+    /// Without it, secrets are stored in the clear.
+    #[must_use]
+    pub fn with_keyring(self, keyring: Keyring) -> Self {
+        Self { keyring, ..self }
+    }
+
+    /// Sets the first and the last service port that is assigned automatically.
+    #[must_use]
+    pub fn with_service_ports(self, service_ports: (u16, u16)) -> Self {
+        let mut changes = ChangeQueue::new(Arc::clone(&self.store), Arc::clone(&self.clock));
+        changes.service_ports = service_ports;
+        Self { changes: Arc::new(changes), ..self }
+    }
+
+    pub fn service_ports(&self) -> (u16, u16) {
+        self.changes.service_ports
+    }
+
+    pub fn frameworks(&self) -> &Arc<frameworks::Frameworks> {
+        &self.frameworks
+    }
+
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    pub fn store(&self) -> &Arc<dyn StateStore> {
+        &self.store
+    }
+
+    /// Ends the backoff of an app, so that its pending instances are launched now.
+    ///
+    /// # Errors
+    /// `NotFound` if the app has no pending instance.
+    pub async fn reset_delay(&self, caller: &Caller, app: &AppId) -> Result<(), ServiceError> {
+        let state = self.store.snapshot();
+        authorization::app(&caller.access, &state, app)?;
+        if !state.app_instances(app).any(InstanceRow::is_pending) {
+            return Err(ServiceError::NotFound(format!("Application {app} not found in tasks queue.")));
+        }
+        self.propose(caller, vec![Command::ResetDelay { app: app.clone() }]).await?;
+        Ok(())
+    }
+
+    async fn propose(&self, caller: &Caller, commands: Vec<Command>) -> Result<Applied, ServiceError> {
+        Ok(self.store.propose(caller.attribute(commands), None).await?)
+    }
+}

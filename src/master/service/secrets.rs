@@ -1,0 +1,203 @@
+//! Sets and deletes secrets, and creates recovery keys.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use super::{Caller, ClusterService, ServiceError};
+use crate::keyring::{Plaintext, RecoveryKey};
+use platformd_base::store::View;
+use platformd_core::domain::{
+    AppId, JobId, Level, Object, Permission, RunSpec, SECRET_BYTES_MAX, parse_secret_name,
+};
+use platformd_core::state::{ClusterState, Command, SecretChange};
+
+const SECRETS_MAX: usize = 10_000;
+
+/// A new value is compared with this many of the latest revisions.
+const COMPARED_REVISIONS_MAX: usize = 100;
+
+/// Maximum number of apps and jobs that an error names.
+const NAMED_USERS_MAX: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretOutcome {
+    Created,
+    Changed,
+    Unchanged,
+}
+
+/// What a new recovery key may replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replace {
+    Nothing,
+    RecoveryKey,
+    /// Also a data key that the leader cannot open. All that it encrypts is lost.
+    LostDataKey,
+}
+
+/// An app, a pod or a job whose definition names a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretUser<'a> {
+    App(&'a AppId),
+    Job(&'a JobId),
+}
+
+impl fmt::Display for SecretUser<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::App(app) => app.fmt(f),
+            Self::Job(job) => write!(f, "job {job}"),
+        }
+    }
+}
+
+impl SecretUser<'_> {
+    pub fn is_visible_to(self, caller: &Caller) -> bool {
+        caller.access.can_see(match self {
+            Self::App(app) => Object::App(app),
+            Self::Job(job) => Object::Job(job.as_str()),
+        })
+    }
+}
+
+fn definitions(state: &ClusterState) -> impl Iterator<Item = (SecretUser<'_>, &RunSpec)> {
+    let apps =
+        state.apps.values().filter_map(|row| Some((SecretUser::App(&row.id), &state.current(&row.id)?.spec)));
+    apps.chain(state.jobs.values().map(|row| (SecretUser::Job(&row.id), &row.definition.spec)))
+}
+
+/// By name of the secret. Reads every app and job.
+pub fn secret_users(state: &ClusterState) -> BTreeMap<String, Vec<SecretUser<'_>>> {
+    let mut users: BTreeMap<String, Vec<SecretUser>> = BTreeMap::new();
+    for (user, spec) in definitions(state) {
+        spec.secret_names().into_iter().for_each(|name| users.entry(name).or_default().push(user));
+    }
+    users
+}
+
+/// One warning for each secret of a definition that the cluster lacks.
+pub fn missing_secrets(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
+    let missing = spec.secret_names().into_iter().filter(|name| !state.secrets.contains(name));
+    let warning = |name: String| {
+        if spec.secret_revisions.contains_key(&name) {
+            format!("secret {name} was deleted; the app keeps its last value")
+        } else {
+            format!("secret {name} is not in the cluster; set it, or put it into the agents' --secrets-dir")
+        }
+    };
+    missing.map(warning).collect()
+}
+
+impl ClusterService {
+    /// `controllers` then upgrade the apps that use the secret.
+    pub async fn set_secret(
+        &self,
+        caller: &Caller,
+        name: &str,
+        value: &Plaintext,
+    ) -> Result<SecretOutcome, ServiceError> {
+        let name = authorized_name(caller, name)?;
+        if !(1..=SECRET_BYTES_MAX).contains(&value.expose().len()) {
+            let (size, max) = (value.expose().len(), SECRET_BYTES_MAX);
+            return Err(ServiceError::Invalid(format!("The value has {size} bytes; expected 1 to {max}.")));
+        }
+        let state = self.state_with_secrets().await?;
+        let current = state.secrets.get(&name).map(|row| row.revision);
+        if current.is_none() && state.secrets.len() >= SECRETS_MAX {
+            let message = format!("The cluster has {SECRETS_MAX} secrets, which is the limit. Delete some.");
+            return Err(ServiceError::Conflict(message));
+        }
+        let sealed = self.keyring.seal_secret(&state, &name, value)?;
+        let is_same = |revision: &u64| {
+            let stored = state.secret_value(&name, *revision);
+            stored.is_some_and(|it| self.keyring.open_secret(&state, &name, it).is_ok_and(|it| it == *value))
+        };
+        if current.as_ref().is_some_and(is_same) {
+            return Ok(SecretOutcome::Unchanged);
+        }
+        let revisions: Vec<u64> = state.secret_revisions(&name).map(|(revision, _)| revision).collect();
+        let same_as = revisions.into_iter().rev().take(COMPARED_REVISIONS_MAX).find(is_same);
+        let change = SecretChange::Set { value: sealed, same_as };
+        self.record(caller, Command::ChangeSecret { name, change }).await?;
+        Ok(if current.is_some() { SecretOutcome::Changed } else { SecretOutcome::Created })
+    }
+
+    /// Returns the name as it was stored.
+    ///
+    /// # Errors
+    /// `Conflict` if an app or a job uses the secret and `force` is off.
+    pub async fn delete_secret(
+        &self,
+        caller: &Caller,
+        name: &str,
+        force: bool,
+    ) -> Result<String, ServiceError> {
+        let name = authorized_name(caller, name)?;
+        let state = self.store.consistent_snapshot().await?;
+        if !state.secrets.contains(&name) {
+            return Err(ServiceError::NotFound(format!("Secret '{name}' does not exist")));
+        }
+        if let Some(users) = (!force).then(|| describe_users(&state, caller, &name)).flatten() {
+            return Err(ServiceError::Conflict(format!(
+                "Secret '{name}' is used by {users}. Remove it there first, or use force: apps then keep its last \
+                 value, and new runs of jobs need a file on their agent."
+            )));
+        }
+        self.record(caller, Command::ChangeSecret { name: name.clone(), change: SecretChange::Delete })
+            .await?;
+        Ok(name)
+    }
+
+    /// Returns `None` if the cluster has a recovery key that must not be replaced.
+    pub async fn create_recovery_key(
+        &self,
+        caller: &Caller,
+        replace: Replace,
+    ) -> Result<Option<RecoveryKey>, ServiceError> {
+        let state = self.state_with_secrets().await?;
+        if !self.keyring.has_keys() {
+            let message = "The cluster encrypts nothing without a cluster secret. Start the masters with \
+                           --cluster-secret-file.";
+            return Err(ServiceError::Conflict(message.to_owned()));
+        }
+        let expected = state.data_key().cloned();
+        if replace == Replace::Nothing && state.has_recovery_key() {
+            return Ok(None);
+        }
+        let key = RecoveryKey::generate()?;
+        let data_key =
+            Arc::new(self.keyring.with_recovery_key(&state, &key, replace == Replace::LostDataKey)?);
+        self.record(caller, Command::SetDataKey { expected, data_key }).await?;
+        Ok(Some(key))
+    }
+
+    async fn state_with_secrets(&self) -> Result<View, ServiceError> {
+        let state = self.store.consistent_snapshot().await?;
+        if state.level() < Level::ACCESS { Err(ServiceError::NeedsLevel(Level::ACCESS)) } else { Ok(state) }
+    }
+
+    async fn record(&self, caller: &Caller, command: Command) -> Result<(), ServiceError> {
+        self.propose(caller, vec![command])
+            .await?
+            .refusal()
+            .map_or(Ok(()), |refusal| Err(refusal.clone().into()))
+    }
+}
+
+fn authorized_name(caller: &Caller, name: &str) -> Result<String, ServiceError> {
+    let name = parse_secret_name(name).map_err(|message| ServiceError::Invalid(message.to_owned()))?;
+    caller.authorize(Permission::Deploy, Object::Secret(&name))?;
+    Ok(name)
+}
+
+/// `None` if there are none. Users outside the caller's scope are only counted.
+fn describe_users(state: &ClusterState, caller: &Caller, name: &str) -> Option<String> {
+    let users: Vec<SecretUser> =
+        definitions(state).filter(|(_, spec)| spec.has_secret(name)).map(|(user, _)| user).collect();
+    let visible = users.iter().filter(|user| user.is_visible_to(caller));
+    let mut names: Vec<String> = visible.take(NAMED_USERS_MAX).map(ToString::to_string).collect();
+    let others = users.len() - names.len();
+    names.extend((others > 0).then(|| format!("{others} other apps or jobs")));
+    (!users.is_empty()).then(|| names.join(", "))
+}

@@ -1,0 +1,79 @@
+//! Kills tasks on request.
+
+use std::collections::BTreeMap;
+
+use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
+use platformd_core::domain::{AppId, Goal, InstanceId, Level, TaskId};
+use platformd_core::state::{ClusterState, Command};
+
+/// What happens to the instances of killed tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KillMode {
+    /// They are launched again.
+    Relaunch,
+    /// New instances replace them, with empty persistent volumes. The old volumes are purged.
+    Wipe,
+    /// They are removed, and their apps scale down.
+    Scale,
+}
+
+impl ClusterService {
+    /// Kills tasks. Ignores unknown ids. [`KillMode::Scale`] starts a deployment.
+    ///
+    /// # Errors
+    /// For [`KillMode::Scale`] every error of [`ClusterService::edit_apps`]; otherwise any error from proposing the command.
+    pub async fn kill_tasks(
+        &self,
+        tasks: Vec<TaskId>,
+        kill: KillMode,
+        options: WriteOptions,
+    ) -> Result<Option<StartedDeployment>, ServiceError> {
+        let state = self.store.snapshot();
+        let mut tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
+        tasks.sort();
+        tasks.dedup();
+        options.caller.note_objects(&tasks);
+        tasks.iter().try_for_each(|task| authorize_task(&options.caller.access, &state, task))?;
+        match kill {
+            KillMode::Relaunch => {
+                let reason = "killed by request".to_owned();
+                self.propose(&options.caller, vec![Command::StopTasks { tasks, reason }]).await?;
+                Ok(None)
+            }
+            KillMode::Wipe => {
+                let instances: Vec<_> = instances_by_app(&state, &tasks).into_values().flatten().collect();
+                let purge = purge_command(&state, &instances);
+                let reason = "killed and wiped by request".to_owned();
+                let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
+                self.propose(&options.caller, purge.into_iter().chain([stop]).collect()).await?;
+                Ok(None)
+            }
+            KillMode::Scale => {
+                let instances_to_kill = instances_by_app(&state, &tasks);
+                let scale_down = |ids: &Vec<_>| Edit::ScaleDown(u32::try_from(ids.len()).unwrap_or(u32::MAX));
+                let edits =
+                    instances_to_kill.iter().map(|(app, ids)| (app.clone(), scale_down(ids))).collect();
+                self.edit_apps_and_kill(edits, instances_to_kill, options).await.map(Some)
+            }
+        }
+    }
+}
+
+/// Below [`Level::RECOVERY`] nothing can record the wish, so the volumes stay, and are unclaimed after the upgrade.
+fn purge_command(state: &ClusterState, instances: &[InstanceId]) -> Option<Command> {
+    let rows = instances.iter().filter_map(|id| state.instances.get(id)).filter(|row| state.is_resident(row));
+    let volumes: Vec<_> =
+        rows.filter_map(|row| Some((row.task.as_ref()?.agent.clone(), row.id.clone()))).collect();
+    (state.level() >= Level::RECOVERY && !volumes.is_empty())
+        .then_some(Command::PurgeVolumes { volumes, stop_tasks: true })
+}
+
+fn instances_by_app(state: &ClusterState, tasks: &[TaskId]) -> BTreeMap<AppId, Vec<InstanceId>> {
+    let mut by_app: BTreeMap<AppId, Vec<InstanceId>> = BTreeMap::new();
+    for (row, _) in tasks.iter().filter_map(|id| state.task(id)) {
+        if row.occupying_task().is_some() && row.goal == Goal::Running {
+            by_app.entry(row.app.clone()).or_default().push(row.id.clone());
+        }
+    }
+    by_app
+}

@@ -1,0 +1,263 @@
+//! Finds, purges and restores persistent volumes.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Caller, ClusterService, ServiceError};
+use platformd_base::env::random_uuid;
+use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
+use platformd_core::domain::{AgentId, AppId, InstanceId, Level, VolumeStatus};
+use platformd_core::state::{AgentRow, ClusterState, Command, InstanceRow, PersistentVolume};
+
+/// Longest wait for an agent to report a volume under its new id.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What happens if the app already has a volume for each of its instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// The request is refused.
+    #[default]
+    IfMissing,
+    /// The volume waits for a scale-up.
+    Add,
+    /// The volume with this name counts as deleted, and its instance stops.
+    Replace(String),
+}
+
+/// Finds a volume by its id or the end of it. `@HOST` may follow.
+///
+/// # Errors
+/// `NotFound`, or `Conflict` if several volumes match.
+pub fn find_volume(state: &ClusterState, name: &str) -> Result<PersistentVolume, ServiceError> {
+    find_among(state, &state.persistent_volumes(None), name).cloned()
+}
+
+fn find_among<'a>(
+    state: &ClusterState,
+    volumes: &'a [PersistentVolume],
+    name: &str,
+) -> Result<&'a PersistentVolume, ServiceError> {
+    let is_named =
+        |it: &&PersistentVolume| is_volume_name(name, &it.instance, &it.agent, hostname(state, &it.agent));
+    let mut found = volumes.iter().filter(is_named);
+    match (found.next(), found.next()) {
+        (Some(volume), None) => Ok(volume),
+        (Some(a), Some(b)) => Err(ServiceError::Conflict(format!(
+            "'{name}' matches several volumes; name one, such as {}@{} or {}@{}",
+            a.instance, a.agent, b.instance, b.agent
+        ))),
+        (None, _) => Err(ServiceError::NotFound(format!(
+            "Volume '{name}' does not exist; 'platformd volumes list' shows the ids"
+        ))),
+    }
+}
+
+fn hostname<'a>(state: &'a ClusterState, agent: &AgentId) -> &'a str {
+    state.agents.get(agent).map_or("", |row| &row.info.hostname)
+}
+
+fn check_level(state: &ClusterState) -> Result<(), ServiceError> {
+    if state.level() < Level::RECOVERY { Err(ServiceError::NeedsLevel(Level::RECOVERY)) } else { Ok(()) }
+}
+
+fn check_can_change(state: &ClusterState) -> Result<(), ServiceError> {
+    if state.is_braked_after_restore() {
+        let text = "Volumes do not change while the brake of a restored cluster is on; run 'platformd brake release' first";
+        return Err(ServiceError::Conflict(text.to_owned()));
+    }
+    check_level(state)
+}
+
+/// The agent, if it can rename, export and import volumes.
+///
+/// # Errors
+/// If the cluster or the agent needs an upgrade.
+pub fn volume_agent<'a>(state: &'a ClusterState, agent: &AgentId) -> Result<&'a AgentRow, ServiceError> {
+    check_level(state)?;
+    let row = state.agents.get(agent).filter(|row| row.info.level >= Level::RECOVERY);
+    row.map(|row| &**row).ok_or_else(|| {
+        let host = hostname(state, agent);
+        ServiceError::Conflict(format!(
+            "Agent {host} is too old for this; upgrade it to the masters' version"
+        ))
+    })
+}
+
+/// Checks that `app` can get a volume on `agent`. Returns the instance that the new one replaces.
+///
+/// # Errors
+/// If the app does not exist or has no persistent volumes, the agent cannot start it, or `mode` does not fit.
+pub fn check_restore(
+    state: &ClusterState,
+    agent: &AgentId,
+    app: &AppId,
+    mode: &RestoreMode,
+) -> Result<Option<InstanceId>, ServiceError> {
+    check_can_change(state)?;
+    let Some(spec) = state.current(app).map(|current| &current.spec) else {
+        return Err(ServiceError::NotFound(format!(
+            "App '{app}' does not exist; deploy it first, best with \"instances\": 0"
+        )));
+    };
+    if !spec.is_resident() {
+        return Err(ServiceError::Conflict(format!(
+            "App '{app}' has no persistent volume in its definition"
+        )));
+    }
+    if !volume_agent(state, agent)?.can_run_tasks() || state.drains.contains(agent) {
+        return Err(ServiceError::Conflict(format!(
+            "Agent {} takes no new tasks; 'platformd agents list' shows why",
+            hostname(state, agent)
+        )));
+    }
+    let holders: Vec<&InstanceRow> = state.app_instances(app).filter(|row| row.has_volumes).collect();
+    let is_complete = holders.len() >= usize::try_from(spec.instances).unwrap_or(usize::MAX);
+    match (mode, holders.first().filter(|_| is_complete)) {
+        (RestoreMode::Add, _) => Ok(None),
+        (RestoreMode::Replace(name), _) => {
+            let replaced = find_volume(state, name)?;
+            if replaced.app != *app || !matches!(replaced.status, VolumeStatus::InUse | VolumeStatus::Stopped)
+            {
+                return Err(ServiceError::Conflict(format!(
+                    "Volume '{name}' does not belong to app '{app}'"
+                )));
+            }
+            Ok(Some(replaced.instance))
+        }
+        (RestoreMode::IfMissing, Some(holder)) => Err(ServiceError::Conflict(format!(
+            "App '{app}' already has a volume for each instance. Pass --replace {} to use this volume instead of \
+             that one, which then counts as deleted, or --add to keep it for a scale-up",
+            holder.id.short()
+        ))),
+        (RestoreMode::IfMissing, None) => {
+            let mut without_data =
+                state.app_instances(app).filter(|row| row.is_counted() && !row.has_volumes);
+            Ok(without_data.next().map(|row| row.id.clone()))
+        }
+    }
+}
+
+/// An app that finds none of its directories in the volume would start without the data.
+fn check_paths(state: &ClusterState, volume: &PersistentVolume, app: &AppId) -> Result<(), ServiceError> {
+    let Some((content, current)) = volume.content.as_ref().zip(state.current(app)) else { return Ok(()) };
+    if current.spec.persistent_volumes().any(|defined| content.paths.contains(&defined.container_path)) {
+        return Ok(());
+    }
+    Err(ServiceError::Conflict(format!(
+        "The volume has the directories {:?}; give app '{app}' a persistent volume with such a containerPath",
+        content.paths
+    )))
+}
+
+impl ClusterService {
+    /// Lets agents delete volumes without a retention. Purges all of them or none, and returns them.
+    ///
+    /// # Errors
+    /// As [`find_volume`], and `Conflict` if one is in use.
+    pub async fn purge_volumes(
+        &self,
+        caller: &Caller,
+        names: &[String],
+    ) -> Result<Vec<PersistentVolume>, ServiceError> {
+        if names.len() > PURGED_VOLUMES_MAX {
+            return Err(ServiceError::Invalid(format!(
+                "Purge at most {PURGED_VOLUMES_MAX} volumes at a time"
+            )));
+        }
+        let view = self.store.consistent_snapshot().await?;
+        check_can_change(&view)?;
+        let all = view.persistent_volumes(None);
+        let found: Vec<PersistentVolume> =
+            names.iter().map(|name| find_among(&view, &all, name).cloned()).collect::<Result<_, _>>()?;
+        // The task of a deleted app is about to stop.
+        let is_used = |volume: &&PersistentVolume| {
+            volume.has_task && matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Unclaimed)
+        };
+        if let Some(PersistentVolume { instance, app, .. }) = found.iter().find(is_used) {
+            return Err(ServiceError::Conflict(format!(
+                "Volume {instance} is in use; stop, scale down or delete app '{app}' first"
+            )));
+        }
+        let volumes = found.iter().map(|volume| (volume.agent.clone(), volume.instance.clone())).collect();
+        self.propose_accepted(caller, Command::PurgeVolumes { volumes, stop_tasks: false }).await?;
+        Ok(found
+            .into_iter()
+            .map(|volume| PersistentVolume { status: VolumeStatus::Purging, ..volume })
+            .collect())
+    }
+
+    /// Gives a deleted or unclaimed volume to `app`, by default the one that had it. Returns it with its new id.
+    ///
+    /// The id is always new, so that a backup in which the volume is deleted does not apply to it any more.
+    ///
+    /// # Errors
+    /// As [`find_volume`] and [`check_restore`]. If the agent does not respond, the volume ends up unclaimed.
+    pub async fn restore_volume(
+        &self,
+        caller: &Caller,
+        name: &str,
+        app: Option<AppId>,
+        mode: &RestoreMode,
+    ) -> Result<PersistentVolume, ServiceError> {
+        let view = self.store.consistent_snapshot().await?;
+        let volume = find_volume(&view, name)?;
+        if !volume.status.is_restorable() {
+            return Err(ServiceError::Conflict(format!(
+                "Volume '{name}' is {}; only a deleted or unclaimed volume can be restored",
+                volume.status.as_str()
+            )));
+        }
+        if volume.has_task {
+            return Err(ServiceError::Conflict(format!(
+                "A task still uses volume '{name}'; wait until it has stopped"
+            )));
+        }
+        let (app, agent) = (app.unwrap_or_else(|| volume.app.clone()), volume.agent.clone());
+        check_restore(&view, &agent, &app, mode)?;
+        check_paths(&view, &volume, &app)?;
+        let instance = InstanceId::new_id(&app, random_uuid());
+        let rename =
+            Command::RenameVolume { agent: agent.clone(), volume: volume.instance, to: instance.clone() };
+        self.propose_accepted(caller, rename).await?;
+        self.wait_for_volume(&agent, &instance).await?;
+        let replace = check_restore(&self.store.snapshot(), &agent, &app, mode)?;
+        self.propose_accepted(
+            caller,
+            Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace },
+        )
+        .await?;
+        self.wait_for_volume(&agent, &instance).await
+    }
+
+    /// Waits until the state has a volume that the agent is about to report.
+    ///
+    /// # Errors
+    /// `OutcomeUnknown` after a few seconds.
+    pub async fn wait_for_volume(
+        &self,
+        agent: &AgentId,
+        instance: &InstanceId,
+    ) -> Result<PersistentVolume, ServiceError> {
+        let mut applied = self.store.applied_index();
+        let find = async {
+            loop {
+                if let Some(volume) = self.store.snapshot().persistent_volume(agent, instance) {
+                    return Some(volume);
+                }
+                applied.changed().await.ok()?;
+            }
+        };
+        timeout(REPORT_TIMEOUT, find).await.ok().flatten().ok_or_else(|| {
+            ServiceError::OutcomeUnknown(format!(
+                "the agent has not reported the volume yet; restore it when 'platformd volumes list' shows it as {}",
+                instance.short()
+            ))
+        })
+    }
+
+    async fn propose_accepted(&self, caller: &Caller, command: Command) -> Result<(), ServiceError> {
+        let applied = self.propose(caller, vec![command]).await?;
+        applied.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
+    }
+}

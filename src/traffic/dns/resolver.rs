@@ -1,0 +1,233 @@
+//! The name server of containers: answers names of apps from the catalog, and forwards all others.
+//!
+//! Containers get no second name server, because musl asks all at once and takes the first response, even "no such name".
+
+use std::net::{IpAddr, SocketAddr};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::A;
+use hickory_proto::rr::{RData, Record};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::forward::{ForwardedQuery, Forwarder, with_length};
+use super::respond::{Transport, respond};
+use super::{CONNECTIONS_MAX, RETRY_DELAY, TCP_TIMEOUT, UDP_QUERY_BYTES_MAX, read_query};
+use platformd_base::env;
+use platformd_base::env::net::{TcpListener, TcpStream, UdpSocket};
+use platformd_core::endpoints::Catalog;
+use platformd_core::protocol::{CatalogChanges, ContainerNetwork};
+
+/// Maximum number of UDP queries that wait for another server. Further ones get `SERVFAIL`.
+const FORWARDS_MAX: usize = 512;
+
+pub struct Resolver {
+    zones: Mutex<Zones>,
+    forwarder: Forwarder,
+    forwards: Arc<Semaphore>,
+    connections: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct Zones {
+    catalog: Catalog,
+    ttl: Duration,
+}
+
+/// A container, or a program of the host if `address` is the gateway.
+#[derive(Clone, Copy)]
+struct Client {
+    network: ContainerNetwork,
+    address: SocketAddr,
+}
+
+enum Action {
+    /// `None` if the message gets no response.
+    Respond(Option<Vec<u8>>),
+    Forward(Box<Message>),
+}
+
+impl Default for Resolver {
+    fn default() -> Self {
+        Self {
+            zones: Mutex::default(),
+            forwarder: Forwarder::default(),
+            forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+        }
+    }
+}
+
+impl Resolver {
+    fn zones(&self) -> MutexGuard<'_, Zones> {
+        self.zones.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A full catalog always replaces the current one, which may be of another cluster.
+    pub fn update(&self, changes: Option<CatalogChanges>, ttl: Duration) {
+        let mut zones = self.zones();
+        zones.ttl = ttl;
+        let Some(changes) = changes else { return };
+        if changes.full {
+            zones.catalog = Catalog::default();
+        }
+        zones.catalog.merge(changes);
+    }
+
+    /// The arguments of [`Resolver::update`] that make another resolver equal to this one.
+    pub fn export(&self) -> (Option<CatalogChanges>, Duration) {
+        let zones = self.zones();
+        (zones.catalog.copy_changes_since(None), zones.ttl)
+    }
+
+    /// Whether no query or connection is open.
+    pub fn is_idle(&self) -> bool {
+        self.forwards.available_permits() == FORWARDS_MAX
+            && self.connections.available_permits() == CONNECTIONS_MAX
+    }
+
+    /// Takes queries until `stop`; those that have arrived by then still get their response.
+    ///
+    /// Ignores clients outside `network`: a neighbour that routes packets to the gateway's address reaches the sockets, too.
+    pub async fn serve(
+        self: Arc<Self>,
+        network: ContainerNetwork,
+        (udp, tcp): (UdpSocket, TcpListener),
+        stop: CancellationToken,
+    ) {
+        let udp = Arc::new(udp);
+        let mut buffer = vec![0; UDP_QUERY_BYTES_MAX];
+        loop {
+            let result = tokio::select! {
+                () = stop.cancelled() => return,
+                received = udp.recv_from(&mut buffer) => received.map(|(length, address)| {
+                    if let Some(query) = buffer.get(..length).filter(|_| network.contains(address.ip())) {
+                        self.serve_packet(query, &udp, Client { network, address });
+                    }
+                }),
+                accepted = tcp.accept() => accepted.map(|(stream, address)| {
+                    if network.contains(address.ip())
+                        && let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned()
+                    {
+                        let client = Client { network, address };
+                        env::spawn(Arc::clone(&self).serve_connection(stream, client, permit, stop.clone()));
+                    }
+                }),
+            };
+            if result.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Errors of sending are ignored, since the client asks again.
+    fn serve_packet(self: &Arc<Self>, message: &[u8], socket: &Arc<UdpSocket>, client: Client) {
+        let response = match self.decide(message, Transport::Udp, client) {
+            Action::Respond(response) => response,
+            Action::Forward(request) => match Arc::clone(&self.forwards).try_acquire_owned() {
+                Err(_) => server_failure(&request),
+                Ok(permit) => {
+                    let (resolver, socket, message) =
+                        (Arc::clone(self), Arc::clone(socket), message.to_vec());
+                    env::spawn(async move {
+                        if let Some(response) =
+                            resolver.forward(&message, &request, Transport::Udp, client).await
+                        {
+                            let _ = socket.send_to(&response, client.address).await;
+                        }
+                        drop(permit);
+                    });
+                    return;
+                }
+            },
+        };
+        if let Some(response) = response {
+            let _ = socket.try_send_to(&response, client.address);
+        }
+    }
+
+    async fn serve_connection(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        client: Client,
+        _permit: OwnedSemaphorePermit,
+        stop: CancellationToken,
+    ) -> std::io::Result<()> {
+        loop {
+            let message = timeout(TCP_TIMEOUT, read_query(&mut stream)).await??;
+            let response = match self.decide(&message, Transport::Tcp, client) {
+                Action::Respond(response) => response,
+                Action::Forward(request) => self.forward(&message, &request, Transport::Tcp, client).await,
+            };
+            let Some(response) = response else { return Ok(()) };
+            timeout(TCP_TIMEOUT, stream.write_all(&with_length(&response)?)).await??;
+            if stop.is_cancelled() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn decide(&self, message: &[u8], transport: Transport, client: Client) -> Action {
+        let decide = || {
+            if let Some(request) = Message::from_vec(message).ok().filter(is_for_other_zone) {
+                return Action::Forward(Box::new(request));
+            }
+            let zones = self.zones();
+            let ttl = u32::try_from(zones.ttl.as_secs()).unwrap_or(u32::MAX);
+            let response = respond(&zones.catalog, message, transport, ttl);
+            Action::Respond(response.and_then(|response| adapt(&response, client)))
+        };
+        // A bug in the decoder must not crash the proxy.
+        catch_unwind(AssertUnwindSafe(decide)).unwrap_or(Action::Respond(None))
+    }
+
+    async fn forward(
+        &self,
+        message: &[u8],
+        request: &Message,
+        transport: Transport,
+        client: Client,
+    ) -> Option<Vec<u8>> {
+        let (udp_bytes_max, own_address) = (request.max_payload(), client.network.gateway.into());
+        let query = ForwardedQuery { message, transport, udp_bytes_max, own_address };
+        self.forwarder.forward(&query).await.or_else(|| server_failure(request))
+    }
+}
+
+fn is_for_other_zone(request: &Message) -> bool {
+    let [query] = request.queries.as_slice() else { return false };
+    let is_own = |zone: &[u8]| zone.eq_ignore_ascii_case(b"consul") || zone.eq_ignore_ascii_case(b"mesos");
+    request.metadata.message_type == MessageType::Query
+        && request.metadata.op_code == OpCode::Query
+        && !query.name().iter().next_back().is_some_and(is_own)
+}
+
+fn server_failure(request: &Message) -> Option<Vec<u8>> {
+    let mut response = Message::error_msg(request.metadata.id, OpCode::Query, ResponseCode::ServFail);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    response.metadata.recursion_available = true;
+    response.queries.clone_from(&request.queries);
+    response.to_vec().ok()
+}
+
+/// Makes a response from the catalog one of a resolver. A container has its own loopback addresses, so those of the host
+/// become the gateway.
+fn adapt(response: &[u8], client: Client) -> Option<Vec<u8>> {
+    let mut response = Message::from_vec(response).ok()?;
+    response.metadata.recursion_available = true;
+    let gateway = client.network.gateway;
+    if client.address.ip() != IpAddr::V4(gateway) {
+        let is_loopback =
+            |record: &Record| matches!(record.data, RData::A(A(address)) if address.is_loopback());
+        for records in [&mut response.answers, &mut response.additionals] {
+            records.iter_mut().filter(|it| is_loopback(it)).for_each(|it| it.data = RData::A(A(gateway)));
+            records.dedup();
+        }
+    }
+    response.to_vec().ok()
+}

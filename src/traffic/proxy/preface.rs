@@ -1,0 +1,102 @@
+//! What a connection may start with: a header of the PROXY protocol, or the preface of HTTP/2.
+
+use std::io::{self, Cursor};
+use std::net::IpAddr;
+
+use ppp::{PartialResult as _, v1, v2};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+
+use super::outbox::BatchedStream;
+use platformd_base::transport::{AcceptedStream, Io};
+
+/// Source: RFC 9113, section 3.4. No request of HTTP/1 starts like this.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
+const VERSION_1_PREFIX: &[u8] = b"PROXY ";
+const READ_BYTES: usize = 512;
+/// Longest header of the PROXY protocol, with its extensions.
+const HEADER_BYTES_MAX: usize = 4 << 10;
+
+/// A new connection, and what has been read from it.
+pub struct Preface {
+    stream: TcpStream,
+    received: Vec<u8>,
+}
+
+pub enum ProxyHeader {
+    Absent,
+    /// The header names no client, as in health checks.
+    Anonymous,
+    Client(IpAddr),
+}
+
+impl Preface {
+    pub fn new(stream: TcpStream) -> Self {
+        Self { stream, received: Vec::new() }
+    }
+
+    /// Consumes a header of version 1 or 2, if there is one. The caller limits the time.
+    pub async fn read_proxy_header(&mut self) -> io::Result<ProxyHeader> {
+        let (length, client) = if self.starts_with(v2::PROTOCOL_PREFIX).await? {
+            while v2::Header::try_from(self.received.as_slice()).is_incomplete() {
+                self.read_more().await?;
+            }
+            let header = v2::Header::try_from(self.received.as_slice()).map_err(io::Error::other)?;
+            let client = match (header.command, header.addresses) {
+                (v2::Command::Proxy, v2::Addresses::IPv4(it)) => Some(IpAddr::from(it.source_address)),
+                (v2::Command::Proxy, v2::Addresses::IPv6(it)) => Some(it.source_address.into()),
+                _ => None,
+            };
+            (header.header.len(), client)
+        } else if self.starts_with(VERSION_1_PREFIX).await? {
+            while !self.received.contains(&b'\n') {
+                self.read_more().await?;
+            }
+            let header = v1::Header::try_from(self.received.as_slice()).map_err(io::Error::other)?;
+            let client = match header.addresses {
+                v1::Addresses::Tcp4(it) => Some(IpAddr::from(it.source_address)),
+                v1::Addresses::Tcp6(it) => Some(it.source_address.into()),
+                v1::Addresses::Unknown => None,
+            };
+            (header.header.len(), client)
+        } else {
+            return Ok(ProxyHeader::Absent);
+        };
+        self.received.drain(..length.min(self.received.len()));
+        Ok(client.map_or(ProxyHeader::Anonymous, |client| ProxyHeader::Client(client.to_canonical())))
+    }
+
+    /// Finds out which version of HTTP a client speaks without TLS. The caller limits the time.
+    pub async fn detect_version(mut self) -> io::Result<AcceptedStream> {
+        let is_http2 = self.starts_with(HTTP2_PREFACE).await?;
+        Ok(AcceptedStream { stream: self.into_stream(), is_http2 })
+    }
+
+    /// The connection, from the first byte that was not consumed.
+    pub fn into_stream(self) -> Box<dyn Io> {
+        let stream = BatchedStream::new(self.stream);
+        if self.received.is_empty() {
+            return Box::new(stream);
+        }
+        let (reader, writer) = tokio::io::split(stream);
+        Box::new(tokio::io::join(Cursor::new(self.received).chain(reader), writer))
+    }
+
+    async fn starts_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
+        while self.received.len() < prefix.len() && prefix.starts_with(&self.received) {
+            self.read_more().await?;
+        }
+        Ok(self.received.starts_with(prefix))
+    }
+
+    async fn read_more(&mut self) -> io::Result<()> {
+        if self.received.len() >= HEADER_BYTES_MAX {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.received.reserve_exact(READ_BYTES);
+        match self.stream.read_buf(&mut self.received).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! What the workers know about the instances behind one service port. Listeners and host names lead to them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use tokio_util::sync::CancellationToken;
+
+use super::balancer::Balancer;
+use super::private::PrivateClients;
+use super::statistics::{RequestCounts, ResponseTimes};
+use super::upstream::{OpenRequest, Upstream};
+use platformd_core::domain::AppId;
+use platformd_core::protocol::TrafficMode;
+
+/// Maximum attempts to choose an instance. An attempt fails only if the instance left the table at that moment.
+const CHOICES_MAX: usize = 10;
+
+pub struct Service {
+    pub port: u16,
+    routes: ArcSwap<ActiveRoutes>,
+    /// Cancelled when the port is closed: connections end after their current request.
+    pub closed: CancellationToken,
+    pub counts: RequestCounts,
+    pub response_times: ResponseTimes,
+}
+
+/// The routes of a service port that are in use.
+pub struct ActiveRoutes {
+    pub app: AppId,
+    pub mode: TrafficMode,
+    pub is_private: bool,
+    pub balancer: Balancer,
+}
+
+impl Service {
+    pub fn new(port: u16, routes: ActiveRoutes, closed: CancellationToken) -> Self {
+        let (routes, counts) = (ArcSwap::from_pointee(routes), RequestCounts::default());
+        Self { port, routes, closed, counts, response_times: ResponseTimes::default() }
+    }
+
+    pub fn routes(&self) -> Guard<Arc<ActiveRoutes>> {
+        self.routes.load()
+    }
+
+    pub fn mode(&self) -> TrafficMode {
+        self.routes().mode
+    }
+
+    /// Whether a client may use the service port.
+    pub fn admits(&self, client: IpAddr, private_clients: &PrivateClients) -> bool {
+        !self.routes().is_private || private_clients.contains(client)
+    }
+
+    pub fn publish(&self, routes: ActiveRoutes) {
+        self.routes.store(Arc::new(routes));
+    }
+
+    /// Chooses an instance that is not in `tried`, and counts a request to it.
+    pub fn begin_request(&self, tried: &[Arc<Upstream>]) -> Option<OpenRequest> {
+        // An instance is flagged as draining after the table without it is published.
+        (0..CHOICES_MAX).find_map(|_| match self.routes().balancer.choose(tried) {
+            Some(upstream) => upstream.begin().map(Some),
+            None => Some(None),
+        })?
+    }
+}

@@ -1,0 +1,125 @@
+//! Decodes and encodes health checks.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::super::decode::into_map;
+use super::super::reader::{Fields, Item, Problems};
+use super::container::port;
+use super::definition::{INT_MAX, seconds};
+use platformd_core::domain::{HealthCheck, HealthProtocol};
+
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+const INTERVAL: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const DELAY: Duration = Duration::from_secs(15);
+const FAILURES: u32 = 3;
+
+/// Reads `healthChecks` and removes duplicates.
+pub(super) fn read_all(fields: &mut Fields) -> Vec<HealthCheck> {
+    let mut checks: Vec<HealthCheck> = Vec::new();
+    for item in fields.list("healthChecks").unwrap_or_default() {
+        if let Some(check) = read(&item, fields.problems())
+            && !checks.contains(&check)
+        {
+            checks.push(check);
+        }
+    }
+    checks
+}
+
+fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
+    let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
+    let protocols = HealthProtocol::ALL.map(|protocol| (protocol.as_str(), protocol));
+    let protocol = inner.choice("protocol", &protocols).unwrap_or(HealthProtocol::Http);
+    let fixed_port = port(&mut inner, "port");
+    let index = inner.integer("portIndex", 0, INT_MAX);
+    // Marathon omits the default index in some cases. Always adding it keeps a definition unchanged when a
+    // client sends it back.
+    let needs_index = protocol != HealthProtocol::Command && fixed_port.is_none();
+    let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
+    let check = HealthCheck {
+        path: inner.text("path"),
+        port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
+        port: fixed_port,
+        command: read_command(&mut inner),
+        ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
+        ipv6: read_ipv6(&mut inner),
+        ..read_timing(&mut inner, protocol)
+    };
+    inner.finish();
+    Some(check)
+}
+
+/// Reads the timing fields and the failure threshold. The returned check has no path, port or command.
+pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> HealthCheck {
+    HealthCheck {
+        protocol,
+        path: None,
+        port_index: None,
+        port: None,
+        command: None,
+        grace_period: seconds(fields, "gracePeriodSeconds").unwrap_or(GRACE_PERIOD),
+        interval: seconds(fields, "intervalSeconds").unwrap_or(INTERVAL),
+        timeout: seconds(fields, "timeoutSeconds").unwrap_or(TIMEOUT),
+        max_consecutive_failures: fields.integer("maxConsecutiveFailures", 0, INT_MAX).unwrap_or(FAILURES),
+        delay: seconds(fields, "delaySeconds").unwrap_or(DELAY),
+        ignore_http_1xx: false,
+        ipv6: false,
+    }
+}
+
+fn read_command(fields: &mut Fields) -> Option<String> {
+    let mut inner = fields.object("command")?;
+    let value = inner.non_empty_text("value");
+    let value = inner.required("value", value);
+    inner.finish();
+    value
+}
+
+fn read_ipv6(fields: &mut Fields) -> bool {
+    fields.choice("ipProtocol", &[("IPv4", false), ("IPv6", true)]).unwrap_or_default()
+}
+
+fn supports_ignore_http_1xx(protocol: HealthProtocol) -> bool {
+    matches!(protocol, HealthProtocol::Http | HealthProtocol::Https)
+}
+
+pub(crate) fn write_timing(check: &HealthCheck) -> Map<String, Value> {
+    into_map(json!({
+        "gracePeriodSeconds": check.grace_period.as_secs(),
+        "intervalSeconds": check.interval.as_secs(),
+        "maxConsecutiveFailures": check.max_consecutive_failures,
+        "timeoutSeconds": check.timeout.as_secs(),
+        "delaySeconds": check.delay.as_secs(),
+    }))
+}
+
+pub fn write(check: &HealthCheck) -> Value {
+    #[rustfmt::skip]
+    let HealthCheck {
+        protocol, ipv6, path, port, port_index, command, ignore_http_1xx,
+        // Written by `write_timing`.
+        grace_period: _, interval: _, max_consecutive_failures: _, timeout: _, delay: _,
+    } = check;
+    let mut map = write_timing(check);
+    map.insert("protocol".to_owned(), json!(protocol.as_str()));
+    map.insert("ipProtocol".to_owned(), json!(if *ipv6 { "IPv6" } else { "IPv4" }));
+    if let Some(path) = path {
+        map.insert("path".to_owned(), json!(path));
+    }
+    if let Some(port) = port {
+        map.insert("port".to_owned(), json!(port));
+    }
+    if let Some(index) = port_index {
+        map.insert("portIndex".to_owned(), json!(index));
+    }
+    if let Some(command) = command {
+        map.insert("command".to_owned(), json!({"value": command}));
+    }
+    if supports_ignore_http_1xx(*protocol) {
+        map.insert("ignoreHttp1xx".to_owned(), json!(ignore_http_1xx));
+    }
+    Value::Object(map)
+}

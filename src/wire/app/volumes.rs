@@ -1,0 +1,144 @@
+//! Decodes and encodes volumes, and the `residency` settings of apps with persistent volumes.
+
+use serde_json::{Value, json};
+
+use super::super::number::scalar;
+use super::super::reader::{Fields, Item, Problems};
+use super::definition::{AMOUNT_MAX, seconds};
+use platformd_core::domain::{
+    FileKey, Millionths, Residency, RunSpec, Scalar, TaskLostBehavior, UnreachableStrategy, Volume,
+};
+
+pub(crate) fn read_all(fields: &mut Fields) -> Vec<Volume> {
+    let items = fields.list("volumes").unwrap_or_default();
+    items.iter().filter_map(|item| read(item, fields.problems())).collect()
+}
+
+fn read(item: &Item, problems: &Problems) -> Option<Volume> {
+    let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
+    let container_path = inner.non_empty_text("containerPath");
+    let container_path = inner.required("containerPath", container_path);
+    if inner.value("external").is_some() {
+        let message = "external volumes are not supported by this version yet; use a host volume";
+        inner.violation("external", message);
+        inner.skip(&["hostPath", "mode"]);
+        inner.finish();
+        return None;
+    }
+    let secret = inner.non_empty_text("secret");
+    let kv = inner.non_empty_text("kv").map(|key| FileKey { key, index: None });
+    let is_persistent = inner.value("persistent").is_some();
+    let persistent = inner.object("persistent").and_then(read_size);
+    let host_path = inner.non_empty_text("hostPath");
+    let read_only = inner.choice("mode", &[("RO", true), ("RW", false)]);
+    let sources = [secret.is_some(), kv.is_some(), is_persistent, host_path.is_some()];
+    if sources.into_iter().filter(|is_given| *is_given).count() > 1 {
+        problems.violation(inner.path(), "must have only one of hostPath, persistent, secret and kv");
+    }
+    if is_persistent && read_only == Some(true) {
+        inner.violation("mode", "must be RW for a persistent volume");
+    }
+    let is_file = secret.is_some() || kv.is_some();
+    if kv.is_some() && read_only == Some(false) {
+        inner.violation("mode", "must be RO for the value of a key");
+    }
+    // Files with a secret or the value of a key are read-only, and need no mode.
+    let read_only = if is_file { Some(true) } else { inner.required("mode", read_only) };
+    let host_path = match host_path {
+        None if is_file || is_persistent => Some(String::new()),
+        host_path => inner.required("hostPath", host_path),
+    };
+    inner.finish();
+    if is_persistent && persistent.is_none() {
+        return None; // Reported by `read_size`.
+    }
+    Some(Volume {
+        container_path: container_path?,
+        host_path: host_path?,
+        read_only: read_only?,
+        persistent,
+        secret,
+        kv,
+    })
+}
+
+fn read_size(mut inner: Fields) -> Option<Scalar> {
+    let size = inner.number("size", 0.0, AMOUNT_MAX);
+    let size = inner.required("size", size).and_then(Scalar::from_f64);
+    let kind = inner.choice("type", &["root", "path", "mount"].map(|kind| (kind, kind)));
+    if kind.is_some_and(|kind| kind != "root") {
+        inner.violation(
+            "type",
+            "only type root is supported by this version yet, which is in the agents' --data-dir",
+        );
+    }
+    inner.unsupported("maxSize", "disks of type mount");
+    inner.unsupported("profileName", "disk profiles");
+    inner.unsupported("constraints", "constraints on disks");
+    inner.finish();
+    size
+}
+
+/// Call this after `spec.container` is set. Also applies the defaults of apps with persistent volumes.
+pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
+    let residency = fields.object("residency").map(|mut inner| {
+        let default = Residency::default();
+        let behaviors = [
+            ("WAIT_FOREVER", TaskLostBehavior::WaitForever),
+            ("RELAUNCH_AFTER_TIMEOUT", TaskLostBehavior::RelaunchAfterTimeout),
+        ];
+        let on_task_lost = inner.choice("taskLostBehavior", &behaviors);
+        let timeout = seconds(&mut inner, "relaunchEscalationTimeoutSeconds");
+        inner.finish();
+        Residency {
+            on_task_lost: on_task_lost.unwrap_or(default.on_task_lost),
+            relaunch_timeout: timeout.unwrap_or(default.relaunch_timeout),
+        }
+    });
+    if !spec.is_resident() {
+        if residency.is_some() {
+            fields.problems().warn("no effect without persistent volumes:", &fields.path_of("residency"));
+        }
+        return;
+    }
+    spec.residency = Some(residency.unwrap_or_default());
+    let upgrade = fields.value("upgradeStrategy");
+    let is_missing = |name: &str| upgrade.and_then(|upgrade| upgrade.get(name)).is_none_or(Value::is_null);
+    if is_missing("minimumHealthCapacity") {
+        spec.upgrade.minimum_health_capacity = Millionths(500_000);
+    }
+    if is_missing("maximumOverCapacity") {
+        spec.upgrade.maximum_over_capacity = Millionths(0);
+    }
+    if fields.value("unreachableStrategy").is_none() {
+        spec.unreachable = UnreachableStrategy::Disabled;
+    }
+}
+
+pub(super) fn write(volume: &Volume) -> Value {
+    let Volume { container_path: path, host_path, read_only, persistent, secret, kv } = volume;
+    if let Some(secret) = secret {
+        return json!({"containerPath": path, "secret": secret});
+    }
+    if let Some(file) = kv {
+        return json!({"containerPath": path, "kv": file.key});
+    }
+    let mode = if *read_only { "RO" } else { "RW" };
+    match *persistent {
+        Some(size) => {
+            let persistent = json!({"type": "root", "size": scalar(size), "constraints": []});
+            json!({"containerPath": path, "mode": mode, "persistent": persistent})
+        }
+        None => json!({"containerPath": path, "hostPath": host_path, "mode": mode}),
+    }
+}
+
+pub(super) fn write_residency(residency: Residency) -> Value {
+    let Residency { on_task_lost, relaunch_timeout } = residency;
+    let behavior = match on_task_lost {
+        TaskLostBehavior::WaitForever => "WAIT_FOREVER",
+        TaskLostBehavior::RelaunchAfterTimeout => "RELAUNCH_AFTER_TIMEOUT",
+    };
+    let timeout = relaunch_timeout.as_secs();
+    json!({"relaunchEscalationTimeoutSeconds": timeout, "taskLostBehavior": behavior})
+}
