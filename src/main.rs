@@ -6,8 +6,9 @@ use std::process::ExitCode;
 compile_error!("platformd runs only on Linux; build and run it in a Linux virtual machine or container");
 
 // Allocation speed matters: a leader allocates a few small objects for every message of every agent.
+#[cfg(target_os = "linux")]
 #[global_allocator]
-static ALLOCATOR: platformd::env::allocator::Allocator = platformd::env::allocator::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[cfg(all(target_os = "linux", not(feature = "sim")))]
 fn main() -> ExitCode {

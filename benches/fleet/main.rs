@@ -25,14 +25,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, busy_us, cpu_us, http_request, memory_kib, metric, wait_until};
-use platformd::env::allocator::{Allocator, keep_blocks};
 use probe::Probe;
 use serde_json::json;
 use simulated_agents::SimulatedAgentsProcess;
 
 /// That of real agents. The simulated ones share the cores with the masters.
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Largest app. More instances are split into several apps.
 const APP_INSTANCES_MAX: usize = 100_000;
@@ -121,7 +120,6 @@ fn files_max() -> u64 {
 
 fn main() {
     if let Some(config) = simulated_agents::settings_from_args() {
-        keep_blocks();
         return simulated_agents::simulate(&config);
     }
     let flags = Flags::read();

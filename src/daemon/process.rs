@@ -20,7 +20,7 @@ use crate::agent::{AgentDataDir, AgentSettings, HostDns, HostProxy, KernelPorts,
 use crate::api;
 use crate::cli::{self, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
-use crate::env::{self, SystemClock, allocator, open_files};
+use crate::env::{self, SystemClock, open_files};
 use crate::exit::IntoExit;
 use crate::proxy;
 use crate::raft::RaftSettings;
@@ -69,12 +69,7 @@ fn init_server_process(log: &LogSettings) -> Result<(), ExitError> {
 }
 
 pub(crate) fn main_runtime() -> Result<Runtime, ExitError> {
-    let built = Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("platformd")
-        .on_thread_start(allocator::keep_blocks)
-        .on_thread_stop(allocator::release_blocks)
-        .build();
+    let built = Builder::new_multi_thread().enable_all().thread_name("platformd").build();
     built.map_err(|error| thread_error(&error))
 }
 
@@ -84,10 +79,7 @@ pub(crate) fn main_runtime() -> Result<Runtime, ExitError> {
 fn raft_runtime() -> Result<Handle, ExitError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|error| thread_error(&error))?;
     let handle = runtime.handle().clone();
-    let run = move || {
-        allocator::keep_blocks();
-        runtime.block_on(std::future::pending::<()>());
-    };
+    let run = move || runtime.block_on(std::future::pending::<()>());
     let thread = std::thread::Builder::new().name("platformd-raft".to_owned()).spawn(run);
     thread.map(|_| handle).map_err(|error| thread_error(&error))
 }

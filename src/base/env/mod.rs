@@ -4,7 +4,6 @@
 //! clusters deterministically: with the feature `sim` the same names refer to the simulation. `tokio::time` is
 //! used directly, since the simulator controls it.
 
-pub mod allocator;
 pub mod client_socket;
 pub mod clock;
 pub mod credentials_file;
