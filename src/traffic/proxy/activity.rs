@@ -13,18 +13,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub struct Activity {
     transfers: AtomicU64,
     is_half_closed: AtomicBool,
-    is_ending: AtomicBool,
 }
 
 impl Activity {
     /// Number of successful reads and writes.
     pub fn transfers(&self) -> u64 {
         self.transfers.load(Ordering::Relaxed)
-    }
-
-    /// Call when all that remains to be written is buffered, and a shutdown follows it.
-    pub fn announce_end(&self) {
-        self.is_ending.store(true, Ordering::Relaxed);
     }
 
     /// Whether one direction has ended.
@@ -38,23 +32,11 @@ pub struct Monitored<S> {
     stream: S,
     activity: Arc<Activity>,
     has_failed_write: bool,
-    before_end: Option<fn(&S)>,
 }
 
 impl<S> Monitored<S> {
     pub fn new(stream: S, activity: &Arc<Activity>) -> Self {
-        Self { stream, activity: Arc::clone(activity), has_failed_write: false, before_end: None }
-    }
-
-    /// `prepare` runs before the first write after [`Activity::announce_end`].
-    pub fn before_end(self, prepare: Option<fn(&S)>) -> Self {
-        Self { before_end: prepare, ..self }
-    }
-
-    fn prepare_end(&mut self) {
-        if let Some(prepare) = self.before_end.take_if(|_| self.activity.is_ending.load(Ordering::Relaxed)) {
-            prepare(&self.stream);
-        }
+        Self { stream, activity: Arc::clone(activity), has_failed_write: false }
     }
 
     pub fn has_failed_write(&self) -> bool {
@@ -82,7 +64,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Monitored<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.prepare_end();
         let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.has_failed_write = matches!(result, Poll::Ready(Err(_)));
         self.record(result)
@@ -93,7 +74,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.prepare_end();
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.has_failed_write = matches!(result, Poll::Ready(Err(_)));
         self.record(result)

@@ -12,8 +12,6 @@ use futures_util::FutureExt as _;
 use hyper::header::HeaderValue;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustix::net::sockopt;
-use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Monitored, StallDetector};
 use super::ingress::IngressConnection;
 use super::listener::PortFrontend;
-use super::outbox::BatchedStream;
 use super::slots::Slot;
 use super::workers::Shared;
 use super::{http, upload};
@@ -88,8 +85,6 @@ pub struct ClientRequest {
     pub client: Arc<ClientConnection>,
     /// Set on the ingress if the connection has other open requests.
     pub slot: Option<Slot>,
-    /// Whether the connection is closed after the response.
-    pub is_last: bool,
 }
 
 impl ClientRequest {
@@ -98,16 +93,13 @@ impl ClientRequest {
         client.open_requests.fetch_add(1, Ordering::Relaxed);
         client.is_stalled.store(false, Ordering::Relaxed);
         client.is_uploading.store(has_body, Ordering::Relaxed);
-        Self { client, slot: None, is_last: false }
+        Self { client, slot: None }
     }
 }
 
 impl Drop for ClientRequest {
     fn drop(&mut self) {
         self.client.open_requests.fetch_sub(1, Ordering::Relaxed);
-        if self.is_last && !self.client.is_uploading.load(Ordering::Relaxed) {
-            self.client.activity.announce_end();
-        }
     }
 }
 
@@ -116,31 +108,14 @@ pub async fn serve(stream: AcceptedStream, accepted: Accepted, destination: Dest
     if stream.is_http2 {
         Box::pin(serve_http2(stream.stream, accepted, destination)).await;
     } else {
-        Box::pin(serve_http1(stream.stream, None, accepted, destination)).await;
+        Box::pin(serve_http1(stream.stream, accepted, destination)).await;
     }
 }
 
-/// The end of the last response shares its packet with the end of the connection.
-pub fn serve_plain_http1(
-    stream: TcpStream,
-    accepted: Accepted,
-    destination: Destination,
-) -> impl Future<Output = ()> {
-    let hold_back = |stream: &BatchedStream| {
-        let _best_effort = sockopt::set_tcp_cork(stream.socket(), true);
-    };
-    serve_http1(BatchedStream::new(stream), Some(hold_back), accepted, destination)
-}
-
-async fn serve_http1<S: Io + 'static>(
-    stream: S,
-    before_end: Option<fn(&S)>,
-    accepted: Accepted,
-    destination: Destination,
-) {
+pub async fn serve_http1(stream: impl Io + 'static, accepted: Accepted, destination: Destination) {
     let Some(client) = ClientConnection::new(accepted, destination) else { return };
     let closed = client.closed();
-    let io = TokioIo::new(Monitored::new(stream, &client.activity).before_end(before_end));
+    let io = TokioIo::new(Monitored::new(stream, &client.activity));
     let respond = service_fn(|request| http::respond(Arc::clone(&client), request).map(Ok::<_, Infallible>));
     let mut connection = hyper::server::conn::http1::Builder::new()
         // A client that closes its side has left. Its request is dropped, which closes the connection to the instance.

@@ -27,10 +27,6 @@ pub async fn respond(
     let mut open = ClientRequest::begin(client, !request.body().is_end_stream());
     let client = &open.client;
     let (is_head, is_http2) = (request.method() == Method::HEAD, request.version() == Version::HTTP_2);
-    let asks_to_close = match request.headers().get(header::CONNECTION) {
-        Some(options) => options.as_bytes().eq_ignore_ascii_case(b"close"),
-        None => request.version() == Version::HTTP_10,
-    };
     let result = 'result: {
         let upgrade = match prepare(&mut request, client) {
             Ok(upgrade) => upgrade,
@@ -77,7 +73,6 @@ pub async fn respond(
     if !is_http2 && is_last(client, response.status()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    open.is_last = asks_to_close && response.status() != StatusCode::SWITCHING_PROTOCOLS;
     response.map(|content| ResponseBody::new(content, open))
 }
 

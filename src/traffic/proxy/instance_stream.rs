@@ -16,7 +16,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::outbox::BatchedStream;
 use super::tcp_info::TcpInfo;
 use platformd_base::env::wakeup::Wakeup;
 
@@ -29,7 +28,7 @@ const SILENCE_MILLIS_MAX: u32 = 10_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct InstanceStream {
-    stream: BatchedStream,
+    stream: TcpStream,
     /// Set when the host is lost, so that other instances are preferred.
     is_avoided: Arc<AtomicBool>,
     check: Pin<Box<Sleep>>,
@@ -51,7 +50,7 @@ impl InstanceStream {
         sockopt::set_socket_keepalive(&stream, true)?;
         let check = Box::pin(sleep(CHECK_INTERVAL));
         Ok(Self {
-            stream: BatchedStream::new(stream),
+            stream,
             is_avoided,
             check,
             wakeup: Wakeup::default(),
@@ -85,11 +84,11 @@ impl InstanceStream {
     /// Completes if the host does not acknowledge outstanding data.
     fn poll_lost(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         while self.is_checking && self.poll_check(cx).is_ready() {
-            let info = TcpInfo::of(self.stream.socket()).unwrap_or_default();
+            let info = TcpInfo::of(&self.stream).unwrap_or_default();
             let is_silent = is_silent(&info);
             if is_silent && self.was_silent {
                 // Discards the outstanding data. Otherwise the instance would get it if the host came back.
-                let _best_effort = sockopt::set_socket_linger(self.stream.socket(), Some(Duration::ZERO));
+                let _best_effort = sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO));
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
             self.was_silent = is_silent;
@@ -131,12 +130,9 @@ impl AsyncRead for InstanceStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let filled = buffer.filled().len();
-        let mut result = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        let result = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if result.is_ready() && buffer.filled().len() == filled {
             self.ignores_closed_reader = false;
-            if let Some(error) = self.stream.take_error().filter(is_host_lost) {
-                result = Poll::Ready(Err(error));
-            }
         }
         self.supervise(result, cx)
     }

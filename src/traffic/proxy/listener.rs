@@ -125,7 +125,7 @@ impl Listener {
             Frontend::Port(port) => match port.service.mode() {
                 TrafficMode::Http => {
                     let destination = Destination::Port { port, is_grpc: false };
-                    env::spawn(client::serve_plain_http1(stream, accepted, destination))
+                    env::spawn(client::serve_http1(stream, accepted, destination))
                 }
                 TrafficMode::Grpc => env::spawn(serve_grpc(stream, accepted, port)),
                 TrafficMode::Tcp => env::spawn(async move {

@@ -7,7 +7,7 @@
 //! from it (`handover`). The process is also the name server of containers (`name_server`).
 //!
 //! A request passes `listener`, `client` (its connection), `http` (its headers), on the ingress `router` (its app), and
-//! `forward` (its instance). Each worker makes its writes together (`outbox`).
+//! `forward` (its instance).
 
 mod activity;
 mod balancer;
@@ -25,7 +25,6 @@ mod ingress_table;
 mod instance_stream;
 mod listener;
 mod name_server;
-mod outbox;
 mod preface;
 mod private;
 mod response_body;

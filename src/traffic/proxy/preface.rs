@@ -7,7 +7,6 @@ use ppp::{PartialResult as _, v1, v2};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
-use super::outbox::BatchedStream;
 use platformd_base::transport::{AcceptedStream, Io};
 
 /// Source: RFC 9113, section 3.4. No request of HTTP/1 starts like this.
@@ -74,11 +73,10 @@ impl Preface {
 
     /// The connection, from the first byte that was not consumed.
     pub fn into_stream(self) -> Box<dyn Io> {
-        let stream = BatchedStream::new(self.stream);
         if self.received.is_empty() {
-            return Box::new(stream);
+            return Box::new(self.stream);
         }
-        let (reader, writer) = tokio::io::split(stream);
+        let (reader, writer) = self.stream.into_split();
         Box::new(tokio::io::join(Cursor::new(self.received).chain(reader), writer))
     }
 

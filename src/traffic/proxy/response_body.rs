@@ -12,8 +12,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::client::ClientRequest;
 use super::forward::Sender;
+use super::grpc;
 use super::upstream::OpenRequest;
-use super::{grpc, outbox};
 
 /// The status `UNAVAILABLE` of gRPC, and the characters that its messages escape.
 const UNAVAILABLE: &str = "14";
@@ -102,12 +102,6 @@ impl Body for ResponseBody {
             Poll::Ready(Some(Ok(frame))) => frame.is_trailers(),
             Poll::Ready(Some(Err(_))) | Poll::Pending => false,
         };
-        // Earlier chunks are written at once, since they often fill the socket.
-        if let Poll::Ready(Some(Ok(frame))) = &frame
-            && let Some(last) = frame.data_ref().filter(|_| self.content.body.is_end_stream())
-        {
-            outbox::lend(last);
-        }
         frame
     }
 

@@ -20,7 +20,7 @@ use super::handover::SharedSocket;
 use super::listener::{Frontend, Listener, Listeners, PortFrontend};
 use super::private::PrivateClients;
 use super::service::Service;
-use super::{outbox, udp};
+use super::udp;
 use platformd_core::protocol::{ContainerNetwork, TrafficMode};
 
 /// More threads would not help: one serves tens of thousands of requests per second, and each needs a socket per port.
@@ -232,8 +232,6 @@ fn start_worker() -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("proxy-worker".to_owned());
-    // As a task, it has its turn among the others.
-    runtime.spawn(outbox::run());
     thread.spawn(move || runtime.block_on(pending::<()>()))?;
     Ok(handle)
 }
