@@ -90,8 +90,7 @@ pub(super) fn routes() -> Vec<Route> {
         .responds(202, "")
         .or(200, "After SUBSCRIBE, a stream of events", "")
         .or(307, "SUBSCRIBE has to be sent to the leader", "")
-        .served_by(AnyMaster)
-        .uncompressed(),
+        .served_by(AnyMaster),
         route("GET /redirect", Public, master::redirect, "Find the leader")
             .or(307, "Location has the address of the leader", "")
             .served_by(AnyMaster),

@@ -94,8 +94,6 @@ pub struct Route {
     /// Whether requests are handled even under overload.
     pub(super) is_reserved: bool,
     pub(super) is_upload: bool,
-    /// Whether responses skip the layer that compresses, which costs time even for empty ones.
-    pub(super) is_uncompressed: bool,
     /// Whether another master may send the request without credentials.
     pub(super) is_open_to_masters: bool,
     /// Whether this datacenter responds, whatever `dc` says.
@@ -135,7 +133,6 @@ where
         is_read_only: false,
         is_reserved: false,
         is_upload: false,
-        is_uncompressed: false,
         is_open_to_masters: false,
         ignores_datacenter: false,
         is_reported: false,
@@ -195,10 +192,6 @@ impl Route {
     #[must_use]
     pub fn scoped(self, scoping: Scoping) -> Self {
         Self { scoping, ..self }
-    }
-
-    pub(super) fn uncompressed(self) -> Self {
-        Self { is_uncompressed: true, ..self }
     }
 
     pub(super) fn read_only(self) -> Self {

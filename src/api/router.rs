@@ -176,21 +176,17 @@ impl Mount {
 }
 
 pub fn router(state: ApiState) -> Router {
-    let (mut router, mut uncompressed) = (Router::new(), Router::new());
+    let mut router = Router::new();
     for (pattern, mount) in &*MOUNTS {
         let handler = move |State(context): State<Context>, request: Request| {
             let resolved = mount.resolve(request.method(), request.uri());
             pipeline::handle(context, Some(pattern.as_str()), resolved, request)
         };
-        if mount.routes.iter().all(|route| route.is_uncompressed) {
-            uncompressed = uncompressed.route(pattern, any(handler));
-        } else {
-            router = router.route(pattern, any(handler));
-        }
+        router = router.route(pattern, any(handler));
     }
     let context = Context::new(state);
     v1::status::export_problems(&context);
-    router.fallback(unmatched).layer(compression()).merge(uncompressed).with_state(context)
+    router.fallback(unmatched).layer(compression()).with_state(context)
 }
 
 /// Responds to a path that matches no pattern.

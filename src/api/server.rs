@@ -13,7 +13,6 @@ pub(super) mod headers;
 pub(super) mod leader_proxy;
 pub(super) mod listeners;
 pub(super) mod pipeline;
-mod response_batch;
 pub(super) mod response_memory;
 pub(super) mod serve;
 pub(super) mod write_request;

@@ -4,7 +4,6 @@
 //! does not run in the simulator.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ use super::client_stream::{ClientStream, RequestBody};
 use super::connections::{Connection, Connections};
 use super::headers::VIA;
 use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
-use super::response_batch::ResponseBatch;
 use crate::access::allowed_hosts::AllowedHosts;
 use crate::error::ApiError;
 use platformd_base::env::net::{TcpListener, peek_byte};
@@ -162,13 +160,13 @@ async fn serve_one(
         () = shutdown.cancelled() => return,
     };
     let Some((stream, channel)) = opened else { return };
-    let (stream, stopping) = (ResponseBatch::new(stream), shutdown.clone());
+    let stopping = shutdown.clone();
     let service = service_fn(|mut request: Request<Incoming>| {
         // Lets event streams and blocking queries end at shutdown.
         request.extensions_mut().insert(stopping.clone());
         channel.correct(request.headers_mut());
         request.extensions_mut().insert(Arc::clone(&socket));
-        respond(request, router.clone(), &hosts, &channel, Arc::clone(&connection), &stream)
+        respond(request, router.clone(), &hosts, &channel, Arc::clone(&connection))
     });
     let exchange = http1::Builder::new()
         .timer(IdleTimer(Arc::clone(&socket)))
@@ -176,7 +174,7 @@ async fn serve_one(
         .max_buf_size(HEAD_BYTES_MAX)
         // The `Date` header would contain the real time, which makes simulations irreproducible.
         .auto_date_header(!cfg!(feature = "sim"))
-        .serve_connection(TokioIo::new(stream.clone()), service)
+        .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let mut exchange = Box::pin(exchange);
     let mut is_ending = false;
@@ -184,7 +182,7 @@ async fn serve_one(
         tokio::select! {
             biased;
             // Errors are ignored, since clients may disconnect at any time.
-            () = poll_fn(|context| stream.poll_connection(exchange.as_mut(), context)) => return,
+            _ = exchange.as_mut() => return,
             () = connection.should_close() => {
                 if !connection.is_busy() {
                     return;
@@ -203,7 +201,6 @@ async fn respond(
     hosts: &AllowedHosts,
     channel: &Channel,
     connection: Arc<Connection>,
-    batch: &ResponseBatch,
 ) -> Result<Response, Infallible> {
     let Some(_handling) = connection.begin_request(is_reserved(&request)) else {
         let message = "This master handles too many requests. Nothing was changed; try again.";
@@ -219,11 +216,7 @@ async fn respond(
     }
     let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&connection))));
     request.extensions_mut().insert(connection);
-    let response = router.oneshot(request).await?;
-    if response.status() == StatusCode::ACCEPTED {
-        batch.hold_next_write();
-    }
-    Ok(response)
+    router.oneshot(request).await
 }
 
 /// Whether a request is handled even under overload: requests from other masters, and monitoring requests.
