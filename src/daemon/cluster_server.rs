@@ -16,7 +16,6 @@ use super::joined_agents::JoinedAgents;
 use crate::api::ForwardedConnection;
 use crate::dispatcher::Dispatcher;
 use crate::env::net::{TcpListener, TcpStream, peek_byte};
-use crate::env::wakeup::when_woken;
 use crate::env::{self, open_files};
 use crate::raft::RaftHandle;
 use crate::transport::{Connection, DIAL_TIMEOUT, Purpose, Security};
@@ -153,7 +152,7 @@ impl ClusterServer {
         tokio::select! {
             biased;
             () = serving => {}
-            () = when_woken(self.shutdown.cancelled()) => {}
+            () = self.shutdown.cancelled() => {}
         }
     }
 

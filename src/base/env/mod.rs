@@ -17,7 +17,6 @@ pub mod process;
 pub mod process_identity;
 pub mod tasks;
 pub mod text;
-pub mod wakeup;
 
 pub use client_socket::{ClientSocket, IdleTimer};
 pub use clock::{Clock, ManualClock, SystemClock};

@@ -12,7 +12,6 @@ mod pem_certificate;
 mod secret;
 mod security;
 mod sni;
-mod unvectored;
 mod unverified_tls;
 
 use std::io;
@@ -25,8 +24,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
-
-use self::unvectored::Unvectored;
 
 pub use acme::{AcmeClient, AcmeError, AcmeOrder};
 pub use agent_key::{AgentKeyFile, MasterList, random_text};
@@ -118,7 +115,7 @@ impl MasterPeer {
     pub const REQUIRED: &str = "only the masters of this agent may send this request; send it to a master\n";
 }
 
-type Frames = Framed<Unvectored, LengthDelimitedCodec>;
+type Frames = Framed<Box<dyn Io>, LengthDelimitedCodec>;
 
 pub struct Connection {
     frames: Frames,
@@ -167,7 +164,7 @@ impl Connection {
 
     fn new(io: Box<dyn Io>, purpose: Purpose) -> Self {
         let codec = LengthDelimitedCodec::builder().max_frame_length(purpose.frame_bytes_max()).new_codec();
-        let frames = Framed::with_capacity(Unvectored(io), codec, purpose.buffer_bytes());
+        let frames = Framed::with_capacity(io, codec, purpose.buffer_bytes());
         Self { frames, agent_key: None, has_large_buffer: false }
     }
 
@@ -208,7 +205,7 @@ impl Connection {
 
     /// The stream below a connection that has not carried a message yet.
     pub fn into_stream(self) -> Box<dyn Io> {
-        self.frames.into_inner().0
+        self.frames.into_inner()
     }
 
     /// Splits the connection for use by two tasks.

@@ -27,7 +27,6 @@ use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
 use super::volumes::AgentVolumes;
 use super::{Dispatcher, Proxies, Pulls, fence};
-use platformd_base::env::wakeup::when_woken;
 use platformd_base::store::{Leadership, ProposeError, StateStore, View};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AgentId, Incarnation, Level, UpdateId};
@@ -164,7 +163,7 @@ impl Session {
     async fn run_loop(&mut self, messages: VecDeque<FromAgent>, shutdown: &CancellationToken) -> ClosedBy {
         // These futures are reused until they complete: the loop runs for each heartbeat, ten thousand times a second.
         let (replaced, changes) = (Arc::clone(&self.entry.replaced), Arc::clone(&self.entry.changes));
-        let interruption = |leadership| when_woken(next_interruption(shutdown, &replaced, leadership));
+        let interruption = |leadership| next_interruption(shutdown, &replaced, leadership);
         let mut interrupted = pin!(interruption(self.store.leadership()));
         let mut changed = pin!(changes.wait());
         let mut routes = pin!(next_change(self.published_routes.clone()));

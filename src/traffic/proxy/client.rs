@@ -1,7 +1,6 @@
 //! A client's connection in HTTP/1 or HTTP/2, and the limits of its time.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use super::listener::PortFrontend;
 use super::slots::Slot;
 use super::workers::Shared;
 use super::{http, upload};
-use platformd_base::env::wakeup::Wakeup;
 use platformd_base::transport::{AcceptedStream, Io};
 
 /// Time for a header of the PROXY protocol, and for the TLS handshake or else the first bytes.
@@ -128,17 +126,16 @@ pub async fn serve_http1(stream: impl Io + 'static, accepted: Accepted, destinat
     let mut is_closing = false;
     let mut stall = StallDetector::default();
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
-    let (mut closed_wakeup, mut check_wakeup) = (Wakeup::default(), Wakeup::default());
     let result = loop {
         tokio::select! {
             biased;
             // Errors affect only this client, so they are not logged.
             result = &mut connection => break result,
-            () = poll_fn(|cx| closed_wakeup.poll(cx, |cx| closed.as_mut().poll(cx))), if !is_closing => {
+            () = &mut closed, if !is_closing => {
                 is_closing = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
-            () = poll_fn(|cx| check_wakeup.poll(cx, |cx| check.as_mut().poll(cx))) => {
+            () = &mut check => {
                 if client.is_timed_out(&mut stall) || !client.is_admitted() {
                     return;
                 }
@@ -174,13 +171,12 @@ async fn serve_http2(stream: Box<dyn Io>, accepted: Accepted, destination: Desti
     let mut is_closing = false;
     let mut stall = StallDetector::default();
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
-    let (mut closed_wakeup, mut check_wakeup) = (Wakeup::default(), Wakeup::default());
     loop {
         tokio::select! {
             biased;
             _ = connection.as_mut() => return,
-            _ = poll_fn(|cx| closed_wakeup.poll(cx, |cx| closed.as_mut().poll(cx))), if !is_closing => {}
-            () = poll_fn(|cx| check_wakeup.poll(cx, |cx| check.as_mut().poll(cx))) => {
+            _ = &mut closed, if !is_closing => {}
+            () = &mut check => {
                 let is_timed_out = client.is_timed_out(&mut stall);
                 if is_timed_out && is_closing || !client.is_admitted() {
                     return;

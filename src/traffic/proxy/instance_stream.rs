@@ -17,7 +17,6 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::tcp_info::TcpInfo;
-use platformd_base::env::wakeup::Wakeup;
 
 /// An idle connection fails 11 s after the last packet of the host.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(5);
@@ -32,7 +31,6 @@ pub struct InstanceStream {
     /// Set when the host is lost, so that other instances are preferred.
     is_avoided: Arc<AtomicBool>,
     check: Pin<Box<Sleep>>,
-    wakeup: Wakeup,
     /// Whether data was written since a check found everything acknowledged.
     is_checking: bool,
     /// Whether the previous check found the host silent. The answer to a packet may have been on its way then.
@@ -53,7 +51,6 @@ impl InstanceStream {
             stream,
             is_avoided,
             check,
-            wakeup: Wakeup::default(),
             is_checking: true,
             was_silent: false,
             ignores_closed_reader: false,
@@ -73,17 +70,13 @@ impl InstanceStream {
             self.is_checking = true;
             self.check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
             // A read may be waiting already, and would not be polled again.
-            let _pending = self.poll_check(cx);
+            let _pending = self.check.as_mut().poll(cx);
         }
-    }
-
-    fn poll_check(&mut self, cx: &Context<'_>) -> Poll<()> {
-        self.wakeup.poll(cx, |cx| self.check.as_mut().poll(cx))
     }
 
     /// Completes if the host does not acknowledge outstanding data.
     fn poll_lost(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        while self.is_checking && self.poll_check(cx).is_ready() {
+        while self.is_checking && self.check.as_mut().poll(cx).is_ready() {
             let info = TcpInfo::of(&self.stream).unwrap_or_default();
             let is_silent = is_silent(&info);
             if is_silent && self.was_silent {

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 use super::lock;
-use platformd_base::env::wakeup::when_woken;
 
 /// Takes the place of the service port until a connection has sent a request for an app.
 const UNROUTED: u16 = 0;
@@ -106,7 +105,7 @@ impl Slot {
 
     /// Completes when the connection has to be closed.
     pub fn evicted(&self) -> impl Future<Output = ()> + use<> {
-        when_woken(self.evicted.clone().cancelled_owned())
+        self.evicted.clone().cancelled_owned()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Connections in TCP mode, and HTTP connections after an upgrade: bytes are copied in both directions.
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,6 @@ use tokio::time::timeout;
 
 use super::activity::{Activity, Monitored, StallDetector};
 use super::service::Service;
-use platformd_base::env::wakeup::Wakeup;
 
 /// Buffer size per direction.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -60,10 +58,9 @@ pub async fn copy(
     });
     let mut stall = StallDetector::default();
     loop {
-        let (mut check, mut wakeup) = (pin!(tokio::time::sleep(CHECK_INTERVAL)), Wakeup::default());
         tokio::select! {
             () = &mut copy => return,
-            () = poll_fn(|cx| wakeup.poll(cx, |cx| check.as_mut().poll(cx))) => {
+            () = tokio::time::sleep(CHECK_INTERVAL) => {
                 let checks = stall.check(activity.transfers());
                 if activity.is_half_closed() && checks >= HALF_CLOSED_CHECKS_MAX {
                     return;
