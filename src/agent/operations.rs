@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
@@ -94,9 +95,14 @@ impl Operations {
         }
     }
 
+    /// Boxed, so that tokio's code for a task is compiled once.
+    fn run(&mut self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.running.spawn(work.boxed())
+    }
+
     fn spawn(&mut self, work: impl Future<Output = Input> + Send + 'static) -> AbortHandle {
         let results = self.results.clone();
-        self.running.spawn(env::inherit_rng(async move {
+        self.run(env::inherit_rng(async move {
             let input = work.await;
             let _ = results.send(input).await;
         }))
@@ -202,7 +208,7 @@ impl Operations {
         let (sender, mut requests) = mpsc::channel(VOLUME_REQUESTS_MAX);
         self.volume_requests = sender;
         let results = self.results.clone();
-        self.running.spawn(env::inherit_rng(async move {
+        self.run(env::inherit_rng(async move {
             while let Some(request) = requests.recv().await {
                 let input = match request {
                     VolumeRequest::List(with_tasks) => {
@@ -263,7 +269,7 @@ impl Operations {
     /// Reports the progress of pulls whenever it has changed, until the agent shuts down.
     pub(super) fn watch_pulls(&mut self) {
         let (Some(images), results) = (self.driver.images(), self.results.clone()) else { return };
-        self.running.spawn(async move {
+        self.run(async move {
             let mut reported = Vec::new();
             loop {
                 sleep(PULLS_INTERVAL).await;
@@ -278,7 +284,7 @@ impl Operations {
 
     pub(super) fn list_unused_images(&mut self) {
         let (Some(images), results) = (self.driver.images(), self.results.clone()) else { return };
-        self.running.spawn(async move {
+        self.run(async move {
             let unused = images.list_unused().await;
             if !unused.is_empty() {
                 let _ = results.send(Input::ImagesChecked(ImageReport::Unused(unused))).await;
@@ -288,7 +294,7 @@ impl Operations {
 
     pub(super) fn remove_images(&mut self, unneeded: Vec<UnusedImage>) {
         let Some(images) = self.driver.images() else { return };
-        self.running.spawn(async move { images.remove(unneeded).await });
+        self.run(async move { images.remove(unneeded).await });
     }
 
     pub(super) fn start_timer(&mut self, delay: Duration, timer: Timer) {
@@ -322,13 +328,13 @@ impl Operations {
                 permits: self.probe_permits.clone(),
                 results: self.results.clone(),
             });
-            started.push(self.running.spawn(env::inherit_rng(probing)));
+            started.push(self.run(env::inherit_rng(probing)));
         }
         if let Some(launch) = readiness_check {
             let target = CheckTarget::new(&context, network, network.readiness_check_port(&launch), false);
             let (permits, results) = (self.probe_permits.clone(), self.results.clone());
             let probing = probe_until_ready(task.clone(), launch.check, target, permits, results);
-            started.push(self.running.spawn(env::inherit_rng(probing)));
+            started.push(self.run(env::inherit_rng(probing)));
         }
         self.checks.insert(task.clone(), started);
     }

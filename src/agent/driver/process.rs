@@ -349,6 +349,7 @@ impl TaskDriver for ProcessDriver {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DriverError> + Send + 'static,
 ) -> Result<T, DriverError> {
+    let work: Box<dyn FnOnce() -> _ + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
         .await
         .unwrap_or_else(|error| Err(DriverError::Failed(format!("file operation failed: {error}"))))

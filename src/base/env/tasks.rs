@@ -2,29 +2,25 @@
 
 use std::future::Future;
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 #[cfg(feature = "sim")]
 type Simulated = openraft_rt::deterministic_rng::DeterministicRng<openraft_rt_tokio::TokioRuntime>;
 
-#[cfg(not(feature = "sim"))]
-#[expect(clippy::disallowed_methods, reason = "other code spawns through this function")]
+/// In the simulator, the random numbers of the task are derived from those of its parent.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    tokio::spawn(future)
+    spawn_boxed(Box::pin(inherit_rng(future)))
 }
 
-/// Spawns a task whose random numbers are derived from those of its parent.
-#[cfg(feature = "sim")]
-pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    tokio::spawn(inherit_rng(future))
+/// tokio's code for a task is compiled for each type of future, so all futures with one output share a type.
+#[expect(clippy::disallowed_methods, reason = "other code spawns through this function")]
+fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> JoinHandle<T> {
+    tokio::spawn(future)
 }
 
 /// Has an effect only in the simulator. Needed for futures that are not spawned through [`spawn`], such as
@@ -43,7 +39,15 @@ pub fn inherit_rng<F: Future>(future: F) -> impl Future<Output = F::Output> {
 
 /// Runs `work`, which may block or compute for long, on a separate thread.
 #[cfg(not(feature = "sim"))]
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = T> + Send {
+    blocking_boxed(Box::new(work))
+}
+
+/// Boxed for the same reason as in [`spawn_boxed`].
+#[cfg(not(feature = "sim"))]
+async fn blocking_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
