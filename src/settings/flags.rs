@@ -6,336 +6,310 @@ use std::path::PathBuf;
 use clap::builder::BoolishValueParser;
 use serde::Deserialize;
 
-/// Copies from `$file` the fields that are `None` in `$flags`.
-macro_rules! fill {
-    ($flags:ident from $file:ident: $($field:ident),+ $(,)?) => {
-        $(if $flags.$field.is_none() { $flags.$field = $file.$field; })+
+/// Defines a struct of flags with its method `or`, so that no flag can be missing there.
+macro_rules! flags {
+    ($(#[$outer:meta])* pub struct $name:ident { $($(#[$inner:meta])* pub $field:ident: Option<$type:ty>,)* }) => {
+        $(#[$outer])*
+        #[derive(Clone, Debug, Default, clap::Args, Deserialize)]
+        #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+        pub struct $name {
+            $($(#[$inner])* pub $field: Option<$type>,)*
+        }
+
+        impl $name {
+            /// Takes what is not set from `file`.
+            #[must_use]
+            pub fn or(self, file: Self) -> Self {
+                Self { $($field: self.$field.or(file.$field),)* }
+            }
+        }
     };
 }
 
-/// Flags of `platformd master`; table `[master]` of the file.
-#[derive(Clone, Debug, Default, clap::Args, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct MasterFlags {
-    /// Directory for log, snapshots and identity [default: /var/lib/platformd/master]
-    #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    /// Listen address of the API for plain HTTP, or 'off' [default: 127.0.0.1:8080]
-    #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
-    pub http: Option<String>,
-    /// Second listen address of the API for plain HTTP, for clients of Mesos that are set to its port [default: off]
-    #[arg(long, env = "PLATFORMD_MESOS_HTTP", value_name = "HOST:PORT")]
-    pub mesos_http: Option<String>,
-    /// Listen address of the API for HTTPS [default: off]
-    #[arg(long, env = "PLATFORMD_HTTPS", value_name = "HOST:PORT")]
-    pub https: Option<String>,
-    /// File with the certificate chain (PEM) for --https [default: the cluster's authority issues one]
-    #[arg(long, env = "PLATFORMD_TLS_CERT", value_name = "FILE")]
-    pub tls_cert: Option<PathBuf>,
-    /// File with the private key (PEM) of --tls-cert
-    #[arg(long, env = "PLATFORMD_TLS_KEY", value_name = "FILE")]
-    pub tls_key: Option<PathBuf>,
-    /// Listen address for agents and other masters [default: 127.0.0.1:5050]
-    #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
-    pub cluster: Option<String>,
-    /// Cluster addresses of all masters, including this one: one, three or five [default: this one]
-    #[arg(long, env = "PLATFORMD_MASTERS", value_name = "HOST:PORT,...")]
-    pub masters: Option<String>,
-    /// Cluster addresses of a running cluster, whose leader admits this master; instead of --masters
-    #[arg(long, env = "PLATFORMD_JOIN", value_name = "HOST:PORT,...")]
-    pub join: Option<String>,
-    /// Name of this cluster among linked ones, in DNS and in Consul's API [default: the name that it has, at first dc1]
-    #[arg(long, env = "PLATFORMD_DATACENTER", value_name = "NAME")]
-    pub datacenter: Option<String>,
-    /// API address that others connect to; required if --http is 0.0.0.0 [default: --http]
-    #[arg(long, env = "PLATFORMD_ADVERTISE_HTTP", value_name = "HOST:PORT")]
-    pub advertise_http: Option<String>,
-    /// HTTPS address that others connect to; required if --https is 0.0.0.0 [default: --https]
-    #[arg(long, env = "PLATFORMD_ADVERTISE_HTTPS", value_name = "HOST:PORT")]
-    pub advertise_https: Option<String>,
-    /// Cluster address that others connect to; required if --cluster is 0.0.0.0 [default: --cluster]
-    #[arg(long, env = "PLATFORMD_ADVERTISE_CLUSTER", value_name = "HOST:PORT")]
-    pub advertise_cluster: Option<String>,
-    /// File with the cluster secret from 'platformd secret create'; required beyond loopback
-    #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
-    pub cluster_secret_file: Option<PathBuf>,
-    /// File with one line NAME:PASSWORD per API user; required beyond loopback
-    #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
-    pub http_credentials: Option<PathBuf>,
-    /// Append a JSON line to this file for every change and every refused request
-    #[arg(long, env = "PLATFORMD_AUDIT_LOG", value_name = "FILE")]
-    pub audit_log: Option<PathBuf>,
-    /// Further names of this master, for its certificate and for browsers, such as '*.example.com'
-    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
-    pub http_hosts: Option<String>,
-    /// Allow other machines to connect without encryption and passwords
-    #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub insecure: Option<bool>,
-    /// Order certificates for host names by ACME, with this contact; accepts the authority's terms [default: off]
-    #[arg(long, env = "PLATFORMD_ACME_EMAIL", value_name = "ADDRESS")]
-    pub acme_email: Option<String>,
-    /// Directory of the ACME server [default: Let's Encrypt]
-    #[arg(long, env = "PLATFORMD_ACME_DIRECTORY", value_name = "URL")]
-    pub acme_directory: Option<String>,
-    /// File with the authorities (PEM) to trust for connections to the ACME server [default: those of the system]
-    #[arg(long, env = "PLATFORMD_ACME_CA_FILE", value_name = "FILE")]
-    pub acme_ca_file: Option<PathBuf>,
-    /// Directory for scheduled backups, which the leader writes [default: none are written]
-    #[arg(long, env = "PLATFORMD_BACKUP_DIR", value_name = "DIR")]
-    pub backup_dir: Option<PathBuf>,
-    /// Time between two scheduled backups [default: 1h]
-    #[arg(long, env = "PLATFORMD_BACKUP_EVERY", value_name = "DURATION")]
-    pub backup_every: Option<String>,
-    /// Number of scheduled backups to keep [default: 48]
-    #[arg(long, env = "PLATFORMD_BACKUP_KEEP", value_name = "NUMBER")]
-    pub backup_keep: Option<usize>,
-    /// Maximum number of connections to the API [default: 16384, at most a third of 'ulimit -Hn']
-    #[arg(long, env = "PLATFORMD_MAX_CONNECTIONS", value_name = "NUMBER")]
-    pub max_connections: Option<usize>,
-    /// Time without a message after which an agent is unreachable [default: 10s]
-    #[arg(long, env = "PLATFORMD_AGENT_TIMEOUT", value_name = "DURATION")]
-    pub agent_timeout: Option<String>,
-    /// Time that an agent may take to reconnect after its connection was closed [default: 60s]
-    #[arg(long, env = "PLATFORMD_AGENT_RESTART_GRACE", value_name = "DURATION")]
-    pub agent_restart_grace: Option<String>,
-    /// Longest wait for agents after many were lost at once; 0 replaces their instances without a wait [default: 2m]
-    #[arg(long, env = "PLATFORMD_BRAKE_TIME", value_name = "DURATION")]
-    pub brake_time: Option<String>,
-    /// Time after which an offer that a framework has not answered is rescinded [default: 2m]
-    #[arg(long, env = "PLATFORMD_OFFER_TIMEOUT", value_name = "DURATION")]
-    pub offer_timeout: Option<String>,
-    /// Shortest time for which the tasks of a disconnected framework keep running [default: 60s]
-    #[arg(long, env = "PLATFORMD_MIN_FAILOVER", value_name = "DURATION")]
-    pub min_failover: Option<String>,
-    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
-    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
-    pub dns: Option<String>,
-    /// How long clients may remember DNS answers, at most 5s [default: 0s]
-    #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
-    pub dns_ttl: Option<String>,
-    /// Strategy for apps that do not choose one: spread or binpack [default: spread]
-    #[arg(long, env = "PLATFORMD_PLACEMENT_STRATEGY", value_name = "STRATEGY")]
-    pub placement_strategy: Option<String>,
-    /// Range of the service ports that apps get if they name none [default: 10000-20000]
-    #[arg(long, env = "PLATFORMD_SERVICE_PORTS", value_name = "FIRST-LAST")]
-    pub service_ports: Option<String>,
-    /// Log filter, as in RUST_LOG [default: info,openraft=error]
-    #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Log format: text or json [default: text]
-    #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
-    pub log_format: Option<String>,
-}
-
-impl MasterFlags {
-    /// Completes these flags with those of the settings file.
-    #[must_use]
-    pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: https, advertise_https, tls_cert, tls_key);
-        fill!(self from file: acme_email, acme_directory, acme_ca_file);
-        fill!(self from file: datacenter);
-        fill!(self from file: offer_timeout, min_failover);
-        fill!(self from file: join, audit_log, backup_dir, backup_every, backup_keep);
-        fill!(self from file: data_dir, http, cluster, masters, advertise_http, advertise_cluster,
-              cluster_secret_file, http_credentials, http_hosts, insecure, max_connections, agent_timeout, agent_restart_grace,
-              brake_time, dns, dns_ttl, placement_strategy, service_ports, log, log_format);
-        self
+flags! {
+    /// Flags of `platformd master`; table `[master]` of the file.
+    pub struct MasterFlags {
+        /// Directory for log, snapshots and identity [default: /var/lib/platformd/master]
+        #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
+        pub data_dir: Option<PathBuf>,
+        /// Listen address of the API for plain HTTP, or 'off' [default: 127.0.0.1:8080]
+        #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
+        pub http: Option<String>,
+        /// Second listen address of the API for plain HTTP, for clients of Mesos that are set to its port [default: off]
+        #[arg(long, env = "PLATFORMD_MESOS_HTTP", value_name = "HOST:PORT")]
+        pub mesos_http: Option<String>,
+        /// Listen address of the API for HTTPS [default: off]
+        #[arg(long, env = "PLATFORMD_HTTPS", value_name = "HOST:PORT")]
+        pub https: Option<String>,
+        /// File with the certificate chain (PEM) for --https [default: the cluster's authority issues one]
+        #[arg(long, env = "PLATFORMD_TLS_CERT", value_name = "FILE")]
+        pub tls_cert: Option<PathBuf>,
+        /// File with the private key (PEM) of --tls-cert
+        #[arg(long, env = "PLATFORMD_TLS_KEY", value_name = "FILE")]
+        pub tls_key: Option<PathBuf>,
+        /// Listen address for agents and other masters [default: 127.0.0.1:5050]
+        #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
+        pub cluster: Option<String>,
+        /// Cluster addresses of all masters, including this one: one, three or five [default: this one]
+        #[arg(long, env = "PLATFORMD_MASTERS", value_name = "HOST:PORT,...")]
+        pub masters: Option<String>,
+        /// Cluster addresses of a running cluster, whose leader admits this master; instead of --masters
+        #[arg(long, env = "PLATFORMD_JOIN", value_name = "HOST:PORT,...")]
+        pub join: Option<String>,
+        /// Name of this cluster among linked ones, in DNS and in Consul's API [default: the name that it has, at first dc1]
+        #[arg(long, env = "PLATFORMD_DATACENTER", value_name = "NAME")]
+        pub datacenter: Option<String>,
+        /// API address that others connect to; required if --http is 0.0.0.0 [default: --http]
+        #[arg(long, env = "PLATFORMD_ADVERTISE_HTTP", value_name = "HOST:PORT")]
+        pub advertise_http: Option<String>,
+        /// HTTPS address that others connect to; required if --https is 0.0.0.0 [default: --https]
+        #[arg(long, env = "PLATFORMD_ADVERTISE_HTTPS", value_name = "HOST:PORT")]
+        pub advertise_https: Option<String>,
+        /// Cluster address that others connect to; required if --cluster is 0.0.0.0 [default: --cluster]
+        #[arg(long, env = "PLATFORMD_ADVERTISE_CLUSTER", value_name = "HOST:PORT")]
+        pub advertise_cluster: Option<String>,
+        /// File with the cluster secret from 'platformd secret create'; required beyond loopback
+        #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
+        pub cluster_secret_file: Option<PathBuf>,
+        /// File with one line NAME:PASSWORD per API user; required beyond loopback
+        #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
+        pub http_credentials: Option<PathBuf>,
+        /// Append a JSON line to this file for every change and every refused request
+        #[arg(long, env = "PLATFORMD_AUDIT_LOG", value_name = "FILE")]
+        pub audit_log: Option<PathBuf>,
+        /// Further names of this master, for its certificate and for browsers, such as '*.example.com'
+        #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+        pub http_hosts: Option<String>,
+        /// Allow other machines to connect without encryption and passwords
+        #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+              default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        pub insecure: Option<bool>,
+        /// Order certificates for host names by ACME, with this contact; accepts the authority's terms [default: off]
+        #[arg(long, env = "PLATFORMD_ACME_EMAIL", value_name = "ADDRESS")]
+        pub acme_email: Option<String>,
+        /// Directory of the ACME server [default: Let's Encrypt]
+        #[arg(long, env = "PLATFORMD_ACME_DIRECTORY", value_name = "URL")]
+        pub acme_directory: Option<String>,
+        /// File with the authorities (PEM) to trust for connections to the ACME server [default: those of the system]
+        #[arg(long, env = "PLATFORMD_ACME_CA_FILE", value_name = "FILE")]
+        pub acme_ca_file: Option<PathBuf>,
+        /// Directory for scheduled backups, which the leader writes [default: none are written]
+        #[arg(long, env = "PLATFORMD_BACKUP_DIR", value_name = "DIR")]
+        pub backup_dir: Option<PathBuf>,
+        /// Time between two scheduled backups [default: 1h]
+        #[arg(long, env = "PLATFORMD_BACKUP_EVERY", value_name = "DURATION")]
+        pub backup_every: Option<String>,
+        /// Number of scheduled backups to keep [default: 48]
+        #[arg(long, env = "PLATFORMD_BACKUP_KEEP", value_name = "NUMBER")]
+        pub backup_keep: Option<usize>,
+        /// Maximum number of connections to the API [default: 16384, at most a third of 'ulimit -Hn']
+        #[arg(long, env = "PLATFORMD_MAX_CONNECTIONS", value_name = "NUMBER")]
+        pub max_connections: Option<usize>,
+        /// Time without a message after which an agent is unreachable [default: 10s]
+        #[arg(long, env = "PLATFORMD_AGENT_TIMEOUT", value_name = "DURATION")]
+        pub agent_timeout: Option<String>,
+        /// Time that an agent may take to reconnect after its connection was closed [default: 60s]
+        #[arg(long, env = "PLATFORMD_AGENT_RESTART_GRACE", value_name = "DURATION")]
+        pub agent_restart_grace: Option<String>,
+        /// Longest wait for agents after many were lost at once; 0 replaces their instances without a wait [default: 2m]
+        #[arg(long, env = "PLATFORMD_BRAKE_TIME", value_name = "DURATION")]
+        pub brake_time: Option<String>,
+        /// Time after which an offer that a framework has not answered is rescinded [default: 2m]
+        #[arg(long, env = "PLATFORMD_OFFER_TIMEOUT", value_name = "DURATION")]
+        pub offer_timeout: Option<String>,
+        /// Shortest time for which the tasks of a disconnected framework keep running [default: 60s]
+        #[arg(long, env = "PLATFORMD_MIN_FAILOVER", value_name = "DURATION")]
+        pub min_failover: Option<String>,
+        /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+        #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+        pub dns: Option<String>,
+        /// How long clients may remember DNS answers, at most 5s [default: 0s]
+        #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
+        pub dns_ttl: Option<String>,
+        /// Strategy for apps that do not choose one: spread or binpack [default: spread]
+        #[arg(long, env = "PLATFORMD_PLACEMENT_STRATEGY", value_name = "STRATEGY")]
+        pub placement_strategy: Option<String>,
+        /// Range of the service ports that apps get if they name none [default: 10000-20000]
+        #[arg(long, env = "PLATFORMD_SERVICE_PORTS", value_name = "FIRST-LAST")]
+        pub service_ports: Option<String>,
+        /// Log filter, as in RUST_LOG [default: info,openraft=error]
+        #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
+        pub log: Option<String>,
+        /// Log format: text or json [default: text]
+        #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
+        pub log_format: Option<String>,
     }
 }
 
-/// Flags of `platformd agent`; table `[agent]` of the file.
-#[derive(Clone, Debug, Default, clap::Args, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct AgentFlags {
-    /// Cluster addresses of the masters [default: 127.0.0.1:5050]
-    #[arg(long, env = "PLATFORMD_MASTERS", value_name = "HOST:PORT,...")]
-    pub masters: Option<String>,
-    /// Directory for identity, checkpoints and task sandboxes [default: /var/lib/platformd/agent]
-    #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    /// Listen address for task logs and /metrics [default: 127.0.0.1:5051]
-    #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
-    pub http: Option<String>,
-    /// Host name or IP address at which clients reach tasks [default: this machine's host name; localhost if all masters
-    /// are on loopback]
-    #[arg(long, env = "PLATFORMD_HOSTNAME", value_name = "NAME")]
-    pub hostname: Option<String>,
-    /// Resources for tasks, such as 'cpus:4;cpus(db):2;mem:8192;ports:[31000-32000]' [default: measured]
-    #[arg(long, env = "PLATFORMD_RESOURCES", value_name = "RESOURCES")]
-    pub resources: Option<String>,
-    /// Attributes for placement constraints, such as 'rack:r1;zone:a'
-    #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
-    pub attributes: Option<String>,
-    /// Permit exec into tasks, and container options: exec,privileged,host-volumes=/srv,parameters [default: none]
-    #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
-    pub allow: Option<String>,
-    /// Directory with the secrets that apps may use, one file each
-    #[arg(long, env = "PLATFORMD_SECRETS_DIR", value_name = "DIR")]
-    pub secrets_dir: Option<PathBuf>,
-    /// File with registry credentials, as written by 'docker login'
-    #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
-    pub docker_config: Option<PathBuf>,
-    /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
-    #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
-    pub docker_socket: Option<PathBuf>,
-    /// Delete unused images that the agent has pulled while Docker's disk is this full; 100 keeps all [default: 85]
-    #[arg(long, env = "PLATFORMD_IMAGE_GC_THRESHOLD", value_name = "PERCENT")]
-    pub image_gc_threshold: Option<u32>,
-    /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
-    #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
-    pub volume_retention: Option<String>,
-    /// Disk space in MiB for the output of tasks that have ended [default: 256]
-    #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
-    pub log_budget: Option<u32>,
-    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT], logstash://HOST:PORT or
-    /// syslog://HOST:PORT; for TLS, add +tls to the scheme, and ?ca-file=FILE for a private CA
-    #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
-    pub log_sink: Option<String>,
-    /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
-    #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
-    pub runtime: Option<String>,
-    /// Address on which service ports answer, or 'off' [default: 0.0.0.0; 127.0.0.1 if all masters are on loopback]
-    #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
-    pub proxy: Option<String>,
-    /// Listen address for plain HTTP requests to the host names of apps, or 'off' [default: off]
-    #[arg(long, env = "PLATFORMD_INGRESS_HTTP", value_name = "HOST:PORT")]
-    pub ingress_http: Option<String>,
-    /// Listen address for HTTPS requests to the host names of apps, or 'off' [default: off]
-    #[arg(long, env = "PLATFORMD_INGRESS_HTTPS", value_name = "HOST:PORT")]
-    pub ingress_https: Option<String>,
-    /// Serve the apps with this HAPROXY_GROUP, in place of marathon-lb
-    #[arg(long, env = "PLATFORMD_INGRESS_GROUP", value_name = "NAME")]
-    pub ingress_group: Option<String>,
-    /// Load balancers whose forwarding headers and PROXY protocol are believed, such as 10.0.0.0/24
-    #[arg(long, env = "PLATFORMD_TRUSTED_PROXIES", value_name = "CIDR,...")]
-    pub trusted_proxies: Option<String>,
-    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
-    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
-    pub dns: Option<String>,
-    /// How long clients may remember DNS answers, at most 5s [default: 0s]
-    #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
-    pub dns_ttl: Option<String>,
-    /// Name server of containers: true is --dns ADDRESS:53, false leaves it to Docker [default: the proxy]
-    #[arg(long, env = "PLATFORMD_DNS_FOR_TASKS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub dns_for_tasks: Option<bool>,
-    /// File with the agent secret from 'platformd secret agent', or the key from 'platformd join'; required beyond loopback
-    #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
-    pub cluster_secret_file: Option<PathBuf>,
-    /// File with one line NAME:PASSWORD per user of /metrics and task logs; masters need no password
-    #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
-    pub http_credentials: Option<PathBuf>,
-    /// Further names that browsers may use without --http-credentials, such as '*.example.com'
-    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
-    pub http_hosts: Option<String>,
-    /// Allow connections to and from other machines without encryption and passwords
-    #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub insecure: Option<bool>,
-    /// Log filter, as in RUST_LOG [default: info,openraft=error]
-    #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Log format: text or json [default: text]
-    #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
-    pub log_format: Option<String>,
-}
-
-impl AgentFlags {
-    /// Completes these flags with those of the settings file.
-    #[must_use]
-    pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: ingress_http, ingress_https, ingress_group, trusted_proxies);
-        fill!(self from file: masters, data_dir, http, hostname, resources, attributes, allow, secrets_dir, docker_config,
-            image_gc_threshold,
-              docker_socket, volume_retention, log_budget, log_sink, runtime, proxy, dns, dns_ttl, dns_for_tasks, cluster_secret_file, http_credentials, http_hosts, insecure, log, log_format);
-        self
+flags! {
+    /// Flags of `platformd agent`; table `[agent]` of the file.
+    pub struct AgentFlags {
+        /// Cluster addresses of the masters [default: 127.0.0.1:5050]
+        #[arg(long, env = "PLATFORMD_MASTERS", value_name = "HOST:PORT,...")]
+        pub masters: Option<String>,
+        /// Directory for identity, checkpoints and task sandboxes [default: /var/lib/platformd/agent]
+        #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
+        pub data_dir: Option<PathBuf>,
+        /// Listen address for task logs and /metrics [default: 127.0.0.1:5051]
+        #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
+        pub http: Option<String>,
+        /// Host name or IP address at which clients reach tasks [default: this machine's host name; localhost if all masters
+        /// are on loopback]
+        #[arg(long, env = "PLATFORMD_HOSTNAME", value_name = "NAME")]
+        pub hostname: Option<String>,
+        /// Resources for tasks, such as 'cpus:4;cpus(db):2;mem:8192;ports:[31000-32000]' [default: measured]
+        #[arg(long, env = "PLATFORMD_RESOURCES", value_name = "RESOURCES")]
+        pub resources: Option<String>,
+        /// Attributes for placement constraints, such as 'rack:r1;zone:a'
+        #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
+        pub attributes: Option<String>,
+        /// Permit exec into tasks, and container options: exec,privileged,host-volumes=/srv,parameters [default: none]
+        #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
+        pub allow: Option<String>,
+        /// Directory with the secrets that apps may use, one file each
+        #[arg(long, env = "PLATFORMD_SECRETS_DIR", value_name = "DIR")]
+        pub secrets_dir: Option<PathBuf>,
+        /// File with registry credentials, as written by 'docker login'
+        #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
+        pub docker_config: Option<PathBuf>,
+        /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
+        #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
+        pub docker_socket: Option<PathBuf>,
+        /// Delete unused images that the agent has pulled while Docker's disk is this full; 100 keeps all [default: 85]
+        #[arg(long, env = "PLATFORMD_IMAGE_GC_THRESHOLD", value_name = "PERCENT")]
+        pub image_gc_threshold: Option<u32>,
+        /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
+        #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
+        pub volume_retention: Option<String>,
+        /// Disk space in MiB for the output of tasks that have ended [default: 256]
+        #[arg(long, env = "PLATFORMD_LOG_BUDGET", value_name = "MIB")]
+        pub log_budget: Option<u32>,
+        /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT], logstash://HOST:PORT or
+        /// syslog://HOST:PORT; for TLS, add +tls to the scheme, and ?ca-file=FILE for a private CA
+        #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
+        pub log_sink: Option<String>,
+        /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
+        #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
+        pub runtime: Option<String>,
+        /// Address on which service ports answer, or 'off' [default: 0.0.0.0; 127.0.0.1 if all masters are on loopback]
+        #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
+        pub proxy: Option<String>,
+        /// Listen address for plain HTTP requests to the host names of apps, or 'off' [default: off]
+        #[arg(long, env = "PLATFORMD_INGRESS_HTTP", value_name = "HOST:PORT")]
+        pub ingress_http: Option<String>,
+        /// Listen address for HTTPS requests to the host names of apps, or 'off' [default: off]
+        #[arg(long, env = "PLATFORMD_INGRESS_HTTPS", value_name = "HOST:PORT")]
+        pub ingress_https: Option<String>,
+        /// Serve the apps with this HAPROXY_GROUP, in place of marathon-lb
+        #[arg(long, env = "PLATFORMD_INGRESS_GROUP", value_name = "NAME")]
+        pub ingress_group: Option<String>,
+        /// Load balancers whose forwarding headers and PROXY protocol are believed, such as 10.0.0.0/24
+        #[arg(long, env = "PLATFORMD_TRUSTED_PROXIES", value_name = "CIDR,...")]
+        pub trusted_proxies: Option<String>,
+        /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+        #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+        pub dns: Option<String>,
+        /// How long clients may remember DNS answers, at most 5s [default: 0s]
+        #[arg(long, env = "PLATFORMD_DNS_TTL", value_name = "DURATION")]
+        pub dns_ttl: Option<String>,
+        /// Name server of containers: true is --dns ADDRESS:53, false leaves it to Docker [default: the proxy]
+        #[arg(long, env = "PLATFORMD_DNS_FOR_TASKS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+              default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        pub dns_for_tasks: Option<bool>,
+        /// File with the agent secret from 'platformd secret agent', or the key from 'platformd join'; required beyond loopback
+        #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
+        pub cluster_secret_file: Option<PathBuf>,
+        /// File with one line NAME:PASSWORD per user of /metrics and task logs; masters need no password
+        #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
+        pub http_credentials: Option<PathBuf>,
+        /// Further names that browsers may use without --http-credentials, such as '*.example.com'
+        #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+        pub http_hosts: Option<String>,
+        /// Allow connections to and from other machines without encryption and passwords
+        #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+              default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        pub insecure: Option<bool>,
+        /// Log filter, as in RUST_LOG [default: info,openraft=error]
+        #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
+        pub log: Option<String>,
+        /// Log format: text or json [default: text]
+        #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
+        pub log_format: Option<String>,
     }
 }
 
-/// Flags of `platformd dev`; table `[dev]` of the file.
-#[derive(Clone, Debug, Default, clap::Args, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct DevFlags {
-    /// JSON file with an app or a group to run
-    #[arg(value_name = "FILE")]
-    pub file: Option<PathBuf>,
-    /// Listen address of the API; port 0 picks a free one [default: 127.0.0.1:8080]
-    #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
-    pub http: Option<String>,
-    /// Names under which the API answers besides localhost and IP addresses, such as '*.example.com'
-    #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
-    pub http_hosts: Option<String>,
-    /// Listen address for agents and masters; port 0 picks a free one [default: 127.0.0.1:5050]
-    #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
-    pub cluster: Option<String>,
-    /// Number of masters, 1 or 3 [default: as in the data directory, else 1]
-    #[arg(long, env = "PLATFORMD_MASTERS", value_name = "COUNT")]
-    pub masters: Option<u8>,
-    /// Number of agents [default: as in the data directory, else 1]
-    #[arg(long, env = "PLATFORMD_AGENTS", value_name = "COUNT")]
-    pub agents: Option<u16>,
-    /// Number of linked clusters, 1 to 3; dc2 has the same ports on 127.0.2.1 [default: as in the data directory, else 1]
-    #[arg(long, env = "PLATFORMD_DATACENTERS", value_name = "COUNT")]
-    pub datacenters: Option<u8>,
-    /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT
-    #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
-    pub log_sink: Option<String>,
-    /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
-    #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
-    pub runtime: Option<String>,
-    /// Resources of each agent, such as 'cpus:4;mem:8192' [default: an equal share of this machine]
-    #[arg(long, env = "PLATFORMD_RESOURCES", value_name = "RESOURCES")]
-    pub resources: Option<String>,
-    /// Attributes of each agent for placement constraints, such as 'rack:r1;zone:a'
-    #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
-    pub attributes: Option<String>,
-    /// Permit container options: privileged,host-volumes=/srv,parameters
-    #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
-    pub allow: Option<String>,
-    /// File with registry credentials, as written by 'docker login'
-    #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
-    pub docker_config: Option<PathBuf>,
-    /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
-    #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
-    pub docker_socket: Option<PathBuf>,
-    /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
-    #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
-    pub volume_retention: Option<String>,
-    /// Address on which service ports answer, or 'off' [default: 127.0.0.1]
-    #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
-    pub proxy: Option<String>,
-    /// Listen address for plain HTTP requests to APP.localhost and other host names, or 'off' [default: 127.0.0.1:0]
-    #[arg(long, env = "PLATFORMD_INGRESS_HTTP", value_name = "HOST:PORT")]
-    pub ingress_http: Option<String>,
-    /// Listen address for HTTPS requests to host names, or 'off' [default: 127.0.0.1:0]
-    #[arg(long, env = "PLATFORMD_INGRESS_HTTPS", value_name = "HOST:PORT")]
-    pub ingress_https: Option<String>,
-    /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
-    #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
-    pub dns: Option<String>,
-    /// Directory for all state [default: ./.platformd]
-    #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    /// Delete the state of earlier runs first
-    #[arg(long, env = "PLATFORMD_FRESH", value_name = "BOOL", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub fresh: Option<bool>,
-    /// Log filter, as in RUST_LOG [default: warn,openraft=error]
-    #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Log format: text or json [default: text]
-    #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
-    pub log_format: Option<String>,
-}
-
-impl DevFlags {
-    /// Completes these flags with those of the settings file.
-    #[must_use]
-    pub fn or(mut self, file: Self) -> Self {
-        fill!(self from file: ingress_http, ingress_https, datacenters, log_sink);
-        fill!(self from file: file, http, http_hosts, cluster, masters, agents, runtime, resources, attributes, allow, proxy,
-              docker_config, docker_socket, volume_retention, dns, data_dir, fresh, log, log_format);
-        self
+flags! {
+    /// Flags of `platformd dev`; table `[dev]` of the file.
+    pub struct DevFlags {
+        /// JSON file with an app or a group to run
+        #[arg(value_name = "FILE")]
+        pub file: Option<PathBuf>,
+        /// Listen address of the API; port 0 picks a free one [default: 127.0.0.1:8080]
+        #[arg(long, env = "PLATFORMD_HTTP", value_name = "HOST:PORT")]
+        pub http: Option<String>,
+        /// Names under which the API answers besides localhost and IP addresses, such as '*.example.com'
+        #[arg(long, env = "PLATFORMD_HTTP_HOSTS", value_name = "NAME,...")]
+        pub http_hosts: Option<String>,
+        /// Listen address for agents and masters; port 0 picks a free one [default: 127.0.0.1:5050]
+        #[arg(long, env = "PLATFORMD_CLUSTER", value_name = "HOST:PORT")]
+        pub cluster: Option<String>,
+        /// Number of masters, 1 or 3 [default: as in the data directory, else 1]
+        #[arg(long, env = "PLATFORMD_MASTERS", value_name = "COUNT")]
+        pub masters: Option<u8>,
+        /// Number of agents [default: as in the data directory, else 1]
+        #[arg(long, env = "PLATFORMD_AGENTS", value_name = "COUNT")]
+        pub agents: Option<u16>,
+        /// Number of linked clusters, 1 to 3; dc2 has the same ports on 127.0.2.1 [default: as in the data directory, else 1]
+        #[arg(long, env = "PLATFORMD_DATACENTERS", value_name = "COUNT")]
+        pub datacenters: Option<u8>,
+        /// Send the output of tasks to elasticsearch://HOST:PORT/INDEX, loki://HOST:PORT[/TENANT] or syslog://HOST:PORT
+        #[arg(long, env = "PLATFORMD_LOG_SINK", value_name = "URL", hide_env_values = true)]
+        pub log_sink: Option<String>,
+        /// Task runtime: auto (Docker if available, and processes), docker or process [default: auto]
+        #[arg(long, env = "PLATFORMD_RUNTIME", value_name = "RUNTIME")]
+        pub runtime: Option<String>,
+        /// Resources of each agent, such as 'cpus:4;mem:8192' [default: an equal share of this machine]
+        #[arg(long, env = "PLATFORMD_RESOURCES", value_name = "RESOURCES")]
+        pub resources: Option<String>,
+        /// Attributes of each agent for placement constraints, such as 'rack:r1;zone:a'
+        #[arg(long, env = "PLATFORMD_ATTRIBUTES", value_name = "ATTRIBUTES")]
+        pub attributes: Option<String>,
+        /// Permit container options: privileged,host-volumes=/srv,parameters
+        #[arg(long, env = "PLATFORMD_ALLOW", value_name = "LIST")]
+        pub allow: Option<String>,
+        /// File with registry credentials, as written by 'docker login'
+        #[arg(long, env = "PLATFORMD_DOCKER_CONFIG", value_name = "FILE")]
+        pub docker_config: Option<PathBuf>,
+        /// Socket of Docker or Podman [default: from DOCKER_HOST, else /var/run/docker.sock or another one that exists]
+        #[arg(long, env = "PLATFORMD_DOCKER_SOCKET", value_name = "FILE")]
+        pub docker_socket: Option<PathBuf>,
+        /// Keep the persistent volumes of deleted apps for this time, such as 12h or 30d [default: 7d]
+        #[arg(long, env = "PLATFORMD_VOLUME_RETENTION", value_name = "TIME")]
+        pub volume_retention: Option<String>,
+        /// Address on which service ports answer, or 'off' [default: 127.0.0.1]
+        #[arg(long, env = "PLATFORMD_PROXY", value_name = "ADDRESS")]
+        pub proxy: Option<String>,
+        /// Listen address for plain HTTP requests to APP.localhost and other host names, or 'off' [default: 127.0.0.1:0]
+        #[arg(long, env = "PLATFORMD_INGRESS_HTTP", value_name = "HOST:PORT")]
+        pub ingress_http: Option<String>,
+        /// Listen address for HTTPS requests to host names, or 'off' [default: 127.0.0.1:0]
+        #[arg(long, env = "PLATFORMD_INGRESS_HTTPS", value_name = "HOST:PORT")]
+        pub ingress_https: Option<String>,
+        /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
+        #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
+        pub dns: Option<String>,
+        /// Directory for all state [default: ./.platformd]
+        #[arg(long, env = "PLATFORMD_DATA_DIR", value_name = "DIR")]
+        pub data_dir: Option<PathBuf>,
+        /// Delete the state of earlier runs first
+        #[arg(long, env = "PLATFORMD_FRESH", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+              default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        pub fresh: Option<bool>,
+        /// Log filter, as in RUST_LOG [default: warn,openraft=error]
+        #[arg(long, env = "PLATFORMD_LOG", value_name = "FILTER")]
+        pub log: Option<String>,
+        /// Log format: text or json [default: text]
+        #[arg(long, env = "PLATFORMD_LOG_FORMAT", value_name = "FORMAT")]
+        pub log_format: Option<String>,
     }
 }

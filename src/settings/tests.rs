@@ -360,3 +360,27 @@ fn reports_settings_file_errors_with_line_number() {
         assert!(error.contains(part) && !error.contains('\n'), "{part:?} is missing in {error:?}");
     }
 }
+
+#[test]
+fn takes_every_flag_from_the_file() {
+    fn check<F: clap::Args + Default + std::fmt::Debug>(
+        table: &str,
+        of: fn(SettingsFile) -> F,
+        or: fn(F, F) -> F,
+    ) {
+        for flag in F::augment_args(clap::Command::new("platformd")).get_arguments() {
+            let key = flag.get_long().unwrap_or(flag.get_id().as_str());
+            let parse = |value| SettingsFile::parse(&format!("[{table}]\n{key} = {value}")).ok();
+            let file = ["'x'", "1", "true"].into_iter().find_map(parse).map(of);
+            let file = file.unwrap_or_else(|| panic!("[{table}] has no key {key}"));
+            assert_ne!(
+                format!("{:?}", or(F::default(), file)),
+                format!("{:?}", F::default()),
+                "[{table}] {key}"
+            );
+        }
+    }
+    check("master", |file| file.master, MasterFlags::or);
+    check("agent", |file| file.agent, AgentFlags::or);
+    check("dev", |file| file.dev, DevFlags::or);
+}
