@@ -14,10 +14,16 @@ pub use platformd_base::{env, store, telemetry, transport};
 pub use platformd_core::{
     api_types, domain, endpoints, mesos, planner, protocol, responses, scheduler, state, what_if,
 };
-pub use platformd_master::{controllers, dispatcher, keyring, measurements, service};
+pub use platformd_master::{controllers, dispatcher, frameworks, keyring, measurements};
 pub use platformd_raft as raft;
 #[cfg(not(feature = "sim"))]
 pub use platformd_traffic::{dns, proxy};
+
+/// The requests of clients, and of frameworks.
+pub mod service {
+    pub use platformd_master::frameworks;
+    pub use platformd_master::service::*;
+}
 
 /// The client, and the parser of the whole command line.
 #[cfg(not(feature = "sim"))]

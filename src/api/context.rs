@@ -20,6 +20,7 @@ use platformd_core::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses, SharedCatalog};
 use platformd_core::scheduler::{IneligibleAgents, draining_agents};
 use platformd_core::state::ClusterState;
+use platformd_master::frameworks::Frameworks;
 use platformd_master::measurements::Measurements;
 use platformd_master::service::ClusterService;
 
@@ -30,6 +31,7 @@ pub type Context = Arc<ApiState>;
 #[derive(Clone)]
 pub struct ApiState {
     pub service: Arc<ClusterService>,
+    pub frameworks: Arc<Frameworks>,
     pub clock: Arc<dyn Clock>,
     pub access: AccessControl,
     /// This master, with its advertised addresses.

@@ -188,7 +188,7 @@ pub(super) struct FrameworkAgents {
     pub(super) sessions: Arc<crate::dispatcher::Sessions>,
 }
 
-impl crate::service::frameworks::FrameworkAgents for FrameworkAgents {
+impl crate::frameworks::FrameworkAgents for FrameworkAgents {
     fn ineligible_agents(&self, state: &ClusterState) -> IneligibleAgents {
         self.eligibility.ineligible_agents(state)
     }

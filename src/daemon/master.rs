@@ -22,10 +22,10 @@ use crate::domain::{DatacenterName, Strategy, Timestamp};
 use crate::endpoints::{AppHosts, SharedCatalog};
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
+use crate::frameworks::{FrameworkLimits, Frameworks};
 use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
-use crate::service::frameworks::FrameworkLimits;
 use crate::store::{Master, StateStore};
 use crate::telemetry::Registry;
 use crate::transport::AcmeClient;
@@ -113,6 +113,7 @@ pub async fn start_for_hosts(
     let catalog = dispatcher.catalog();
     let service = ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy);
     let service = Arc::new(service.with_service_ports(config.service_ports).with_keyring(keyring.clone()));
+    let frameworks = Arc::new(Frameworks::new(Arc::clone(&store), Arc::clone(&clock)));
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
@@ -138,7 +139,7 @@ pub async fn start_for_hosts(
         metrics: registry.scheduling(),
         strategy: config.strategy,
         renewals: service.session_renewals(),
-        offered: service.frameworks().offered_agents(),
+        offered: frameworks.offered_agents(),
         keyring: keyring.clone(),
         datacenter: config.datacenter,
         dns_ttl: config.dns_ttl,
@@ -153,6 +154,7 @@ pub async fn start_for_hosts(
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let api_state = api::ApiState {
         service: Arc::clone(&service),
+        frameworks: Arc::clone(&frameworks),
         clock,
         local_master: local_master.clone(),
         strategy: config.strategy,
@@ -188,11 +190,7 @@ pub async fn start_for_hosts(
     };
     let tasks = vec![
         env::spawn(controllers.run(shutdown.clone())),
-        env::spawn(Arc::clone(service.frameworks()).run(
-            framework_agents,
-            config.frameworks,
-            shutdown.clone(),
-        )),
+        env::spawn(frameworks.run(framework_agents, config.frameworks, shutdown.clone())),
         dispatcher.start(shutdown.clone()),
         env::spawn(api::serve_all(listeners, router, hosts, config.max_connections, shutdown.clone())),
     ];

@@ -7,6 +7,7 @@
 
 pub mod controllers;
 pub mod dispatcher;
+pub mod frameworks;
 pub mod keyring;
 pub mod measurements;
 pub mod service;

@@ -11,7 +11,7 @@ use super::{
     dns,
 };
 use crate::domain::{DatacenterName, Strategy};
-use crate::service::frameworks::FrameworkLimits;
+use crate::frameworks::FrameworkLimits;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {

@@ -68,6 +68,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "env",
         ],
     ),
+    ("frameworks", &["domain", "mesos", "api_types", "state", "scheduler", "service", "store", "env"]),
     (
         "controllers",
         &[
@@ -99,6 +100,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "responses",
             "wire",
             "service",
+            "frameworks",
             "store",
             "keyring",
             "measurements",
@@ -135,6 +137,7 @@ const ALL_MODULES: &[&str] = &[
     "agent",
     "proxy",
     "service",
+    "frameworks",
     "controllers",
     "api",
     "dns",

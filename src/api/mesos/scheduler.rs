@@ -30,8 +30,8 @@ use platformd_base::env::random_uuid;
 use platformd_core::domain::FrameworkId;
 use platformd_core::mesos::Encoding;
 use platformd_core::mesos::scheduler::{Call, CallType};
+use platformd_master::frameworks::{CallError, CallOrigin, FrameworkCall};
 use platformd_master::service::Caller;
-use platformd_master::service::frameworks::{CallError, CallOrigin, FrameworkCall};
 
 const STREAM_ID: HeaderName = HeaderName::from_static("mesos-stream-id");
 
@@ -44,7 +44,7 @@ pub(super) async fn handle(State(context): State<Context>, request: Request) -> 
     let body = read_body(body).await?;
     let call: Call = Encoding::decode_call(content_type, &body)?;
     let kind = call.r#type.ok_or_else(|| calls::invalid("Expecting 'type' to be present"))?;
-    if context.is_leader() || context.service.frameworks().is_serving() {
+    if context.is_leader() || context.frameworks.is_serving() {
         return match kind {
             // Boxed, so that the future of the frequent calls stays small.
             CallType::Subscribe => Box::pin(subscribe(&context, &parts, &caller, call)).await,
@@ -100,7 +100,7 @@ async fn subscribe(
         match calls::registration(&state, id.clone(), *subscribe, caller, principal(parts, caller)) {
             Ok(registration) => {
                 let abilities = registration.info.abilities;
-                context.service.frameworks().subscribe(registration).await.map(|stream| (stream, abilities))
+                context.frameworks.subscribe(registration).await.map(|stream| (stream, abilities))
             }
             Err(message) => Err(CallError::Refused(message)),
         };
@@ -160,7 +160,7 @@ async fn carry_out(
     let (framework, principal) = (FrameworkId::new(id.value.as_str()), principal(parts, caller));
     let stream = parts.headers.get(STREAM_ID).map(|value| value.to_str().unwrap_or_default());
     let origin = CallOrigin { framework: &framework, stream, access: &caller.access, principal };
-    let (frameworks, state) = (context.service.frameworks(), context.store().snapshot());
+    let (frameworks, state) = (&context.frameworks, context.store().snapshot());
     caller.note_object(format!("framework {framework}: {}", kind.name()));
     if kind == CallType::UpdateFramework {
         let update = call

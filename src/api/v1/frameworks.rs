@@ -17,7 +17,7 @@ use platformd_core::domain::framework::TaskUpdate;
 use platformd_core::domain::{AgentId, FrameworkId, Resources};
 use platformd_core::state::ClusterState;
 use platformd_core::state::frameworks::{FrameworkRow, RemovalCause, TaskSummary};
-use platformd_master::service::frameworks::Activity;
+use platformd_master::frameworks::Activity;
 
 /// Maximum number of tasks, and of executors, in a response.
 const TASKS_MAX: usize = 1_000;
@@ -67,7 +67,7 @@ pub(crate) async fn explain(
     Path(name): Path<String>,
 ) -> Result<Json<FrameworkExplanation>, ApiError> {
     let view = context.read(/* stale */ false).await?;
-    Ok(Json(context.service.frameworks().explain(find(&view, &name)?, &caller.access)?))
+    Ok(Json(context.frameworks.explain(find(&view, &name)?, &caller.access)?))
 }
 
 pub(crate) async fn tear_down(
@@ -78,7 +78,7 @@ pub(crate) async fn tear_down(
     let view = context.read(/* stale */ false).await?;
     let row = find(&view, &name)?;
     if row.removed.is_none() {
-        context.service.frameworks().tear_down(&caller, &row.id).await?;
+        context.frameworks.tear_down(&caller, &row.id).await?;
     }
     let view = context.read(/* stale */ false).await?;
     Ok(Json(Summaries::new(&context, &view).of(find(&view, row.id.as_str())?)))
@@ -108,7 +108,7 @@ struct Summaries<'a> {
 
 impl<'a> Summaries<'a> {
     fn new(context: &Context, state: &'a ClusterState) -> Self {
-        let (activity, mut offers) = (context.service.frameworks().activity(), BTreeMap::new());
+        let (activity, mut offers) = (context.frameworks.activity(), BTreeMap::new());
         for offer in &activity.offers {
             *offers.entry(offer.framework.clone()).or_default() += 1;
         }

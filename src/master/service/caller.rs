@@ -73,7 +73,7 @@ impl Caller {
     }
 
     /// Adds the user to commands that are recorded together. The request then counts as a change, whatever was noted.
-    pub(super) fn attribute(&self, commands: Vec<Command>) -> Vec<Command> {
+    pub(crate) fn attribute(&self, commands: Vec<Command>) -> Vec<Command> {
         self.notes.is_unchanged.store(false, Ordering::Relaxed);
         let user = self.user.clone().map(|user| Command::OnBehalfOf { user });
         user.into_iter().chain(commands).collect()

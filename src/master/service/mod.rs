@@ -16,7 +16,6 @@ mod drain;
 mod edits;
 mod error;
 mod flags;
-pub mod frameworks;
 mod groups;
 mod hosts;
 mod jobs;
@@ -109,7 +108,6 @@ pub struct ClusterService {
     store: Arc<dyn StateStore>,
     clock: Arc<dyn Clock>,
     changes: Arc<ChangeQueue>,
-    frameworks: Arc<frameworks::Frameworks>,
     /// One permit for each simulation that may run.
     simulations: Arc<tokio::sync::Semaphore>,
     /// The latest complete resilience report, with the agents that were ineligible when it was computed.
@@ -123,20 +121,9 @@ pub struct ClusterService {
 impl ClusterService {
     pub fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>, strategy: Strategy) -> Self {
         let simulations = Arc::new(tokio::sync::Semaphore::new(SIMULATIONS_MAX));
-        let frameworks = Arc::new(frameworks::Frameworks::new(Arc::clone(&store), Arc::clone(&clock)));
         let changes = Arc::new(ChangeQueue::new(Arc::clone(&store), Arc::clone(&clock)));
         let (resilience_report, renewals, keyring) = Default::default();
-        Self {
-            store,
-            clock,
-            changes,
-            frameworks,
-            simulations,
-            resilience_report,
-            strategy,
-            renewals,
-            keyring,
-        }
+        Self { store, clock, changes, simulations, resilience_report, strategy, renewals, keyring }
     }
 
     /// Without it, secrets are stored in the clear.
@@ -155,10 +142,6 @@ impl ClusterService {
 
     pub fn service_ports(&self) -> (u16, u16) {
         self.changes.service_ports
-    }
-
-    pub fn frameworks(&self) -> &Arc<frameworks::Frameworks> {
-        &self.frameworks
     }
 
     pub fn keyring(&self) -> &Keyring {

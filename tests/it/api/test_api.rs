@@ -17,6 +17,7 @@ use platformd::domain::{
 };
 use platformd::endpoints::ClosedPort;
 use platformd::env::{Clock, ManualClock};
+use platformd::frameworks::Frameworks;
 use platformd::scheduler::{IneligibleAgents, draining_agents};
 use platformd::service::ClusterService;
 use platformd::state::{Applied, ClusterState, Command, Placement};
@@ -45,7 +46,7 @@ pub struct TestApi {
     pub store: Arc<TestStore>,
     pub clock: Arc<ManualClock>,
     pub fakes: Arc<Fakes>,
-    pub frameworks: Arc<platformd::service::frameworks::Frameworks>,
+    pub frameworks: Arc<Frameworks>,
 }
 
 /// A store whose leadership is set by tests.
@@ -269,6 +270,7 @@ impl TestApi {
         });
         let fakes = Arc::new(Fakes::default());
         let state = ApiState {
+            frameworks: Arc::new(Frameworks::new(store.clone(), clock.clone())),
             web: Arc::new(platformd::web::Embedded),
             service: Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default())),
             clock: clock.clone(),
@@ -290,7 +292,7 @@ impl TestApi {
             links: Arc::default(),
             security: Security::off(),
         };
-        let frameworks = Arc::clone(state.service.frameworks());
+        let frameworks = Arc::clone(&state.frameworks);
         Self { router: router(state), frameworks, store, clock, fakes }
     }
 

@@ -163,7 +163,7 @@ async fn tear_down(context: &Context, caller: &Caller, id: String) -> Result<(),
             "The framework 'marathon' stands for all apps and jobs, and cannot be torn down",
         ));
     }
-    context.service.frameworks().tear_down(caller, &FrameworkId::new(id)).await.map_err(as_mesos)
+    context.frameworks.tear_down(caller, &FrameworkId::new(id)).await.map_err(as_mesos)
 }
 
 /// `POST /master/teardown`

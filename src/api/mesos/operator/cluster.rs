@@ -13,7 +13,7 @@ use platformd_core::domain::{ANY_ROLE, AgentId, Reserved, ResourceKind, Resource
 use platformd_core::mesos::{self, Id, TaskState, operator};
 use platformd_core::scheduler::{IneligibleAgents, IneligibleReason};
 use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
-use platformd_master::service::frameworks::Activity;
+use platformd_master::frameworks::Activity;
 
 /// Responses that are built at the same time. One with all tasks needs some KiB for each.
 static BUILDING: Semaphore = Semaphore::const_new(2);
@@ -99,8 +99,7 @@ impl Cluster {
             start_time: Some(mesos::seconds(start_time(context))),
             elected_time: None,
         };
-        let (ineligible, activity) =
-            (context.ineligible_agents(&state), context.service.frameworks().activity());
+        let (ineligible, activity) = (context.ineligible_agents(&state), context.frameworks.activity());
         let leader = context.leadership().leader.map(|leader| master_info(&leader, &state));
         Self { state, activity, master, leader, ineligible }
     }

@@ -17,8 +17,8 @@ use platformd_core::mesos::scheduler::{Accept, Call, CallType, Roles, Subscribe}
 use platformd_core::mesos::{CapabilityType, Encoding, Filters, Id, OperationType};
 use platformd_core::state::ClusterState;
 use platformd_core::state::frameworks::FrameworkRow;
+use platformd_master::frameworks::{FrameworkCall, Registration};
 use platformd_master::service::Caller;
-use platformd_master::service::frameworks::{FrameworkCall, Registration};
 
 /// Maximum number of tasks, and of operations, in one ACCEPT.
 const ACCEPTED_MAX: usize = 4_096;

@@ -12,9 +12,7 @@ use platformd_core::mesos::{
     self, AllocationInfo, ContainerStatus, Encoding, Id, IpAddress, IpProtocol, MasterInfo, NetworkInfo,
     Offer, OperationState, OperationStatus, Reason, Source, TaskState, TaskStatus,
 };
-use platformd_master::service::frameworks::{
-    FrameworkEvent, FrameworkOffer, HEARTBEAT_INTERVAL, UpdateEvent,
-};
+use platformd_master::frameworks::{FrameworkEvent, FrameworkOffer, HEARTBEAT_INTERVAL, UpdateEvent};
 
 pub(super) fn subscribed(id: &FrameworkId, master: MasterInfo) -> Event {
     let heartbeat_interval_seconds = Some(HEARTBEAT_INTERVAL.as_secs_f64());

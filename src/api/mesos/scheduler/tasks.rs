@@ -18,7 +18,7 @@ use platformd_core::mesos::{
     Nanoseconds, Resource, TaskInfo, VariableType,
 };
 use platformd_core::state::frameworks::FrameworkRow;
-use platformd_master::service::frameworks::TaskRequest;
+use platformd_master::frameworks::TaskRequest;
 
 /// Time between the SHUTDOWN of an executor and its end. Source: Mesos.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);

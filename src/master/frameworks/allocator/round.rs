@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Allocator;
-use crate::service::frameworks::FrameworkOffer;
-use crate::service::frameworks::agent_offers::{AgentOffers, Lease, REPEAT_INTERVAL};
-use crate::service::frameworks::availability::Availability;
+use crate::frameworks::FrameworkOffer;
+use crate::frameworks::agent_offers::{AgentOffers, Lease, REPEAT_INTERVAL};
+use crate::frameworks::availability::Availability;
 use platformd_base::store::OfferHold;
 use platformd_core::domain::{AgentId, FrameworkId, OfferId, Resources, Timestamp};
 use platformd_core::scheduler::IneligibleAgents;
@@ -28,20 +28,20 @@ const STARVATION: Duration = Duration::from_secs(60);
 const ROUND_PAIRS_MAX: usize = 4_096;
 
 /// One role of a subscribed framework.
-pub(in crate::service::frameworks) struct Candidate<'a> {
-    pub(in crate::service::frameworks) row: &'a FrameworkRow,
-    pub(in crate::service::frameworks) role: &'a str,
+pub(in crate::frameworks) struct Candidate<'a> {
+    pub(in crate::frameworks) row: &'a FrameworkRow,
+    pub(in crate::frameworks) role: &'a str,
     /// Those of the role, and of the framework in it.
-    pub(in crate::service::frameworks) shares: (u64, u64),
+    pub(in crate::frameworks) shares: (u64, u64),
 }
 
 #[derive(Default)]
-pub(in crate::service::frameworks) struct RoundResult {
+pub(in crate::frameworks) struct RoundResult {
     /// Frameworks get these before the new offers.
-    pub(in crate::service::frameworks) rescinded: BTreeMap<FrameworkId, Vec<OfferId>>,
-    pub(in crate::service::frameworks) offers: BTreeMap<FrameworkId, Vec<Arc<FrameworkOffer>>>,
+    pub(in crate::frameworks) rescinded: BTreeMap<FrameworkId, Vec<OfferId>>,
+    pub(in crate::frameworks) offers: BTreeMap<FrameworkId, Vec<Arc<FrameworkOffer>>>,
     /// Changes for the scheduler of apps.
-    pub(in crate::service::frameworks) holds: Vec<(AgentId, Option<OfferHold>)>,
+    pub(in crate::frameworks) holds: Vec<(AgentId, Option<OfferHold>)>,
 }
 
 struct Round<'a> {
@@ -60,7 +60,7 @@ impl Candidate<'_> {
 
 impl Allocator {
     /// `candidates` are in the order of frameworks and roles.
-    pub(in crate::service::frameworks) fn run_round(
+    pub(in crate::frameworks) fn run_round(
         &mut self,
         state: &ClusterState,
         ineligible: &IneligibleAgents,

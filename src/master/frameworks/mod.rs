@@ -32,7 +32,7 @@ use self::proposals::Recorded;
 pub use self::subscription::HEARTBEAT_INTERVAL;
 use self::subscription::StreamHandle;
 use self::term::Term;
-use super::{Caller, ServiceError};
+use crate::service::{Caller, ServiceError};
 use platformd_base::env::{Clock, random_uuid};
 use platformd_base::store::{OfferedAgents, StateStore};
 use platformd_core::api_types::frameworks::FrameworkExplanation;
@@ -100,7 +100,7 @@ pub struct EventStream {
 
 impl Frameworks {
     /// Nothing works until [`Frameworks::run`] is called.
-    pub(super) fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Self {
         let (term, has_work, has_commands, offered) = Default::default();
         Self { store, clock, term, has_work, has_commands, offered }
     }
