@@ -1,5 +1,12 @@
 //! `platformd dev`: masters and agents of a whole cluster, or of several datacenters, in one process, on loopback.
 
+mod agents;
+mod app;
+mod datacenters;
+mod dir;
+mod ingress;
+mod output;
+
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,11 +15,9 @@ use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio_util::sync::DropGuard;
 
-use super::dev_agents::{DevAgent, runtime_options, start_agents};
-use super::dev_app;
-use super::dev_datacenters;
-use super::dev_dir::{self, DevDir};
-use super::dev_output::{DevCluster, print_line, report_apps, report_failures};
+use self::agents::{DevAgent, runtime_options, start_agents};
+use self::dir::DevDir;
+use self::output::{DevCluster, print_line, report_apps, report_failures};
 use super::dns::{self, BoundDns};
 use super::listen::{Bound, bind};
 use super::master::{self, MasterConfig, RunningMaster};
@@ -44,7 +49,7 @@ struct Datacenter {
 
 /// Runs until `stop` is requested, a master fails, or the app file is rejected.
 pub(super) async fn run(settings: DevSettings, raft_runtime: &Handle, stop: &Stop) -> Result<(), ExitError> {
-    let app = settings.file.as_deref().map(dev_app::read).transpose()?;
+    let app = settings.file.as_deref().map(app::read).transpose()?;
     let mut datacenters = Vec::new();
     let started = tokio::select! {
         started = start_all(&settings, raft_runtime, &mut datacenters) => started.map(|()| true),
@@ -78,7 +83,7 @@ async fn start_all(
     raft_runtime: &Handle,
     datacenters: &mut Vec<Datacenter>,
 ) -> Result<(), ExitError> {
-    let (started, deleted) = dev_datacenters::split(settings)?;
+    let (started, deleted) = datacenters::split(settings)?;
     let ready = Arc::new(DevReady::default());
     for settings in started {
         let (datacenter, dns) = Datacenter::prepare(settings).await?;
@@ -88,12 +93,12 @@ async fn start_all(
         }
     }
     for settings in deleted {
-        let dir = dev_dir::lock(&settings.data_dir, /* fresh */ true)?;
+        let dir = dir::lock(&settings.data_dir, /* fresh */ true)?;
         stop_proxy(&settings.data_dir).await;
         delete_state(&settings, &dir).await?;
     }
     let clusters: Vec<_> = datacenters.iter().map(|it| (&it.settings, it.masters.as_slice())).collect();
-    dev_datacenters::link_all(&clusters).await?;
+    datacenters::link_all(&clusters).await?;
     ready.set(datacenters);
     Ok(())
 }
@@ -101,13 +106,13 @@ async fn start_all(
 impl Datacenter {
     /// Locks the directory, binds the address of DNS, and starts the proxy.
     async fn prepare(mut settings: DevSettings) -> Result<(Self, Option<BoundDns>), ExitError> {
-        let dir = dev_dir::lock(&settings.data_dir, settings.fresh)?;
+        let dir = dir::lock(&settings.data_dir, settings.fresh)?;
         dir.resume_resources(&mut settings)?;
         if settings.fresh {
             stop_proxy(&settings.data_dir).await;
         }
         let dns = dns::bind(settings.dns.clone()).await?;
-        let ingress = super::dev_ingress::resume(&settings.ingress, &settings.data_dir).await;
+        let ingress = ingress::resume(&settings.ingress, &settings.data_dir).await;
         let client = |listen| {
             runtimes::proxy_client(&settings.data_dir, listen, ingress, settings.first_address().into())
         };
@@ -166,18 +171,18 @@ impl Datacenter {
             print_line(&format!("DNS      {dns}  (dig @{} -p {} APP.service.consul)", dns.ip(), dns.port()));
         }
         if let Some(proxy) = &self.proxy {
-            super::dev_ingress::announce(&proxy.client, &settings.ingress, &settings.data_dir).await;
+            ingress::announce(&proxy.client, &settings.ingress, &settings.data_dir).await;
         }
     }
 
     /// Deploys the apps of the file, or else finds those of an earlier run.
-    async fn deploy(&self, definition: Option<&dev_app::Definition>) -> Result<Vec<AppId>, ExitError> {
+    async fn deploy(&self, definition: Option<&app::Definition>) -> Result<Vec<AppId>, ExitError> {
         let Some(definition) = definition else {
             let stores: Vec<_> = self.masters.iter().map(|master| Arc::clone(&master.store)).collect();
-            return Ok(dev_app::find_resumed(&stores, &mut |line: &str| print_line(line)).await);
+            return Ok(app::find_resumed(&stores, &mut |line: &str| print_line(line)).await);
         };
         let caller = Caller { user: current_user(), ..Caller::default() };
-        dev_app::put(&self.masters, &caller, definition).await?;
+        app::put(&self.masters, &caller, definition).await?;
         Ok(definition.app_ids())
     }
 
@@ -224,7 +229,7 @@ async fn start(
 async fn deploy_and_report(
     settings: &DevSettings,
     datacenters: &[Datacenter],
-    file: Option<(dev_app::Definition, Vec<String>)>,
+    file: Option<(app::Definition, Vec<String>)>,
 ) -> ExitError {
     for datacenter in datacenters {
         datacenter.print_addresses().await;
@@ -269,7 +274,7 @@ async fn delete_state(settings: &DevSettings, dir: &DevDir) -> Result<(), ExitEr
     for agent in dir.agents() {
         let agent_dir = AgentDataDir::open(&agent, &SystemClock).map_err(IntoExit::into_exit)?;
         let options = runtime_options(settings, &agent_dir, &agent, settings.first_address());
-        dev_dir::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
+        dir::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
     }
     dir.delete_state()
 }
@@ -303,7 +308,7 @@ async fn start_masters(
     let user = current_user();
     let mut running = Vec::new();
     for (n, (http, cluster)) in listeners.into_iter().enumerate() {
-        let data_dir = dev_dir::master_dir(&settings.data_dir, n + 1);
+        let data_dir = dir::master_dir(&settings.data_dir, n + 1);
         let raft = RaftSettings::new(
             data_dir,
             cluster_addresses.clone(),

@@ -10,11 +10,11 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::app_metrics::AppMetrics;
 use super::backups::Backups;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::joined_agents::JoinedAgents;
-use super::{adapters, sources};
+use super::metrics::apps::AppMetrics;
+use super::{adapters, metrics};
 use crate::api;
 use crate::controllers::{AgentEligibility, ControllerManager, LeaderStats, LivenessLimits};
 use crate::dispatcher::Dispatcher;
@@ -117,16 +117,16 @@ pub async fn start_for_hosts(
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
-    registry.add_source(super::resilience_metrics::source(Arc::clone(&service), eligibility.clone()));
-    registry.add_source(super::certificate_metrics::source(Arc::clone(&store), Arc::clone(&clock)));
-    registry.add_source(super::usage_metrics::source(Arc::clone(&store), dispatcher.measurements()));
+    registry.add_source(metrics::resilience::source(Arc::clone(&service), eligibility.clone()));
+    registry.add_source(metrics::certificates::source(Arc::clone(&store), Arc::clone(&clock)));
+    registry.add_source(metrics::usage::source(Arc::clone(&store), dispatcher.measurements()));
     let notified = Arc::clone(&dispatcher);
     let links = Arc::new(api::Links::new(Arc::clone(&catalog), move || notified.notify_catalog_changed()));
     drop(env::spawn(Arc::clone(&links).run(Arc::clone(&service), shutdown.clone())));
-    registry.add_source(super::datacenter_metrics::source(Arc::clone(&links), Arc::clone(&service)));
+    registry.add_source(metrics::datacenters::source(Arc::clone(&links), Arc::clone(&service)));
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
-    registry.add_source(Box::new(move |samples| sources::leader_metrics(&stats, samples)));
+    registry.add_source(Box::new(move |samples| metrics::cluster::leader_metrics(&stats, samples)));
     let controllers = ControllerManager {
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
@@ -246,10 +246,10 @@ fn add_state_metrics(
     let (store, eligibility, raft) = (Arc::clone(store), eligibility.clone(), raft.clone());
     let app_metrics = AppMetrics::default();
     registry.add_source(Box::new(move |samples| {
-        sources::state_metrics(&store, samples);
+        metrics::cluster::state_metrics(&store, samples);
         app_metrics.sample(&store.snapshot(), Timestamp::from_millis(clock.now_millis()), samples);
-        sources::agent_metrics(&store, &eligibility, samples);
-        sources::log_metrics(&raft.stats(), samples);
+        metrics::cluster::agent_metrics(&store, &eligibility, samples);
+        metrics::cluster::log_metrics(&raft.stats(), samples);
     }));
 }
 

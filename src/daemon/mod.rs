@@ -4,29 +4,14 @@
 
 mod adapters;
 pub mod agent;
-mod app_metrics;
 #[cfg(not(feature = "sim"))]
 mod authority;
 pub mod backups;
-mod certificate_metrics;
 mod cluster_server;
 #[cfg(not(feature = "sim"))]
 mod credentials_file;
-mod datacenter_metrics;
 #[cfg(not(feature = "sim"))]
 mod dev;
-#[cfg(not(feature = "sim"))]
-mod dev_agents;
-#[cfg(not(feature = "sim"))]
-mod dev_app;
-#[cfg(not(feature = "sim"))]
-mod dev_datacenters;
-#[cfg(not(feature = "sim"))]
-mod dev_dir;
-#[cfg(not(feature = "sim"))]
-mod dev_ingress;
-#[cfg(not(feature = "sim"))]
-mod dev_output;
 #[cfg(not(feature = "sim"))]
 mod dns;
 #[cfg(not(feature = "sim"))]
@@ -35,19 +20,17 @@ mod joined_agents;
 #[cfg(not(feature = "sim"))]
 mod listen;
 pub mod master;
+mod metrics;
 #[cfg(not(feature = "sim"))]
 mod process;
 #[cfg(not(feature = "sim"))]
 mod reload;
-mod resilience_metrics;
 #[cfg(not(feature = "sim"))]
 mod runtimes;
 #[cfg(not(feature = "sim"))]
 mod secrets;
 #[cfg(not(feature = "sim"))]
 mod signals;
-mod sources;
-mod usage_metrics;
 
 #[cfg(not(feature = "sim"))]
 pub(crate) use process::{

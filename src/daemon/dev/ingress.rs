@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::dev_output::print_line;
+use super::output::print_line;
 use crate::agent::{HostProxy as _, IngressSettings, ProxyClient, is_proxy_running};
 use crate::protocol::IngressReport;
 

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::agent::{self, RunningAgent};
-use super::dev_dir;
-use super::dns::AgentDns;
-use super::listen::bind;
-use super::process::runtime_parts;
-use super::runtimes::{self, RuntimeOptions, Runtimes};
+use super::dir;
 use crate::agent::{AgentDataDir, AgentSettings, KEPT_OUTPUT_BYTES, RunningProxy};
 use crate::api::AllowedHosts;
 use crate::cli::ExitError;
+use crate::daemon::agent::{self, RunningAgent};
+use crate::daemon::dns::AgentDns;
+use crate::daemon::listen::bind;
+use crate::daemon::process::runtime_parts;
+use crate::daemon::runtimes::{self, RuntimeOptions, Runtimes};
 use crate::domain::{PortRanges, Resources, Scalar};
 use crate::env::SystemClock;
 use crate::exit::IntoExit;
@@ -40,7 +40,7 @@ pub(super) async fn start_agents(
     runtimes::warn_about_unusable_attributes(&settings.attributes);
     let mut agents = Vec::new();
     for n in 0..count {
-        let data_dir = dev_dir::agent_dir(&settings.data_dir, n + 1);
+        let data_dir = dir::agent_dir(&settings.data_dir, n + 1);
         agents.push(start_agent(settings, masters, (n, count), data_dir, proxy).await?);
     }
     Ok(agents)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use tokio::time::timeout;
 
-use super::dev_output::print_line;
+use super::output::print_line;
 use crate::agent::driver::{DriverError, TaskDriver, TaskHandle};
 use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::settings::{AGENTS_MAX, DevSettings};

@@ -10,10 +10,10 @@ use crate::telemetry::Samples;
 use crate::telemetry::metrics::{self, Metric};
 
 /// Maximum number of apps with their own time series. The others are added up, since each app adds many series.
-pub(super) const APPS_MAX: usize = 200;
+pub(in crate::daemon) const APPS_MAX: usize = 200;
 
 /// Value of the label `app` for apps beyond [`APPS_MAX`].
-pub(super) const OTHER: &str = "other";
+pub(in crate::daemon) const OTHER: &str = "other";
 
 /// Each counter with the values of its second label. Without such a label, the value is empty.
 const COUNTERS: [(&Metric, &[&str]); 3] = [

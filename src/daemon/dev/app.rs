@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::master::RunningMaster;
 use crate::api::wire::decode::AppError;
 use crate::api::wire::definitions::Decoder;
 use crate::cli::documents::{Documents, Scope};
 use crate::cli::output::print_note;
 use crate::cli::{ExitError, exit_code};
+use crate::daemon::master::RunningMaster;
 use crate::domain::AppId;
 use crate::service::{Caller, Definitions, ServiceError, WriteOptions};
 use crate::store::StateStore;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::app_metrics::{APPS_MAX, OTHER};
+use super::apps::{APPS_MAX, OTHER};
 use crate::domain::AppId;
 use crate::measurements::{AppTotals, Measurements};
 use crate::protocol::REQUEST_RESULTS;
@@ -12,7 +12,7 @@ use crate::state::ClusterState;
 use crate::store::StateStore;
 use crate::telemetry::{SampledHistogram, Samples, Source, metrics};
 
-pub(super) fn source(store: Arc<dyn StateStore>, measurements: Arc<Measurements>) -> Source {
+pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, measurements: Arc<Measurements>) -> Source {
     let others = Mutex::new(OtherApps::default());
     Box::new(move |samples| {
         if store.leadership().borrow().is_leader {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::dev_dir;
-use super::dev_output::print_line;
-use super::master::RunningMaster;
+use super::dir;
+use super::output::print_line;
 use crate::api_types::datacenters::LinkRequest;
 use crate::cli::{ExitError, exit_code};
+use crate::daemon::master::RunningMaster;
 use crate::service::{Caller, ServiceError};
 use crate::settings::{DATACENTERS_MAX, DevSettings};
 
@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The settings of each datacenter to start, and of those whose state `--fresh` deletes besides.
 pub(super) fn split(settings: &DevSettings) -> Result<(Vec<DevSettings>, Vec<DevSettings>), ExitError> {
-    let has_state = |number: &u8| dev_dir::master_dir(&settings.data_dir_of(*number), 1).exists();
+    let has_state = |number: &u8| dir::master_dir(&settings.data_dir_of(*number), 1).exists();
     let existing = (2..=DATACENTERS_MAX).rev().find(has_state).unwrap_or(1);
     let count = settings.datacenters.unwrap_or(if settings.fresh { 1 } else { existing });
     if settings.datacenters.is_none() && count > 1 {

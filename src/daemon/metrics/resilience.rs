@@ -25,7 +25,7 @@ struct Progress {
 
 /// On the leader, a scrape returns the latest result and starts the next simulation if one is due. A simulation ends by
 /// itself within seconds.
-pub(super) fn source(service: Arc<ClusterService>, eligibility: AgentEligibility) -> Source {
+pub(in crate::daemon) fn source(service: Arc<ClusterService>, eligibility: AgentEligibility) -> Source {
     let shared = Arc::new(Mutex::new(Progress::default()));
     Box::new(move |samples| {
         let mut progress = shared.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,7 +11,7 @@ use crate::telemetry::{Source, metrics};
 
 const DAY_SECONDS: f64 = 86_400.0;
 
-pub(super) fn source(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Source {
+pub(in crate::daemon) fn source(store: Arc<dyn StateStore>, clock: Arc<dyn Clock>) -> Source {
     Box::new(move |samples| {
         let (state, now) = (store.snapshot(), Timestamp::from_millis(clock.now_millis()));
         if state.certificates.issued.is_empty() {

@@ -8,7 +8,7 @@ use crate::domain::Timestamp;
 use crate::service::ClusterService;
 use crate::telemetry::{Source, metrics};
 
-pub(super) fn source(links: Arc<Links>, service: Arc<ClusterService>) -> Source {
+pub(in crate::daemon) fn source(links: Arc<Links>, service: Arc<ClusterService>) -> Source {
     Box::new(move |samples| {
         // No metric has the time of the last contact.
         for link in links.describe(&service, Timestamp::default()) {

@@ -1,0 +1,8 @@
+//! The sources of the metrics of a master.
+
+pub(super) mod apps;
+pub(super) mod certificates;
+pub(super) mod cluster;
+pub(super) mod datacenters;
+pub(super) mod resilience;
+pub(super) mod usage;
