@@ -143,6 +143,10 @@ impl MemberLevels for Levels {
         self.0.membership().common_level()
     }
 
+    fn has_https(&self) -> bool {
+        self.0.membership().members().iter().any(|member| member.at.https.is_some())
+    }
+
     fn keep_state_before(&self, level: Level) -> BoxFuture<'_, io::Result<PathBuf>> {
         Box::pin(self.0.keep_state_before(level))
     }

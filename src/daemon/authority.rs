@@ -1,4 +1,4 @@
-//! Lets the leader create the cluster's certificate authority, and each master issue its own certificate from it.
+//! Lets each master issue its own certificate from the cluster's authority, which a controller creates.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::domain::Level;
 use crate::env::{self, Clock, fs};
-use crate::keyring::{Keyring, KeyringError, Plaintext};
-use crate::raft::Membership;
-use crate::state::{AuthorityRow, ClusterState, Command};
+use crate::keyring::{Keyring, KeyringError};
+use crate::state::{AuthorityRow, ClusterState};
 use crate::store::StateStore;
 use crate::transport::{Authority, CertificateError, Fingerprint, HttpsAcceptor};
 
@@ -91,7 +89,6 @@ impl OwnCertificate {
 pub(super) struct Certificates {
     pub(super) store: Arc<dyn StateStore>,
     pub(super) keyring: Keyring,
-    pub(super) members: Membership,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) data_dir: PathBuf,
     pub(super) own: Option<OwnCertificate>,
@@ -101,7 +98,6 @@ impl Certificates {
     pub(super) async fn run(mut self, shutdown: CancellationToken) {
         let (mut failed_checks, mut published) = (0_u32, None);
         while !shutdown.is_cancelled() {
-            let recorded = self.record_authority().await;
             let state = self.store.snapshot();
             let now = Duration::from_millis(u64::try_from(self.clock.now_millis()).unwrap_or(0));
             let renewed = self.own.as_mut().map_or(Ok(()), |own| own.renew(&state, &self.keyring, now));
@@ -112,7 +108,7 @@ impl Certificates {
                 self.publish(certificate.clone()).await;
                 published = Some(certificate);
             }
-            let problem = recorded.and(renewed).err();
+            let problem = renewed.err();
             failed_checks = if problem.is_some() { failed_checks.saturating_add(1) } else { 0 };
             if let Some(error) = problem.filter(|_| failed_checks == CHECKS_BEFORE_WARNING) {
                 tracing::error!(%error, "failed to get a certificate for HTTPS");
@@ -120,17 +116,6 @@ impl Certificates {
             let is_waiting = self.own.as_ref().is_some_and(|own| own.issued.is_none());
             tokio::time::sleep(if is_waiting { FIRST_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
         }
-    }
-
-    /// Does nothing unless this master leads, and some master has `--https`.
-    async fn record_authority(&self) -> Result<(), Problem> {
-        let leadership = self.store.leadership().borrow().clone();
-        if !leadership.is_leader || self.members.members().iter().all(|member| member.at.https.is_none()) {
-            return Ok(());
-        }
-        let Some(command) = next_authority(&self.store.snapshot(), &self.keyring)? else { return Ok(()) };
-        let proposed = self.store.propose(vec![command], Some(leadership.term)).await;
-        proposed.map(drop).map_err(|error| Problem::Other(error.to_string()))
     }
 
     async fn publish(&self, certificate: String) {
@@ -145,33 +130,12 @@ impl Certificates {
     }
 }
 
-/// Creates the authority, encrypts its key once the cluster has a secret, or replaces one whose key is lost for good.
-fn next_authority(state: &ClusterState, keyring: &Keyring) -> Result<Option<Command>, Problem> {
-    if state.level() < Level::ACCESS {
-        return Ok(None);
-    }
-    let stored = state.authority();
-    let opened = stored.map(|row| (row, keyring.open(state, AuthorityRow::KEY_NAME, &row.key)));
-    let (certificate, key) = match opened {
-        Some((row, Ok(key))) if row.key.is_clear() && keyring.can_encrypt(state) => {
-            (row.certificate.clone(), key)
-        }
-        None | Some((_, Err(KeyringError::Damaged))) => {
-            let cluster = state.cluster.as_ref().map_or("", |cluster| cluster.as_str());
-            let Authority { certificate, key } = Authority::create(&format!("platformd {cluster}"))?;
-            (certificate, Plaintext::new(key))
-        }
-        Some((_, opened)) => return opened.map(|_| None).map_err(Problem::from),
-    };
-    let key = keyring.seal(state, AuthorityRow::KEY_NAME, &key)?;
-    let expected = stored.map(|row| row.certificate.clone());
-    Ok(Some(Command::SetAuthority { expected, authority: Arc::new(AuthorityRow { certificate, key }) }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{LogEntry, apply};
+    use crate::controllers::next_authority;
+    use crate::domain::Level;
+    use crate::state::{Command, LogEntry, apply};
 
     fn record(state: &mut ClusterState, command: Command) {
         let (index, entry) = (state.index + 1, LogEntry { at: state.now, commands: vec![command] });

@@ -1,4 +1,4 @@
-//! Encodes backups for the API, and writes scheduled ones while this master is the leader.
+//! Encodes backups for the API, and keeps the scheduled ones in their directory.
 
 use std::io;
 use std::path::Path;
@@ -6,22 +6,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::api;
+use crate::controllers::BackupDirectory;
 use crate::domain::{ClusterId, Timestamp};
 use crate::env::{self, Clock, fs};
-use crate::planner::scheduled_backups::{file_name, newest_first, time_until_due};
+use crate::planner::scheduled_backups::{file_name, newest_first};
 use crate::raft::backup;
 use crate::settings::BackupSettings;
 use crate::store::{StateStore, View};
 use crate::telemetry::{Samples, metrics};
-
-/// Longest pause between two looks at the clock, which may jump, and after a failure.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// Pause while the state is not ready for a backup.
-const PAUSE_WHILE_NOT_READY: Duration = Duration::from_secs(1);
 
 /// A directory that takes longer needs attention. A network file system can block forever.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(300);
@@ -66,53 +61,6 @@ impl Backups {
         }
     }
 
-    /// Runs until it is dropped.
-    pub async fn run_schedule(self: Arc<Self>, settings: BackupSettings) {
-        let mut leadership = self.store.leadership();
-        while leadership.wait_for(|now| now.is_leader).await.is_ok() {
-            tokio::select! {
-                () = self.write_when_due(&settings) => {}
-                _ = leadership.wait_for(|now| !now.is_leader) => {}
-            }
-            let mut progress = self.progress();
-            *progress = Progress { failures: progress.failures, ..Progress::default() };
-        }
-    }
-
-    async fn write_when_due(&self, settings: &BackupSettings) {
-        let cluster = loop {
-            match self.store.snapshot().cluster.clone() {
-                Some(cluster) => break cluster,
-                None => sleep(PAUSE_WHILE_NOT_READY).await,
-            }
-        };
-        let (dir, id, now) = (settings.dir.clone(), cluster.clone(), self.now());
-        let latest = self.in_directory(move || latest_intact(&dir, &id, now)).await;
-        self.progress().latest = latest;
-        loop {
-            let latest = self.progress().latest;
-            let pause = match time_until_due(latest, settings.every, self.now()) {
-                // The user may yet choose another backup, so none is displaced.
-                _ if self.store.snapshot().is_braked_after_restore() => PAUSE_WHILE_NOT_READY,
-                Duration::ZERO => match self.write(settings, &cluster).await {
-                    Ok(()) => {
-                        self.progress().failure = None;
-                        continue;
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "scheduled backup failed");
-                        let mut progress = self.progress();
-                        progress.failure = Some(error.to_string());
-                        progress.failures += 1;
-                        settings.every
-                    }
-                },
-                remaining => remaining,
-            };
-            sleep(pause.min(PAUSE_MAX)).await;
-        }
-    }
-
     async fn write(&self, settings: &BackupSettings, cluster: &ClusterId) -> io::Result<()> {
         let now = self.now();
         let bytes = self.encode_at(self.store.snapshot(), now).await?;
@@ -138,6 +86,45 @@ impl Backups {
             backup::encode(&view, now)
         })
         .await
+    }
+}
+
+/// The directory of `--backup-dir`.
+pub(super) struct Scheduled {
+    pub(super) backups: Arc<Backups>,
+    pub(super) settings: BackupSettings,
+}
+
+impl BackupDirectory for Scheduled {
+    fn interval(&self) -> Duration {
+        self.settings.every
+    }
+
+    fn open(&self, cluster: ClusterId) -> BoxFuture<'_, ()> {
+        let (dir, now) = (self.settings.dir.clone(), self.backups.now());
+        Box::pin(async move {
+            let latest = self.backups.in_directory(move || latest_intact(&dir, &cluster, now)).await;
+            self.backups.progress().latest = latest;
+        })
+    }
+
+    fn latest(&self) -> Option<Timestamp> {
+        self.backups.progress().latest
+    }
+
+    fn write(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let written = self.backups.write(&self.settings, &cluster).await;
+            let mut progress = self.backups.progress();
+            progress.failure = written.as_ref().err().map(ToString::to_string);
+            progress.failures += u64::from(written.is_err());
+            written
+        })
+    }
+
+    fn close(&self) {
+        let mut progress = self.backups.progress();
+        *progress = Progress { failures: progress.failures, ..Progress::default() };
     }
 }
 

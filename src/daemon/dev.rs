@@ -333,6 +333,7 @@ async fn start_masters(
             credentials: None,
             audit_log: None,
             acme: None,
+            backups: None,
             default_user: user.clone(),
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::backups::Backups;
+use super::backups::{Backups, Scheduled};
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::joined_agents::JoinedAgents;
 use super::metrics::apps::AppMetrics;
@@ -26,6 +26,7 @@ use crate::frameworks::{FrameworkLimits, Frameworks};
 use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
+use crate::settings::BackupSettings;
 use crate::store::{Master, StateStore};
 use crate::telemetry::Registry;
 use crate::transport::AcmeClient;
@@ -62,6 +63,8 @@ pub struct MasterConfig {
     pub audit_log: Option<Arc<api::AuditLog>>,
     /// `None` if this master orders no certificates.
     pub acme: Option<Arc<AcmeClient>>,
+    /// `None` if this master writes no scheduled backups.
+    pub backups: Option<BackupSettings>,
     /// The user that the event history records for requests without credentials.
     pub default_user: Option<Arc<str>>,
     pub ready: Arc<dyn api::Readiness>,
@@ -74,7 +77,6 @@ pub struct RunningMaster {
     pub store: Arc<dyn StateStore>,
     pub service: Arc<ClusterService>,
     pub catalog: Arc<SharedCatalog>,
-    pub backups: Arc<Backups>,
     raft: RaftHandle,
     raft_runtime: Option<Handle>,
     shutdown: CancellationToken,
@@ -127,6 +129,8 @@ pub async fn start_for_hosts(
     let leader_stats = Arc::new(LeaderStats::default());
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| metrics::cluster::leader_metrics(&stats, samples)));
+    let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
+    let scheduled = |settings| Arc::new(Scheduled { backups: Arc::clone(&backups), settings }) as _;
     let controllers = ControllerManager {
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
@@ -144,12 +148,12 @@ pub async fn start_for_hosts(
         datacenter: config.datacenter,
         dns_ttl: config.dns_ttl,
         acme: config.acme,
+        backups: config.backups.map(scheduled),
     };
     let framework_agents = Arc::new(adapters::FrameworkAgents {
         eligibility: eligibility.clone(),
         sessions: dispatcher.sessions(),
     });
-    let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
     let sampled = Arc::clone(&backups);
     registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let api_state = api::ApiState {
@@ -212,7 +216,6 @@ pub async fn start_for_hosts(
         store,
         service,
         catalog,
-        backups,
         raft,
         raft_runtime,
         shutdown,
@@ -254,13 +257,12 @@ fn add_state_metrics(
 }
 
 impl RunningMaster {
-    /// Keeps the certificate authority, and `own`, up to date until this master stops.
+    /// Keeps the copy of the authority's certificate, and `own`, up to date until this master stops.
     #[cfg(not(feature = "sim"))]
     pub(super) fn start_certificates(&self, own: Option<super::authority::OwnCertificate>) {
         let certificates = super::authority::Certificates {
             store: Arc::clone(&self.store),
             keyring: self.service.keyring().clone(),
-            members: self.raft.membership(),
             clock: Arc::new(env::SystemClock),
             data_dir: self.data_dir.clone(),
             own,

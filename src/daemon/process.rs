@@ -186,6 +186,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         credentials,
         audit_log,
         acme,
+        backups: settings.backups,
         default_user: None,
         ready: Arc::new(AlwaysReady),
     };
@@ -200,9 +201,6 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     );
     running.start_certificates(ports.certificate);
     let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
-    if let Some(schedule) = settings.backups {
-        env::spawn(Arc::clone(&running.backups).run_schedule(schedule));
-    }
     let ended = tokio::select! {
         () = stop.requested() => Ok(()),
         reason = failed(&running) => Err(reason),

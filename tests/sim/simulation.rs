@@ -298,6 +298,7 @@ pub fn add_master(
                 credentials: None,
                 audit_log: None,
                 acme: None,
+                backups: None,
                 max_connections: open_files::api_connections_default(),
                 default_user: None,
                 ready: Arc::new(AlwaysReady),

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::order::Orderer;
+use super::authority::KeyError;
 use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
 use crate::dispatcher::Proxies;
@@ -96,11 +97,7 @@ impl HostCertificates {
         Ok(next.map(|at| instant_of(at, now)))
     }
 
-    async fn local_changes(
-        &self,
-        view: &View,
-        now: Timestamp,
-    ) -> Result<Vec<CertificateChange>, keys::KeyError> {
+    async fn local_changes(&self, view: &View, now: Timestamp) -> Result<Vec<CertificateChange>, KeyError> {
         let encrypted = keys::encrypt_shared(&self.keyring, view)?;
         // An order must not lose its result to a change that was planned before it.
         let steps = self.planner.local_steps().filter(|(_, host)| !self.orders.contains_key(*host));

@@ -22,6 +22,11 @@ pub trait MemberLevels: Send + Sync {
     /// The lowest level of all members. `None` if that of a member is unknown.
     fn common_level(&self) -> Option<Level>;
 
+    /// Whether any member serves HTTPS.
+    fn has_https(&self) -> bool {
+        false
+    }
+
     /// Keeps the current state as the way back from `level`. Returns where.
     fn keep_state_before(&self, level: Level) -> BoxFuture<'_, io::Result<PathBuf>>;
 }

@@ -10,6 +10,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::agent_liveness::{AgentConnections, AgentLiveness, LivenessLimits};
+use super::authority::ApiAuthority;
+use super::backups::{BackupDirectory, ScheduledBackups};
 use super::certificates::HostCertificates;
 use super::clock::TimeCorrector;
 use super::config_keys::ConfigKeys;
@@ -64,6 +66,8 @@ pub struct ControllerManager {
     pub dns_ttl: Duration,
     /// `None` if this master orders no certificates.
     pub acme: Option<Arc<AcmeClient>>,
+    /// `None` if this master writes no scheduled backups.
+    pub backups: Option<Arc<dyn BackupDirectory>>,
 }
 
 impl ControllerManager {
@@ -108,7 +112,7 @@ impl ControllerManager {
         let store = || LeaderStore::new(Arc::clone(&self.store), Arc::clone(&self.clock), term);
         let (connections, stats) = (|| Arc::clone(&self.connections), || Arc::clone(&self.stats));
         let master = self.store.leadership().borrow().leader.as_ref().map(|leader| leader.http.clone());
-        vec![
+        let mut slots = vec![
             ControllerSlot::new(store(), |store| {
                 let initializer = ClusterInitializer::new(store, master, term, self.members.common_level());
                 ClusterInitializer { datacenter: self.datacenter.clone(), ..initializer }
@@ -160,7 +164,17 @@ impl ControllerManager {
             ControllerSlot::new(store(), Jobs::new),
             ControllerSlot::new(store(), |store| UnsentRuns::new(store, connections())),
             ControllerSlot::new(store(), TimeCorrector::new),
-        ]
+            ControllerSlot {
+                wake: Some(self.keyring.changes()),
+                ..ControllerSlot::new(store(), |store| {
+                    ApiAuthority::new(store, self.keyring.clone(), Arc::clone(&self.members))
+                })
+            },
+        ];
+        let backups =
+            |directory| ControllerSlot::new(store(), |store| ScheduledBackups::new(store, directory));
+        slots.extend(self.backups.clone().map(backups));
+        slots
     }
 }
 

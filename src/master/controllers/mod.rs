@@ -5,6 +5,8 @@
 
 mod agent_eligibility;
 mod agent_liveness;
+mod authority;
+mod backups;
 mod certificates;
 mod clock;
 mod config_keys;
@@ -30,6 +32,8 @@ use tokio::time::Instant;
 
 pub use agent_eligibility::AgentEligibility;
 pub use agent_liveness::{AgentConnections, LivenessLimits};
+pub use authority::{KeyError, next_authority};
+pub use backups::BackupDirectory;
 pub use leader_store::{ControllerError, LeaderStore};
 pub use level::MemberLevels;
 pub use manager::ControllerManager;

@@ -112,6 +112,7 @@ impl Cluster {
             offered: Arc::default(),
             keyring: Default::default(),
             acme: None,
+            backups: None,
             datacenter: None,
             dns_ttl,
         };

@@ -91,6 +91,7 @@ impl Leader {
             offered: api.frameworks.offered_agents(),
             keyring: Default::default(),
             acme: None,
+            backups: None,
             datacenter: None,
             dns_ttl: Duration::ZERO,
         };

@@ -88,6 +88,7 @@ impl Leader {
             offered: Arc::default(),
             keyring: Default::default(),
             acme: None,
+            backups: None,
             datacenter: None,
             dns_ttl: Duration::ZERO,
         };

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::controllers::authority::{self, KeyError};
 use crate::keyring::{Keyring, KeyringError, Plaintext};
-use platformd_base::transport::{Authority, CertificateError, PemCertificate};
+use platformd_base::transport::{Authority, PemCertificate};
 use platformd_core::domain::Timestamp;
 use platformd_core::planner::certificates::Step;
 use platformd_core::state::certificates::{
@@ -18,14 +19,6 @@ const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 /// Maximum number of certificates of users whose keys one pass encrypts.
 const OWN_PER_PASS_MAX: usize = 16;
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum KeyError {
-    #[error(transparent)]
-    Keyring(#[from] KeyringError),
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-}
 
 pub(super) fn seal(
     keyring: &Keyring,
@@ -96,11 +89,8 @@ pub(super) fn carry_out(
             Authority { certificate: row.certificate.clone(), key: key.expose().to_vec() }
         }
         None => {
-            let cluster = state.cluster.as_ref().map_or("", |cluster| cluster.as_str());
-            let authority = Authority::create(&format!("platformd hosts {cluster}"))?;
-            let key =
-                keyring.seal(state, Certificates::AUTHORITY_NAME, &Plaintext::new(authority.key.clone()))?;
-            let row = AuthorityRow { certificate: authority.certificate.clone(), key };
+            let (authority, row) =
+                authority::create(state, keyring, "platformd hosts", Certificates::AUTHORITY_NAME)?;
             changes.push(CertificateChange::SetAuthority(Arc::new(row)));
             authority
         }
