@@ -33,6 +33,7 @@ use self::record::TaskRecord;
 use self::task::Task;
 use self::task_start::{CONTAINERS_ONLY, is_valid_file_name};
 use super::driver::{DriverError, TaskHandle};
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     AgentConditions, AgentInfo, Evidence, Level, PortRanges, TaskId, TaskLaunch, TaskState, TaskStatus,
     Timestamp, condition_message,
@@ -390,7 +391,8 @@ impl AgentCore {
             self.warn_about_unassigned_tasks(&assignments, batch);
         }
         // Executors come before their tasks.
-        assignments.sort_by_key(|it| matches!(it, Assignment::Run(launch) if launch.in_executor().is_some()));
+        assignments
+            .order_by_key(|it| matches!(it, Assignment::Run(launch) if launch.in_executor().is_some()));
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => self.run_task(*launch, batch),

@@ -31,6 +31,7 @@ use crate::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::shim::running::{AGENT_VARIABLE, find_shims};
 use platformd_base::env;
 use platformd_base::env::process_identity;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{self, AgentId, Process, TaskId, TaskLaunch};
 use platformd_core::protocol::ExecRequest;
 
@@ -450,6 +451,6 @@ fn list(tasks: &Path, agent: &AgentId) -> Result<Vec<TaskHandle>, DriverError> {
             found.push(TaskHandle { previous_agent, ..handle(&shim.task, Some(&shim.run)) });
         }
     }
-    found.sort_by(|a, b| a.task.cmp(&b.task));
+    found.order_by(|a, b| a.task.cmp(&b.task));
     Ok(found)
 }

@@ -12,6 +12,7 @@ use tar::{Archive, Builder, Entry, EntryType};
 
 use super::task_dir::{self, PRIVATE, walk};
 use platformd_base::env::fs::{free_bytes, sync_dir};
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::VOLUME_PATHS_MAX;
 
 /// Beside the volumes, the directory of an unfinished import.
@@ -145,7 +146,7 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
         )));
     }
     // Children first, since a mode may forbid access to them.
-    directories.sort_by(|a, b| b.path.cmp(&a.path));
+    directories.order_by(|a, b| b.path.cmp(&a.path));
     for Directory { path, mode, owner: (user, group) } in directories {
         if is_root {
             lchown(&path, Some(user), Some(group))?;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::secrets::{self, SECRETS};
 use super::task_dir::{create_parents, create_task_dir, walk};
 use crate::shim::user::User;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
     HostMount, InstanceId, LaunchVolume, TaskId, TaskLaunch, VOLUME_PATHS_MAX, VolumeContent, VolumeSource,
 };
@@ -131,7 +132,7 @@ impl VolumeDirs {
             io::Result::Ok(())
         };
         let is_incomplete = visit_all().is_err();
-        paths.sort();
+        paths.order();
         paths.truncate(VOLUME_PATHS_MAX);
         VolumeContent { paths, bytes: bytes.get().max(is_incomplete.into()) }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ingress::IngressState;
 use crate::IngressSettings;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, PortRanges, is_in_ingress_group};
 use platformd_core::protocol::{ClosedPort, Fence, IngressReport, Routes, RoutesApplied, ServiceRoutes};
 
@@ -232,7 +233,7 @@ impl RouteTable {
         report.closed_ports.extend(withheld.into_iter().map(|port| closed(port, TASK_PORT_REASON)));
         let too_new = self.services.keys().filter(|port| self.is_too_new(**port));
         report.closed_ports.extend(too_new.map(|port| closed(*port, OUTDATED_REASON)));
-        report.closed_ports.sort_by_key(|port| port.service_port);
+        report.closed_ports.order_by_key(|port| port.service_port);
         report
     }
 }

@@ -17,6 +17,7 @@ use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
 use platformd_core::api_types::progress::DETAILED_MAX;
 use platformd_core::domain::AppId;
+use platformd_core::domain::Sorting as _;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct DeployFlags {
@@ -87,7 +88,7 @@ pub(crate) fn needs_upgrade(master: &MasterClient, what: &str) -> ExitError {
 pub(crate) async fn is_stuck(master: &MasterClient, deployments: &[String], ids: &[AppId]) -> bool {
     for id in deployments {
         let mut deployment = apps::deployment(master, id).await;
-        deployment.apps.sort_by_key(|it| it.new.ready >= it.new.desired.unwrap_or(0) as usize);
+        deployment.apps.order_by_key(|it| it.new.ready >= it.new.desired.unwrap_or(0) as usize);
         let own = deployment.apps.iter().filter_map(|it| ids.iter().find(|id| id.as_str() == it.app));
         let mut is_stuck = deployment.is_rollback();
         for app in own.take(DETAILED_MAX).collect::<Vec<_>>() {

@@ -14,6 +14,7 @@ use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table};
 use crate::output::{now, print, print_bytes};
 use platformd_core::api_types::usage::{Traffic, Usage, UsageRow};
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::Timestamp;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,7 +112,7 @@ pub(crate) async fn top(
 fn format_tables(usage: &Usage, format: OutputFormat, screen: &Screen) -> String {
     let table = |rows: &[UsageRow], columns: &[Column<UsageRow>]| {
         let mut rows: Vec<&UsageRow> = rows.iter().collect();
-        rows.sort_by(|a, b| b.used.cpus.total_cmp(&a.used.cpus));
+        rows.order_by(|a, b| b.used.cpus.total_cmp(&a.used.cpus));
         format_table(rows, columns, now(), format, screen)
     };
     // Without proxies there is no traffic data.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{Check, Finding, Setup};
 use crate::agent::driver::docker::socket;
+use crate::domain::Sorting as _;
 use crate::env;
 use crate::settings::{AgentSettings, Runtime};
 
@@ -97,7 +98,7 @@ fn median_fsync(dir: &Path) -> io::Result<Duration> {
         file.sync_data()?;
         times.push(started.elapsed());
     }
-    times.sort();
+    times.order();
     Ok(times.get(times.len() / 2).copied().unwrap_or_default())
 }
 

@@ -49,6 +49,7 @@ pub mod run_spec;
 pub mod schedule;
 pub mod secret;
 pub mod service_name;
+mod sorting;
 mod sparse_spec;
 pub mod stored_volume;
 pub mod task;
@@ -111,6 +112,7 @@ pub use run_spec::{AppVersion, EnvKey, RunSpec, SpecChange};
 pub use schedule::{ParsedSchedule, Schedule, ScheduleError};
 pub use secret::{LaunchSecret, SECRET_BYTES_MAX, parse_secret_name, secret_name};
 pub use service_name::{NamedPort, ServiceName, dns_label};
+pub use sorting::Sorting;
 pub use stored_volume::{
     AGENT_VOLUMES_MAX, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION, VolumeAction, VolumeContent,
     VolumeStatus, format_size,

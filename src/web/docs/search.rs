@@ -2,6 +2,7 @@
 
 use super::markdown::{Document, Section, escape};
 use super::{Page, pages};
+use crate::domain::Sorting as _;
 
 const RESULTS_MAX: usize = 30;
 const WORDS_MAX: usize = 10;
@@ -20,7 +21,7 @@ pub(super) fn results(query: &str) -> String {
             }
         }
     }
-    found.sort_by_key(|(rank, _, _)| *rank);
+    found.order_by_key(|(rank, _, _)| *rank);
     let heading = match found.len() {
         0 => "No section has all of these words".to_owned(),
         1 => "1 section".to_owned(),

@@ -55,6 +55,7 @@ use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
 use crate::proxy::ResolverClient;
 use platformd_base::env;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use platformd_core::protocol::ExecRequest;
 
@@ -403,7 +404,7 @@ impl DockerDriver {
         let containers = containers.map_err(|error| error.into_driver_error("cannot list containers"))?;
         let mut handles: Vec<TaskHandle> =
             containers.into_iter().filter_map(|container| self.own_handle(container)).collect();
-        handles.sort_by(|a, b| a.task.cmp(&b.task));
+        handles.order_by(|a, b| a.task.cmp(&b.task));
         Ok(handles)
     }
 
@@ -575,6 +576,6 @@ fn addresses(inspect: &ContainerInspectResponse) -> Vec<String> {
         .flat_map(|networks| networks.values().filter_map(|network| network.ip_address.clone()))
         .filter(|address| !address.is_empty())
         .collect();
-    found.sort();
+    found.order();
     found
 }

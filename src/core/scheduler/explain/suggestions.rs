@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::unmet_requirement::{UnmetRequirement, list};
 use super::{AgentGroup, InfeasibleAgent, group_by_reason, pluralize};
+use crate::domain::Sorting as _;
 use crate::domain::{ANY_ROLE, AgentId, AppVersion, Millionths, ResourceKind, RunSpec, Scalar};
 use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{IneligibleReason, ports};
@@ -35,7 +36,7 @@ pub(super) fn suggestions(
     let groups = group_by_reason(&close).into_iter().filter(is_useful);
     let mut found: Vec<(usize, String)> = groups.filter_map(|group| app.suggestion(&group)).collect();
     found.extend(stop_first.clone());
-    found.sort_by_key(|(agents, _)| Reverse(*agents));
+    found.order_by_key(|(agents, _)| Reverse(*agents));
     let add_agent = another_agent_helps.then(|| add_agent(&app_version.spec, requirements));
     found.into_iter().map(|(_, text)| text).chain(add_agent).collect()
 }
