@@ -158,7 +158,7 @@ fn show(what: &str, mut times: Vec<Duration>) -> Duration {
 }
 
 fn containers(api: &str) {
-    let Some(image) = TestImage::shared("bench") else {
+    let Some(image) = TestImage::shared("v1") else {
         println!("containers: NOT RUN, no Docker engine available");
         return;
     };

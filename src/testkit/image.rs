@@ -2,17 +2,28 @@
 //!
 //! An image contains some programs of the host, and `/probe` (`probe.c`) as its entrypoint. It has the user `app`, and
 //! its `/init` is the shell. Building needs `docker`, `cc`, `tar` and `timeout`.
+//!
+//! The tag of a shared image starts with a digest of its content, and the image stays for later runs. All other tags of
+//! the repository are removed when a test process starts while no other one runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+const REPOSITORY: &str = "platformd-test";
 const PROBE: &str = include_str!("probe.c");
 const PROGRAMS: [&str; 7] =
     ["/bin/sh", "/bin/mkdir", "/bin/chmod", "/bin/sleep", "/bin/cat", "/usr/bin/env", "/usr/bin/tail"];
 const PASSWD: &str = "root:x:0:0::/:/bin/sh\napp:x:1002:1003::/:/bin/sh\n";
+/// Instructions for `docker import`, apart from the command.
+const CHANGES: [&str; 2] = ["ENTRYPOINT [\"/probe\"]", "ENV PATH=/bin"];
+const DIRECTORIES: [&str; 5] = ["bin", "tmp", "dev", "proc", "etc"];
+/// Raise this when `fill` or `import` change an image in a way that the constants here do not show.
+const REVISION: u32 = 1;
 /// Port of the HTTP server that the image runs by default.
 pub const PORT: u16 = 8080;
 /// Limit of one `docker` command, unless the variable of this name sets another.
@@ -23,17 +34,18 @@ const TIMED_OUT: i32 = 124;
 /// Set once a command has timed out. Later ones then fail at once, so that not every test waits in turn.
 static HAS_HUNG: AtomicBool = AtomicBool::new(false);
 
-/// Removes the image when dropped.
+/// Removes the image when dropped, unless it is shared.
 #[derive(Debug)]
 pub struct TestImage {
     name: String,
 }
 
-static IMAGES: Mutex<BTreeMap<String, Weak<TestImage>>> = Mutex::new(BTreeMap::new());
+/// The shared images by version. They are never dropped.
+static IMAGES: Mutex<BTreeMap<String, Arc<TestImage>>> = Mutex::new(BTreeMap::new());
 
 impl TestImage {
-    /// An image whose HTTP server responds with `version`. Tests in one process share it. Returns `None`
-    /// without a Docker engine.
+    /// An image whose HTTP server responds with `version`. All tests share it, so none may change or remove it. Each
+    /// version is another image; use `v1` unless a test needs two. Returns `None` without a Docker engine.
     ///
     /// # Panics
     /// If the image cannot be built, or if there is no engine and `CI` is set.
@@ -42,14 +54,17 @@ impl TestImage {
             return None;
         }
         let mut images = IMAGES.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(image) = images.get(version).and_then(Weak::upgrade) {
-            return Some(image);
-        }
-        let name = format!("platformd-test-{}:{version}", std::process::id());
-        build(&name, version, None);
-        let image = Arc::new(Self { name });
-        images.insert(version.to_owned(), Arc::downgrade(&image));
-        Some(image)
+        let image = images.entry(version.to_owned()).or_insert_with(|| {
+            let name = format!("{REPOSITORY}:{}-{version}", claim_repository());
+            // Another process must not move the tag to an image of its own.
+            let building = lock_file("build");
+            building.lock().unwrap();
+            if docker(&["image", "inspect", &name]).is_err() {
+                build(&name, version, None);
+            }
+            Arc::new(Self { name })
+        });
+        Some(Arc::clone(image))
     }
 
     /// An image that also contains `program`, in `/bin`. Returns `None` without a Docker engine.
@@ -57,25 +72,23 @@ impl TestImage {
     /// # Panics
     /// As [`TestImage::shared`].
     pub fn with_program(version: &str, program: &Path) -> Option<Self> {
-        let name = format!("platformd-test-{}:{version}", std::process::id());
         has_docker().then(|| {
+            let name = private_name(version);
             build(&name, version, Some(program));
             Self { name }
         })
     }
 
-    /// An image with further instructions of a Dockerfile, such as `USER 1001`. Returns `None` without a Docker engine.
+    /// The shared image `v1` with further instructions of a Dockerfile, such as `USER 1001`. No other test may use the
+    /// same `tag`. Returns `None` without a Docker engine.
     ///
     /// # Panics
     /// As [`TestImage::shared`].
-    pub fn with_instructions(version: &str, instructions: &[&str]) -> Option<Self> {
-        let name = format!("platformd-test-{}:{version}", std::process::id());
-        has_docker().then(|| {
-            build(&name, version, None);
-            let image = Self { name };
-            assert_eq!(extend(&image.name, instructions), Ok(()), "test image {}", image.name);
-            image
-        })
+    pub fn with_instructions(tag: &str, instructions: &[&str]) -> Option<Self> {
+        let base = Self::shared("v1")?;
+        let image = Self { name: private_name(tag) };
+        assert_eq!(extend(&base.name, &image.name, instructions), Ok(()), "test image {}", image.name);
+        Some(image)
     }
 
     pub fn name(&self) -> &str {
@@ -85,10 +98,54 @@ impl TestImage {
 
 impl Drop for TestImage {
     fn drop(&mut self) {
-        // The lock keeps `shared` from building an image during the removal.
-        let _images = IMAGES.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = docker(&["rmi", "--force", &self.name]);
     }
+}
+
+/// The name of an image that only this process uses.
+fn private_name(tag: &str) -> String {
+    claim_repository();
+    format!("{REPOSITORY}:process-{}-{tag}", std::process::id())
+}
+
+/// Keeps other processes from removing images until this one ends. If there are none, first removes the images with other
+/// content, and those that killed processes have left. Returns the digest of the current content.
+fn claim_repository() -> &'static str {
+    static CLAIM: OnceLock<(String, File)> = OnceLock::new();
+    let (digest, _lock) = CLAIM.get_or_init(|| {
+        let (digest, lock) = (content_digest(), lock_file("use"));
+        if lock.try_lock().is_ok() {
+            let tags = docker(&["images", "--format", "{{.Tag}}", REPOSITORY]).unwrap_or_default();
+            for tag in tags.lines().filter(|tag| !tag.starts_with(&digest)) {
+                let _ = docker(&["rmi", &format!("{REPOSITORY}:{tag}")]);
+            }
+            lock.unlock().unwrap();
+        }
+        lock.lock_shared().unwrap();
+        (digest, lock)
+    });
+    digest
+}
+
+/// A file that the test processes of all users can lock.
+fn lock_file(purpose: &str) -> File {
+    let path = std::env::temp_dir().join(format!("{REPOSITORY}-image-{purpose}.lock"));
+    File::open(&path).or_else(|_| File::create(&path)).unwrap()
+}
+
+/// Covers all that a shared image is made of, apart from its version.
+fn content_digest() -> String {
+    let mut hasher = DefaultHasher::new();
+    (REVISION, PROBE, PASSWD, PORT, CHANGES, DIRECTORIES).hash(&mut hasher);
+    let mut files = BTreeSet::new();
+    for program in PROGRAMS.map(PathBuf::from) {
+        files.extend(libraries(&program).unwrap());
+        files.insert(program);
+    }
+    for file in files {
+        (&file, std::fs::read(&file).unwrap()).hash(&mut hasher);
+    }
+    format!("{:016x}", hasher.finish())
 }
 
 /// Whether a Docker engine is available. Reports a missing one as `NOT RUN`.
@@ -163,14 +220,14 @@ pub fn remove_containers_of(agent: &str) {
 }
 
 fn build(name: &str, version: &str, program: Option<&Path>) {
-    let root = std::env::temp_dir().join(format!("{}-root", name.replace(':', "-")));
+    let root = std::env::temp_dir().join(format!("{}-root-{}", name.replace(':', "-"), std::process::id()));
     let outcome = fill(&root, version, program).and_then(|()| import(&root, name));
     let _ = std::fs::remove_dir_all(&root);
     assert_eq!(outcome, Ok(()), "test image {name}");
 }
 
 fn fill(root: &Path, version: &str, program: Option<&Path>) -> Result<(), String> {
-    for dir in ["bin", "tmp", "dev", "proc", "etc"] {
+    for dir in DIRECTORIES {
         std::fs::create_dir_all(root.join(dir)).map_err(|error| error.to_string())?;
     }
     std::fs::write(root.join("version"), version).map_err(|error| error.to_string())?;
@@ -217,18 +274,20 @@ fn import(root: &Path, name: &str) -> Result<(), String> {
         .map_err(|error| format!("tar: {error}"))?;
     let archive = tar.stdout.take().ok_or("tar has no output")?;
     let serve = format!("CMD [\"serve\", \"{PORT}\"]");
-    let changes = ["--change", "ENTRYPOINT [\"/probe\"]", "--change", &serve, "--change", "ENV PATH=/bin"];
+    let changes = CHANGES.into_iter().chain([serve.as_str()]).flat_map(|change| ["--change", change]);
     let imported = run_docker(|command| command.arg("import").args(changes).args(["-", name]).stdin(archive));
     tar.wait().map_err(|error| error.to_string())?;
     imported.map(drop)
 }
 
 /// `docker import` does not know all instructions.
-fn extend(name: &str, instructions: &[&str]) -> Result<(), String> {
+fn extend(base: &str, name: &str, instructions: &[&str]) -> Result<(), String> {
     let context = std::env::temp_dir().join(format!("{}-context", name.replace(':', "-")));
     let write = || {
         std::fs::create_dir_all(&context)?;
-        std::fs::write(context.join("Dockerfile"), format!("FROM {name}\n{}\n", instructions.join("\n")))
+        // Agents use the engine's smallest image to delete files. The copy keeps that from being one that a test removes.
+        let dockerfile = format!("FROM {base}\nCOPY Dockerfile /\n{}\n", instructions.join("\n"));
+        std::fs::write(context.join("Dockerfile"), dockerfile)
     };
     let arguments = ["build", "--quiet", "--tag", name];
     let built = write().map_err(|error| error.to_string()).and_then(|()| {

@@ -79,7 +79,7 @@ impl Drop for Network {
 
 #[test]
 fn tcp_checks_of_containers_pass_only_once_they_listen() {
-    let Some(image) = TestImage::shared("checks") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let network = Network(format!("pd-test-{}", platformd::env::random_uuid()));
     docker(&["network", "create", &network.0]).unwrap();
     let cluster = Cluster::start(1, 1, "docker");
@@ -103,7 +103,7 @@ fn tcp_checks_of_containers_pass_only_once_they_listen() {
 
 #[test]
 fn tcp_check_of_pod_passes_only_once_its_container_listens() {
-    let Some(image) = TestImage::shared("checks") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let cluster = Cluster::start(1, 1, "docker");
     let container = |name: &str, cmd: &str| {
         json!({"name": name, "resources": {"cpus": 0.1, "mem": 32}, "image": {"kind": "DOCKER", "id": image.name()},
@@ -132,7 +132,7 @@ fn tcp_check_of_pod_passes_only_once_its_container_listens() {
 
 #[test]
 fn fixed_port_of_bridged_container_is_never_a_port_of_another_program() {
-    let Some(image) = TestImage::shared("checks") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let (cluster, port) = (Cluster::start(1, 1, "docker"), start_other_program());
     let checks = ["HTTP", "TCP", "MESOS_HTTP"].map(|protocol| a_check(protocol, ("port", port)));
     let apps = [("/published", json!([{"containerPort": port, "hostPort": 0}])), ("/unlisted", json!([]))];
@@ -148,7 +148,7 @@ fn fixed_port_of_bridged_container_is_never_a_port_of_another_program() {
 
 #[test]
 fn checks_port_of_container_that_has_no_host_port() {
-    let Some(image) = TestImage::shared("checks") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let network = Network(format!("pd-test-{}", platformd::env::random_uuid()));
     docker(&["network", "create", &network.0]).unwrap();
     let cluster = Cluster::start(1, 1, "docker");
@@ -189,7 +189,7 @@ fn fixed_port_of_process_counts_only_if_the_task_listens_on_it() {
 
 #[test]
 fn fixed_port_on_host_network_counts_only_for_the_container_that_listens_on_it() {
-    let Some(image) = TestImage::shared("checks") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let (cluster, port) = (Cluster::start(1, 1, "docker"), free_port());
     let app = |cmd: &str| {
         json!({"cmd": cmd, "cpus": 0.1, "mem": 32, "healthChecks": [a_check("HTTP", ("port", port))],

@@ -317,7 +317,7 @@ fn dev_lists_resumed_apps_at_start() {
 
 #[test]
 fn removes_containers_on_ctrl_c_and_app_deletion() {
-    let Some(image) = TestImage::shared("dev-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let dev = Dev::new();
     let id = format!("/dev-{}", std::process::id());
     let filter = format!("label=platformd.app={id}");
@@ -378,7 +378,7 @@ fn dev_survives_closed_stdout() {
 
 #[test]
 fn publishes_container_ports_on_own_agent_address() {
-    let Some(image) = TestImage::shared("dev-2") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let dev = Dev::new();
     let (process, api) = dev.start(&["--runtime", "docker", "--agents", "2"]);
     eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));

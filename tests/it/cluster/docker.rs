@@ -14,7 +14,7 @@ const PULL_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 #[test]
 fn upgrades_image_and_keeps_container_after_agent_restart() {
-    let (Some(old_image), Some(new_image)) = (TestImage::shared("e2e-1"), TestImage::shared("e2e-2")) else {
+    let (Some(old_image), Some(new_image)) = (TestImage::shared("v1"), TestImage::shared("v2")) else {
         return;
     };
     let mut cluster = Cluster::start(1, 1, "docker");
@@ -33,12 +33,12 @@ fn upgrades_image_and_keeps_container_after_agent_restart() {
     let first = cluster.running("/upgraded", 2);
     let answer =
         |task: &serde_json::Value| get(&format!("localhost:{}", task["ports"][0]), "/").map(|a| a.body);
-    assert!(answer(&first[0]).unwrap().contains("e2e-1"));
+    assert!(answer(&first[0]).unwrap().contains("v1"));
 
     assert_eq!(apply(&api, "/upgraded", &app(new_image.name())).status, 200);
     let second = cluster.running("/upgraded", 2);
     assert!(second.iter().all(|task| first.iter().all(|old| old["id"] != task["id"])));
-    assert!(answer(&second[0]).unwrap().contains("e2e-2"));
+    assert!(answer(&second[0]).unwrap().contains("v2"));
 
     let containers = || {
         let filter = format!("label=platformd.task={}", second[0]["id"].as_str().unwrap());
@@ -103,7 +103,7 @@ fn deletes_app_during_image_pull() {
 
 #[test]
 fn moves_tasks_from_agent_with_unavailable_runtime() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::start(1, 0, "docker");
     cluster.add_agent();
     let socket = cluster.dir.path().join("docker.sock");
@@ -136,7 +136,7 @@ fn moves_tasks_from_agent_with_unavailable_runtime() {
 
 #[test]
 fn places_no_containers_while_docker_is_unavailable() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::start(1, 0, "auto");
     let socket = cluster.dir.path().join("docker.sock");
     let proxy = DockerProxy::start(socket.clone());
@@ -194,7 +194,7 @@ fn places_no_containers_while_docker_is_unavailable() {
 /// An engine that stops first closes its socket, and then ends the containers.
 #[test]
 fn restarts_containers_without_backoff_after_restart_of_docker_engine() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::start(1, 0, "docker");
     let socket = cluster.dir.path().join("docker.sock");
     let proxy = DockerProxy::start(socket.clone());
@@ -228,7 +228,7 @@ fn restarts_containers_without_backoff_after_restart_of_docker_engine() {
 
 #[test]
 fn runs_command_checks_in_container_and_ignores_them_while_docker_is_unavailable() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::start(1, 0, "docker");
     let socket = cluster.dir.path().join("docker.sock");
     let proxy = DockerProxy::start(socket.clone());
@@ -236,7 +236,7 @@ fn runs_command_checks_in_container_and_ignores_them_while_docker_is_unavailable
     cluster.add_agent();
     let api = cluster.http[0].clone();
     // The file exists only in the image.
-    let check = json!({"protocol": "COMMAND", "command": {"value": "test \"$(cat /version)\" = e2e-1"},
+    let check = json!({"protocol": "COMMAND", "command": {"value": "test \"$(cat /version)\" = v1"},
         "intervalSeconds": 1, "timeoutSeconds": 10, "maxConsecutiveFailures": 1, "delaySeconds": 0,
         "gracePeriodSeconds": 0});
     let app = json!({"cmd": "exec /probe serve $PORT0", "cpus": 0.1, "mem": 32, "healthChecks": [check],

@@ -22,7 +22,7 @@ fn run(api: &str, arguments: &[&str]) -> (i32, String, String) {
 /// The agent removes the container while its output is read.
 #[test]
 fn prints_whole_output_of_short_container_runs() {
-    let Some(image) = TestImage::shared("e2e-jobs") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let cluster = Cluster::start(1, 1, "docker");
     for round in 0..20 {
         let word = format!("word-{round}");

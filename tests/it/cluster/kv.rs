@@ -202,7 +202,7 @@ fn changed_key_replaces_file_of_process() {
 
 #[test]
 fn changed_key_replaces_files_of_container_before_it_gets_sighup() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let app = ConfiguredApp {
         cluster: Cluster::start(1, 1, "docker"),
         container: json!({"type": "DOCKER", "docker": {"image": image.name()}, "volumes": [

@@ -31,7 +31,7 @@ fn ids(tasks: &[Value]) -> Vec<String> {
 
 #[test]
 fn leaves_no_container_behind_after_any_engine_fault() {
-    let Some(image) = TestImage::shared("e2e-1") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::start(1, 0, "docker");
     let proxy = DockerProxy::start(cluster.dir.path().join("docker.sock"));
     cluster.docker_socket = Some(proxy.path().to_owned());
@@ -66,7 +66,7 @@ fn leaves_no_container_behind_after_any_engine_fault() {
 fn replaces_tasks_after_loss_of_agent_data_directory() {
     let mut cluster = Cluster::start_with(1, 1, "auto", &["--agent-restart-grace", "1s"]);
     let api = cluster.http[0].clone();
-    let image = TestImage::shared("e2e-1");
+    let image = TestImage::shared("v1");
     let (process, container) = (unique("process"), unique("container"));
     apply(&api, &process, &json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16}));
     let old_process = ids(&cluster.running(&process, 1));

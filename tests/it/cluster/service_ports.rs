@@ -94,7 +94,7 @@ fn proxy_leaves_service_port_to_task_with_the_same_host_port() {
 
 #[test]
 fn service_port_reaches_container() {
-    let Some(image) = TestImage::shared("service-ports") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let cluster = a_cluster("docker");
     let port = free_port();
     let app = json!({

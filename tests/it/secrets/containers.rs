@@ -33,7 +33,7 @@ impl Drop for WithContainers {
 
 #[test]
 fn rewrites_secret_files_of_process_and_container_before_sighup() {
-    let Some(image) = TestImage::shared("secrets") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let running = WithContainers::start();
     let cluster = &running.0;
     cluster.set("/key", "the longer first value");

@@ -125,7 +125,7 @@ fn long_line_of_process_is_one_line() {
 
 #[test]
 fn long_line_of_container_is_one_line() {
-    let Some(image) = TestImage::shared("e2e-lines") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let mut app = app(LONG_LINES);
     app["container"] = json!({"type": "DOCKER", "docker": {"image": image.name()}});
     check_long_lines("docker", "/v2/apps/long", &app);
@@ -133,7 +133,7 @@ fn long_line_of_container_is_one_line() {
 
 #[test]
 fn long_line_of_pod_is_one_line() {
-    let Some(image) = TestImage::shared("e2e-lines") else { return };
+    let Some(image) = TestImage::shared("v1") else { return };
     let container = |name: &str, cmd: &str| {
         json!({"name": name, "resources": {"cpus": 0.1, "mem": 32}, "exec": {"command": {"shell": cmd}},
             "image": {"kind": "DOCKER", "id": image.name()}})
