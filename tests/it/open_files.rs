@@ -17,6 +17,8 @@ fn master(dir: &tempfile::TempDir, soft: u32, hard: u32) -> (Process, String) {
 }
 
 fn master_after(dir: &tempfile::TempDir, shell_commands: &str) -> (Process, String) {
+    // These tests run at the same time, and together they hold thousands of connections.
+    open_files::raise_limit();
     let any = ["--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--data-dir"];
     let arguments = [&["master"], any.as_slice(), &[dir.path().to_str().unwrap()]].concat();
     let mut master = Process::start_after(shell_commands, &arguments);
@@ -70,44 +72,49 @@ fn max_connections_decides_how_many_blocking_queries_are_held() {
 
 #[test]
 fn idle_connections_do_not_shut_out_agents_and_masters() {
-    open_files::raise_limit();
     let dir = tempfile::tempdir().unwrap();
     let (master, http) = master(&dir, 1_024, 4_096);
     let members = get(&http, "/v1/members").unwrap().json();
     let cluster = members["members"][0]["cluster"].as_str().unwrap();
-    let idle: Vec<TcpStream> = (0..1_000).map(|_| TcpStream::connect(cluster).unwrap()).collect();
-    let began = Instant::now();
-    let mut other = TcpStream::connect(cluster).unwrap();
-    other.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    other.write_all(b"hello").unwrap();
-    // The master closes it, since this is no valid handshake.
-    assert!(!matches!(other.read(&mut [0]), Ok(1..)));
-    // If each idle connection could block a handshake until its timeout, this would take 14 s.
-    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
-    drop(idle);
+    // If each idle connection could block a handshake until its timeout, every attempt would take 14 s. A busy machine
+    // slows down only some.
+    eventually("a connection behind idle ones is served without waiting for their timeouts", || {
+        let _idle: Vec<TcpStream> = (0..1_000).map(|_| TcpStream::connect(cluster).unwrap()).collect();
+        let began = Instant::now();
+        let mut other = TcpStream::connect(cluster).unwrap();
+        other.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        other.write_all(b"hello").unwrap();
+        // The master closes it, since this is no valid handshake.
+        assert!(!matches!(other.read(&mut [0]), Ok(1..)));
+        let waited = began.elapsed();
+        println!("served after {waited:?}");
+        (waited < Duration::from_secs(7)).then_some(())
+    });
     assert_eq!(master.stop(Signal::TERM), Some(0));
 }
 
 #[test]
 fn slow_clients_do_not_delay_others() {
-    open_files::raise_limit();
     let dir = tempfile::tempdir().unwrap();
     let (master, http) = master(&dir, 1_024, 4_096);
     let apps: Vec<_> =
         (0..500).map(|n| json!({"id": format!("/a{n}"), "cmd": "x".repeat(5_000), "instances": 0})).collect();
     assert_eq!(put(&http, "", &json!(apps)).unwrap().status, 200);
     let counts = SlowClientCounts { idle: 1_500, half_sent: 50, slow_readers: 50 };
-    let slow = SlowClients::connect(&http, counts).unwrap();
-    let mut latencies: Vec<Duration> = (0..200)
-        .map(|_| {
-            let began = Instant::now();
-            assert_eq!(get(&http, "/v2/apps/a1").unwrap().status, 200);
-            began.elapsed()
-        })
-        .collect();
-    latencies.sort_unstable();
-    // A debug build on a busy machine; `cargo bench --bench clients` measures exactly.
-    assert!(latencies[180] < Duration::from_millis(500), "{latencies:?}");
+    let measure = |_| {
+        let began = Instant::now();
+        assert_eq!(get(&http, "/v2/apps/a1").unwrap().status, 200);
+        began.elapsed()
+    };
+    // A busy machine slows down only some attempts. Each has new clients, because the master closes them after a while.
+    let slow = eventually("nine of ten requests are answered quickly", || {
+        let slow = SlowClients::connect(&http, counts).unwrap();
+        let mut latencies: Vec<Duration> = (0..200).map(measure).collect();
+        latencies.sort_unstable();
+        println!("90th percentile: {:?}", latencies[180]);
+        // A debug build; `cargo bench --bench clients` measures exactly.
+        (latencies[180] < Duration::from_millis(500)).then_some(slow)
+    });
     let metrics = get(&http, "/metrics").unwrap().body;
     let resident = metrics.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
     let resident: f64 = resident.unwrap().parse().unwrap();

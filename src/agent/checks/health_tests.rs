@@ -197,7 +197,7 @@ async fn probes_more_often_until_first_success() {
     assert!(probe.is_early && probe.failure.is_some());
     let _listener = TcpListener::bind(address).await.unwrap();
     let found = async { while next_result(&mut inputs).await.failure.is_some() {} };
-    timeout(Duration::from_secs(3), found).await.unwrap();
+    timeout(TIMEOUT, found).await.unwrap();
 }
 
 #[tokio::test]

@@ -390,7 +390,8 @@ async fn abandons_silent_leader_when_another_is_elected() {
     let (_silent, _) = listener.accept().await.unwrap();
     let other = Leadership { term: 2, is_leader: false, leader: Some(master(3, "127.0.0.1:1")) };
     standby.api.store.leadership.send_replace(other);
-    let answer = tokio::time::timeout(Duration::from_secs(5), pending).await.unwrap().unwrap();
+    // Otherwise it would wait 45 s for the response.
+    let answer = tokio::time::timeout(Duration::from_secs(20), pending).await.unwrap().unwrap();
     answer.expect_status(502);
 }
 

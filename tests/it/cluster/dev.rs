@@ -193,7 +193,9 @@ fn dev_resumes_with_previous_number_of_masters() {
         let dev = Dev::new();
         let (mut first, api) = dev.start(&["--runtime", "process", "--masters", existing]);
         eventually("dev is ready", || get(&api, "/ping").filter(|answer| answer.status == 200));
-        assert_eq!(apply(&api, "/a", &json!({"cmd": "true", "instances": 0})).status, 201);
+        // Without a service port, since the proxy warns if another test has the default one.
+        let app = json!({"cmd": "true", "instances": 0, "portDefinitions": []});
+        assert_eq!(apply(&api, "/a", &app).status, 201);
         // A slow disk can cause warnings while the masters start.
         let warnings = first.text().matches("WARN").count();
         first.signal(Signal::INT);

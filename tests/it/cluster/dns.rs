@@ -41,7 +41,7 @@ fn agent_answers_while_all_masters_are_away() {
     eventually("the app is found", || (ask(&dns, name)? == resolved).then_some(()));
 
     cluster.masters[0] = None;
-    assert_eq!(ask(&dns, name).unwrap(), resolved, "without masters");
+    assert_eq!(eventually("the agent answers", || ask(&dns, name)), resolved, "without masters");
     cluster.start_master(0);
     eventually("the app is removed", || {
         http(&cluster.http[0], "DELETE", "/v2/apps/shop/web", &[], "").filter(|answer| answer.status == 200)

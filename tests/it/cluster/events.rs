@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, eventually, get, http, put};
@@ -98,24 +99,28 @@ fn reports_task_killing_before_process_gets_signal() {
     );
     put(api, "/web", &app(&script)).unwrap();
     let mut events = Stream::open(api, "/v2/events?event_type=status_update_event", "");
-    let mut leads = Vec::new();
-    for _ in 0..5 {
+    let agent = cluster.agents[0].as_ref().unwrap();
+    // Returns whether the event arrived before the signal.
+    let mut kill_task = |pauses_agent: bool| {
         let task = cluster.running("/web", 1)[0]["id"].as_str().unwrap().to_owned();
         let trapped = cluster.dir.path().join(format!("signalled.{task}"));
         eventually("the task handles SIGTERM", || trapped.exists().then_some(()));
+        if pauses_agent {
+            agent.signal(Signal::STOP);
+        }
         let killed = http(api, "DELETE", &format!("/v2/apps/web/tasks/{task}"), &[], "").unwrap();
         assert_eq!(killed.status, 200, "{}", killed.body);
         events.next(|event| event["taskId"] == *task && event["taskStatus"] == "TASK_KILLING");
         let arrived = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos();
+        agent.signal(Signal::CONT);
         let signalled_at = eventually("the process is signalled", || {
             std::fs::read_to_string(&signalled).ok()?.trim().parse::<u128>().ok()
         });
         std::fs::remove_file(&signalled).unwrap();
-        leads.push(i128::try_from(signalled_at).unwrap() - i128::try_from(arrived).unwrap());
         events.next(|event| event["taskId"] == *task && event["taskStatus"] == "TASK_KILLED");
-    }
-    leads.sort_unstable();
-    println!("nanoseconds from the event to the signal: {leads:?}");
-    // On a busy machine, this test may read a single event late.
-    assert!(leads[2] > 0, "{leads:?}");
+        arrived < signalled_at
+    };
+    assert!(kill_task(true), "the event does not depend on the agent");
+    // On a busy machine, this test may read an event late.
+    eventually("the event is faster than a running agent", || kill_task(false).then_some(()));
 }

@@ -293,13 +293,13 @@ async fn cancels_start_without_waiting_for_pull() {
     let canceller = std::thread::spawn(move || {
         let connection = listener.accept().unwrap();
         cancel.cancel();
-        connection
+        (connection, Instant::now())
     });
-    let began = Instant::now();
     let outcome = within(driver.start(&launch, cancellation)).await;
     assert!(matches!(outcome, Err(DriverError::Unavailable { .. })), "{outcome:?}");
-    assert!(began.elapsed() < CANCEL_TIMEOUT, "{:?}", began.elapsed());
-    drop(canceller.join().unwrap());
+    let (connection, cancelled_at) = canceller.join().unwrap();
+    assert!(cancelled_at.elapsed() < CANCEL_TIMEOUT, "{:?}", cancelled_at.elapsed());
+    drop(connection);
     assert_eq!(within(driver.list()).await.unwrap(), []);
 }
 

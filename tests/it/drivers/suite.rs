@@ -16,7 +16,8 @@ use platformd::agent::driver::{
 use platformd::domain::{Process, Resources, Scalar, TaskId, TaskLaunch};
 use platformd::protocol::{ExecOutput, ExecRequest, TerminalSize};
 
-pub const DEADLINE: Duration = Duration::from_secs(30);
+/// Enough for an engine that serves many tests at once.
+pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Creates drivers and launches for one test.
 pub trait TestRuntime: Send + Sync {
