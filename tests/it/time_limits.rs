@@ -1,7 +1,10 @@
-//! `.ci/run` and the tests end with an error if Docker or a step hangs.
+//! `.ci/run` and the tests end with an error if Docker or a step hangs, and `.ci/peers` reports and stops
+//! its scripts.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+
+use rustix::process::Signal;
 
 use super::spawned::{Process, eventually};
 
@@ -66,4 +69,59 @@ fn tests_wait_for_hung_docker_only_once() {
     let (output, calls) = fail_with_hung_docker(tests);
     assert!(output.matches(HUNG_MESSAGE).count() > 1, "{output}");
     assert!(calls <= 1, "{calls} calls");
+}
+
+/// Starts `.ci/peers` with two scripts at once. The scripts are named by their position, and run in `dir`.
+fn start_peers(dir: &Path, scripts: &[&str]) -> Process {
+    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/peers"));
+    command.arg("--not-run").arg(dir.join("not-run"));
+    for (n, script) in scripts.iter().enumerate() {
+        let (path, text) = (dir.join(n.to_string()), format!("#!/bin/sh\ncd \"${{0%/*}}\"\n{script}\n"));
+        // Written by a child, as in `fail_with_hung_docker`.
+        let write = ["-c", r#"printf %s "$0" >"$1" && chmod +x "$1""#, text.as_str()];
+        assert!(Command::new("sh").args(write).arg(&path).status().unwrap().success());
+        command.arg(path);
+    }
+    command.env("CI_PEERS_MAX", "2").env("PLATFORMD_TEST_BINARY", super::spawned::binary());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Process::spawn(command)
+}
+
+#[test]
+fn peers_run_side_by_side_and_print_whole_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = "echo a1; touch a; until [ -e b ]; do sleep 0.1; done; echo a2";
+    let second = "until [ -e a ]; do sleep 0.1; done; echo b1; touch b";
+    let mut peers = start_peers(dir.path(), &[first, second, "exit 77"]);
+    assert!(peers.wait().success(), "{}", peers.text());
+    let output = peers.text();
+    assert!(output.contains("a1\na2\n== done in ") && output.contains("NOT RUN"), "{output}");
+    let not_run = std::fs::read_to_string(dir.path().join("not-run")).unwrap();
+    assert_eq!(not_run, format!("{}/2\n", dir.path().display()));
+}
+
+#[test]
+fn peers_fail_if_one_script_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut peers = start_peers(dir.path(), &["exit 3", "true", "true"]);
+    assert_eq!(peers.wait().code(), Some(1), "{}", peers.text());
+    assert!(peers.text().contains(&format!("error: failed: {}/0", dir.path().display())), "{}", peers.text());
+}
+
+#[test]
+fn stopped_peers_end_their_processes_and_print_their_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let hanging = "echo waiting; sleep 100 & echo $! >>pids; wait";
+    let mut peers = start_peers(dir.path(), &[hanging, hanging, "touch third"]);
+    let pids = eventually("two scripts run", || {
+        std::fs::read_to_string(dir.path().join("pids")).ok().filter(|pids| pids.lines().count() == 2)
+    });
+    peers.signal(Signal::TERM);
+    assert!(!peers.wait().success());
+    assert_eq!(peers.text().matches("waiting").count(), 2, "{}", peers.text());
+    assert!(!dir.path().join("third").exists());
+    for pid in pids.lines() {
+        let has_ended = || std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default().is_empty();
+        eventually("the process ends", || has_ended().then_some(()));
+    }
 }

@@ -4,20 +4,12 @@
 # Exits with 77 if Pebble is not installed and cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-
-if ! command -v pebble >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    install=(apt-get install -y -q --no-install-recommends pebble)
-    "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
-fi
-for program in pebble pebble-challtestsrv openssl; do
-    if ! command -v "$program" >/dev/null; then
-        echo "$program is not installed (Debian: apt-get install pebble openssl)"
-        exit 77
-    fi
-done
-
 # shellcheck source=tests/peers/common.bash
 . tests/peers/common.bash
+
+install_from_debian 'has_programs pebble pebble-challtestsrv openssl' pebble openssl ||
+    { echo "pebble is not installed (Debian: apt-get install pebble openssl)"; exit 77; }
+
 platformd=$(binary_under_test)
 unset PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 umask 077
@@ -71,7 +63,7 @@ for n in 1 2 3; do
     masters[n]=$!
     pids+=($!)
     "$platformd" agent --data-dir "$dir/agent$n" --http 127.0.0.1:0 --masters "$all_masters" --hostname "127.0.0.$n" \
-        --runtime process --dns off --cluster-secret-file "$dir/agent.secret" --proxy "127.0.0.$n" \
+        --runtime process --dns off --cluster-secret-file "$dir/agent.secret" --proxy "127.0.0.$n" --resources "$task_ports" \
         --ingress-http "127.0.0.$n:$http" --ingress-https "127.0.0.$n:$https" >"$dir/agent$n.log" 2>&1 &
     pids+=($!)
 done

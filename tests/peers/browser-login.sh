@@ -22,7 +22,7 @@ browse() { python3 -B tests/peers/browser_login.py "$1" "$driver" "https://$http
 
 start_master
 "$platformd" agent --data-dir "$dir/agent" --masters "$cluster" --http 127.0.0.1:0 --hostname localhost --runtime process \
-    --resources 'cpus:4;mem:4096' --proxy off --dns off >"$dir/agent.log" 2>&1 &
+    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/agent.log" 2>&1 &
 pids+=($!)
 # Tasks outlive their agent, so they end with the directory.
 app="\"cpus\": 0.1, \"mem\": 32, \"cmd\": \"while test -d $dir; do echo tick \$((n += 1)); sleep 0.3; done\""

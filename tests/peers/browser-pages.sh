@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 
 http=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --runtime process --datacenters 2 \
-    --resources 'cpus:4;mem:4096' --dns off >"$dir/dev.log" 2>&1 &
+    --resources "cpus:4;mem:4096;$task_ports" --dns off >"$dir/dev.log" 2>&1 &
 pids+=($!)
 wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
 

@@ -1,21 +1,12 @@
 # For the scripts that use Chromium: sets `platformd`, the directory `screenshots`, and `driver`, the URL of a running
 # chromedriver. Exits with 77 if Chromium is not installed and cannot be.
-if ! command -v chromium >/dev/null || ! command -v chromedriver >/dev/null; then
-    if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-        install=(apt-get install -y -q --no-install-recommends chromium chromium-driver)
-        "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
-    fi
-fi
-for program in chromium chromedriver python3; do
-    if ! command -v "$program" >/dev/null; then
-        echo "$program is not installed (Debian: apt-get install chromium chromium-driver python3)"
-        exit 77
-    fi
-done
-
-screenshots=${CARGO_TARGET_DIR:-target}/browser
-mkdir -p "$screenshots"
+# shellcheck shell=bash
 . tests/peers/common.bash
+install_from_debian 'has_programs chromium chromedriver python3' chromium chromium-driver python3 ||
+    { echo "Chromium is not installed (Debian: apt-get install chromium chromium-driver python3)"; exit 77; }
+
+screenshots=${CARGO_TARGET_DIR:-target}/browser/$(basename "$0" .sh)
+mkdir -p "$screenshots"
 platformd=$(binary_under_test)
 
 driver_port=$(free_port)

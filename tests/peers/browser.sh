@@ -1,5 +1,5 @@
 #!/bin/bash
-# Uses the web UI in Chromium as a person would: see browser.py. Screenshots are written to target/browser.
+# Uses the web UI in Chromium as a person would: see browser.py. Screenshots are written below target/browser.
 # Exits with 77 if Chromium is not installed and cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -14,7 +14,7 @@ fi
 
 http=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 3 --runtime process \
-    --resources 'cpus:4;mem:4096' --proxy off >"$dir/dev.log" 2>&1 &
+    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/dev.log" 2>&1 &
 pids+=($!)
 wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
 

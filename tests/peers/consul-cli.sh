@@ -16,7 +16,8 @@ http=$(free_port) cluster=$(free_port)
     --http-credentials "$dir/users" >"$dir/master.log" 2>&1 &
 pids+=($!)
 "$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns off >"$dir/agent.log" 2>&1 &
+    --runtime process --proxy off --dns off \
+    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
 pids+=($!)
 export PLATFORMD_URL=http://127.0.0.1:$http PLATFORMD_HTTP_CREDENTIALS=$dir/users
 export CONSUL_HTTP_ADDR=127.0.0.1:$http CONSUL_HTTP_TOKEN=ann:secret

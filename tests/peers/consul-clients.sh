@@ -5,13 +5,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
-if ! { command -v dig && command -v haproxy; } >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    install=(apt-get install -y -q --no-install-recommends bind9-dnsutils haproxy)
-    "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
-fi
-command -v dig >/dev/null || { echo "dig is not installed (Debian: apt-get install bind9-dnsutils)"; exit 77; }
-command -v haproxy >/dev/null || { echo "haproxy is not installed (Debian: apt-get install haproxy)"; exit 77; }
-python3 -m venv "$dir/venv" >/dev/null 2>&1 && "$dir/venv/bin/pip" install -q python-consul==1.1.0 >"$dir/pip.log" 2>&1 ||
+install_from_debian 'has_programs dig haproxy' bind9-dnsutils haproxy ||
+    { echo "dig or haproxy is not installed (Debian: apt-get install bind9-dnsutils haproxy)"; exit 77; }
+python3 -m venv "$dir/venv" >/dev/null 2>&1 &&
+    exclusively pip "$dir/venv/bin/pip" install -q python-consul==1.1.0 >"$dir/pip.log" 2>&1 ||
     { echo "python-consul cannot be installed (needs python3 with venv, and PyPI)"; exit 77; }
 
 platformd=$(binary_under_test)
@@ -21,7 +18,8 @@ http=$(free_port) cluster=$(free_port) masters_dns=$(free_port) agents_dns=$(fre
     --dns "127.0.0.1:$masters_dns" >"$dir/master.log" 2>&1 &
 pids+=($!)
 "$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns "127.0.0.1:$agents_dns" >"$dir/agent.log" 2>&1 &
+    --runtime process --proxy off --dns "127.0.0.1:$agents_dns" \
+    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
 pids+=($!)
 export PLATFORMD_URL=http://127.0.0.1:$http
 wait_for 20 "leader" curl -fsS "$PLATFORMD_URL/ready"

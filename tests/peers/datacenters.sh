@@ -10,10 +10,7 @@ binary=$(binary_under_test)
 if [ "${1:-}" != inside ]; then
     isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: datacenters: cannot create namespaces" >&2; exit 77; }
-    if ! command -v dig >/dev/null && command -v apt-get >/dev/null; then
-        install=(apt-get install -y -q --no-install-recommends bind9-dnsutils)
-        "${install[@]}" >/dev/null 2>&1 || { apt-get update -q && "${install[@]}"; } >/dev/null 2>&1 || true
-    fi
+    install_from_debian 'has_programs dig' bind9-dnsutils || true
     command -v consul >/dev/null || install_from_conda_forge consul=1.7.3 || true
     for program in consul dig ip nsenter curl; do
         command -v "$program" >/dev/null || { echo "NOT RUN: datacenters: $program is missing" >&2; exit 77; }

@@ -7,9 +7,7 @@ cd "$(dirname "$0")/../.."
 
 # The script starts again as process 1 of its namespaces, so that nothing outlives it.
 if [ "${1:-}" != inside ] || [ $$ != 1 ]; then
-    if ! command -v busybox >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-        apt-get install -y -q busybox-static >/dev/null 2>&1 || true
-    fi
+    install_from_debian 'has_programs busybox' busybox-static || true
     if ! { command -v dockerd && command -v busybox && ! ldd "$(command -v busybox)" && [ -e /proc/net/if_inet6 ] &&
         unshare --mount --net true; } >/dev/null 2>&1; then
         echo "this test needs root, IPv6, dockerd and busybox (Debian: apt-get install docker.io busybox-static)"

@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
-if ! python3 -m pip install -q --only-binary :all: --target "$dir/python" grpcio==1.66.2 >"$dir/pip.log" 2>&1; then
+if ! exclusively pip python3 -m pip install -q --only-binary :all: --target "$dir/python" grpcio==1.66.2 >"$dir/pip.log" 2>&1; then
     echo "grpcio cannot be installed (needs python3 with pip, and PyPI)"
     exit 77
 fi
@@ -19,7 +19,8 @@ export PLATFORMD_URL=http://127.0.0.1:$http
 pids+=($!)
 # The proxy outlives the agent, and ends when its directory is removed.
 "$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress" --dns off >"$dir/agent.log" 2>&1 &
+    --runtime process --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress" --dns off \
+    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
 pids+=($!)
 wait_for 60 "the master" "$platformd" agents
 

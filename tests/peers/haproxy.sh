@@ -3,24 +3,16 @@
 # marathon-lb does. Exits with 77 if HAProxy is not installed and cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-
-if ! command -v haproxy >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    install=(apt-get install -y -q --no-install-recommends haproxy)
-    "${install[@]}" >/dev/null 2>&1 || { apt-get update -q >/dev/null && "${install[@]}" >/dev/null; } || true
-fi
-for program in haproxy python3; do
-    if ! command -v "$program" >/dev/null; then
-        echo "$program is not installed (Debian: apt-get install haproxy python3)"
-        exit 77
-    fi
-done
-
 . tests/peers/common.bash
+
+install_from_debian 'has_programs haproxy python3' haproxy python3 ||
+    { echo "haproxy is not installed (Debian: apt-get install haproxy python3)"; exit 77; }
+
 platformd=$(binary_under_test)
 
 http=$(free_port) port=$(free_port)
 "$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 2 --runtime process \
-    --resources 'cpus:4;mem:4096' --proxy off >"$dir/dev.log" 2>&1 &
+    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/dev.log" 2>&1 &
 pids+=($!)
 wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
 python3 tests/peers/haproxy.py "http://127.0.0.1:$http" "$dir" >"$dir/haproxy.log" 2>&1 &

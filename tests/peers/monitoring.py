@@ -96,7 +96,7 @@ def start_cluster():
         start(f"master{n}", platformd, "master", "--data-dir", f"{directory}/master{n}", "--http", f"127.0.0.1:{http}",
               "--cluster", f"127.0.0.1:{cluster}", "--masters", masters, "--dns", "off")
         start(f"agent{n}", platformd, "agent", "--data-dir", f"{directory}/agent{n}", "--http", "127.0.0.1:0", "--masters", masters,
-              "--hostname", f"127.0.0.{n + 1}", "--runtime", "process", "--resources", "cpus:4;mem:4096", "--dns", "off",
+              "--hostname", f"127.0.0.{n + 1}", "--runtime", "process", "--dns", "off",
               "--proxy", "off" if n else "127.0.0.1")
     until("three agents", lambda: api("GET", "/v1/status")["agents"].get("ready") == 3)
 

@@ -5,16 +5,18 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-. tests/peers/prometheus.bash
 . tests/peers/common.bash
+. tests/peers/prometheus.bash
 platformd=$(binary_under_test)
 
+# Only this script leaves DNS at its default port.
 http=$(free_port) cluster=$(free_port) agent=$(free_port) web=$(free_port)
 "$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \
     >"$dir/master.log" 2>&1 &
 pids+=($!)
 "$platformd" agent --data-dir "$dir/agent" --http "127.0.0.1:$agent" --masters "127.0.0.1:$cluster" \
-    --hostname localhost --runtime process --proxy off >"$dir/agent.log" 2>&1 &
+    --hostname localhost --runtime process --proxy off \
+    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
 pids+=($!)
 wait_for 20 "leader and agent" curl -fsS "http://127.0.0.1:$http/ping"
 wait_for 20 "metrics of the agent" curl -fsS "http://127.0.0.1:$agent/metrics"

@@ -6,7 +6,8 @@ cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
 if ! install_from_conda_forge python=3.10 || ! {
-    python -m pip install -q pymesos==0.3.15 protobuf==3.20.3 && python -m pip install -q --no-deps mesos.interface==1.7.2
+    exclusively pip python -m pip install -q pymesos==0.3.15 protobuf==3.20.3 &&
+        exclusively pip python -m pip install -q --no-deps mesos.interface==1.7.2
 } >"$dir/pip.out" 2>&1; then
     echo "cannot install Python 3.10 with pymesos and mesos.interface (needs micromamba, conda-forge, PyPI and a C compiler)"
     exit 77
@@ -25,7 +26,7 @@ for n in 0 1 2; do
 done
 for n in 0 1; do
     "$platformd" agent --data-dir "$dir/agent$n" --http 127.0.0.1:0 --masters "$all_masters" --hostname localhost \
-        --runtime process --proxy off --dns off --resources 'cpus:2;mem:1024' >"$dir/agent$n.log" 2>&1 &
+        --runtime process --proxy off --dns off --resources "cpus:2;mem:1024;$task_ports" >"$dir/agent$n.log" 2>&1 &
     pids+=($!)
 done
 has_agents() { [ "$(curl -fsS "http://${apis[0]}/v1/agents" | grep -o '"status":"ready"' | wc -l)" = 2 ]; }

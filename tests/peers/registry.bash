@@ -7,12 +7,8 @@ require() {
     local entry
     docker info >/dev/null 2>&1 || { echo "Docker does not answer"; exit 77; }
     for entry in "$@"; do
-        command -v "${entry#*:}" >/dev/null && continue
-        if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-            apt-get install -y -q --no-install-recommends "${entry%:*}" >/dev/null 2>&1 ||
-                { apt-get update -q >/dev/null && apt-get install -y -q --no-install-recommends "${entry%:*}" >/dev/null; } || true
-        fi
-        command -v "${entry#*:}" >/dev/null || { echo "${entry#*:} is not installed (Debian: ${entry%:*})"; exit 77; }
+        install_from_debian "has_programs ${entry#*:}" "${entry%:*}" ||
+            { echo "${entry#*:} is not installed (Debian: ${entry%:*})"; exit 77; }
     done
 }
 require docker-registry:docker-registry apache2-utils:htpasswd busybox-static:busybox jq:jq curl:curl
@@ -122,9 +118,9 @@ start_master() {
 
 # start_agent FLAG...
 start_agent() {
-    : "${agent_http:=$(free_port)}" "${first_port:=$((10000 + RANDOM % 90 * 100))}"
+    : "${agent_http:=$(free_port)}"
     "$binary" agent --data-dir "$dir/agent" --http "127.0.0.1:$agent_http" --masters "127.0.0.1:$cluster" --proxy off \
-        --dns off --secrets-dir "$dir/secrets" --resources "cpus:8;mem:8192;ports:[$first_port-$((first_port + 99))]" "$@" \
+        --dns off --secrets-dir "$dir/secrets" --resources "cpus:8;mem:8192;$task_ports" "$@" \
         >>"$dir/agent.log" 2>&1 &
     agent_pid=$!
     pids+=("$agent_pid")

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 PATH=$PATH:/usr/sbin
 
 has_rsyslog() { command -v rsyslogd >/dev/null && compgen -G '/usr/lib/*/rsyslog/lmnsd_gtls.so' >/dev/null; }
-has_rsyslog || apt-get install -y -qq rsyslog rsyslog-gnutls >"$dir/apt.out" 2>&1 ||
+install_from_debian has_rsyslog rsyslog rsyslog-gnutls ||
     { echo "rsyslog is not installed (apt-get install rsyslog rsyslog-gnutls)"; exit 77; }
 
 binary=$(binary_under_test)
@@ -45,7 +45,8 @@ CONF
     pids+=($!)
     wait_for 60 "rsyslog" is_listening "$port"
     "$binary" agent --data-dir "$dir/$1" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --runtime process \
-        --proxy off --dns off --attributes "sink:$1" --log-sink "$4://127.0.0.1:$port$5" >"$dir/$1-agent.log" 2>&1 &
+        --proxy off --dns off --attributes "sink:$1" --log-sink "$4://127.0.0.1:$port$5" \
+        --resources "$task_ports" >"$dir/$1-agent.log" 2>&1 &
     pids+=($!)
     curl -fsS -o /dev/null -H 'Content-Type: application/json' "$PLATFORMD_URL/v1/jobs" -d @- <<JSON
 {"id": "$1", "run": {"cmd": "sh $dir/write.sh", "cpus": 0.1, "mem": 32, "disk": 0,

@@ -1,13 +1,13 @@
 #!/bin/bash
 # Uses a master that serves only HTTPS with unmodified clients and tokens of the scope /shop: Marathon's Python client and
-# python-consul (see tls_clients.py), and Prometheus, which prometheus.sh installs.
+# python-consul (see tls_clients.py), and Prometheus.
 # Exits with 77 if they are not installed and cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
+. tests/peers/prometheus.bash
 
-command -v prometheus >/dev/null || { echo "prometheus is not installed (Debian: apt-get install prometheus)"; exit 77; }
-if ! python3 -m pip install -q --target "$dir/python" marathon==0.13.0 python-consul==1.1.0 >"$dir/pip.log" 2>&1; then
+if ! exclusively pip python3 -m pip install -q --target "$dir/python" marathon==0.13.0 python-consul==1.1.0 >"$dir/pip.log" 2>&1; then
     echo "marathon and python-consul cannot be installed (needs python3 with pip, and PyPI)"
     exit 77
 fi
@@ -23,7 +23,8 @@ https=$(free_port) cluster=$(free_port) web=$(free_port)
     --cluster-secret-file "$dir/cluster.secret" --http-credentials "$dir/credentials" >"$dir/master.log" 2>&1 &
 pids+=($!)
 "$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns off --cluster-secret-file "$dir/agent.secret" >"$dir/agent.log" 2>&1 &
+    --runtime process --proxy off --dns off --cluster-secret-file "$dir/agent.secret" \
+    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
 pids+=($!)
 wait_for 20 "the authority" test -e "$dir/master/ca.pem"
 fingerprint=$(openssl x509 -in "$dir/master/ca.pem" -noout -fingerprint -sha256)

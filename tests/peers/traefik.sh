@@ -12,9 +12,9 @@ version=3.7.1
 
 binary=$(binary_under_test)
 
-http=$(free_port) web=$(free_port) api=$(free_port) first=$((10000 + RANDOM % 1900))
+http=$(free_port) web=$(free_port) api=$(free_port)
 "$binary" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --runtime process --proxy off \
-    --dns off --resources "cpus:4;mem:1024;ports:[$first-$((first + 50))]" >"$dir/dev.log" 2>&1 &
+    --dns off --resources "cpus:4;mem:1024;$task_ports" >"$dir/dev.log" 2>&1 &
 pids+=($!)
 url=http://127.0.0.1:$http
 wait_for 60 "leader" curl -fsS "$url/ready"

@@ -13,7 +13,7 @@ use super::test_api::TestApi;
 
 const SEED: u64 = 1;
 
-/// `.ci/run` sets a larger number with `PLATFORMD_GENERATED_REQUESTS`.
+/// `.ci/run --full` sets a larger number with `PLATFORMD_GENERATED_REQUESTS`.
 const REQUESTS: usize = 2_000;
 
 /// Longest time for one response.

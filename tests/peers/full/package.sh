@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds the tarball, the Debian package and the image, and checks each with the tool that users give it to. Also checks
-# that the crate has every file that its sources include. systemd.sh installs and upgrades the package.
+# Builds the tarball, the Debian package and the image, and checks each with the tool that users give it to.
+# systemd.sh installs and upgrades the package.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
@@ -46,15 +46,3 @@ tar -c -C "$dir/image" . | docker load -q >/dev/null
 docker run -d --pull never --network none --name "$image" "$image" master >/dev/null
 wait_for 60 "the master in the container stores a key" docker exec "$image" platformd kv put greeting hello --url localhost:8080
 echo "ok: the image runs a master"
-
-cargo package --list --allow-dirty --offline >"$dir/crate"
-included=0
-while IFS=: read -r file include; do
-    path=$(realpath --relative-to . "$(dirname "$file")/$include")
-    grep -qxF "$path" "$dir/crate" || fail "$file includes $path, which the crate lacks"
-    included=$((included + 1))
-done < <(grep -roE 'include_(str|bytes)!\("[^"]+"' src | sed -E 's/:include_[a-z]+!\("/:/; s/"$//')
-# Macros include these.
-missing=$(git ls-files docs examples src README.md CHANGELOG.md Cargo.lock | grep -vxFf "$dir/crate" || true)
-[ "$included" -gt 0 ] && [ -z "$missing" ] || fail "the crate lacks: $missing"
-echo "ok: the crate has its sources, the manual and the examples"

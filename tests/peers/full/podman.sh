@@ -24,7 +24,7 @@ if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
         fi
     done
     [ -n "${PODMAN_TESTS:-}" ] ||
-        PODMAN_TESTS=$(cargo test --locked -q --features testkit --test it --no-run --message-format json |
+        PODMAN_TESTS=$(cargo test --locked -q --workspace --features testkit --test it --no-run --message-format json |
             sed -n 's|.*"executable":"\([^"]*/deps/it-[^"]*\)".*|\1|p')
     export PODMAN_TESTS
     unshare --net --pid --mount-proc --kill-child tests/peers/full/podman.sh "$@"
