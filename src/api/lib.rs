@@ -45,4 +45,5 @@ pub use openapi::openapi;
 pub use platformd_base::env::credentials_file::CredentialsError;
 pub use route::{Dialect, Permission, Route, Scoping};
 pub use router::{router, routes};
+pub use v1::status::problem_metrics;
 pub use v2::AppLists;

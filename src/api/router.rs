@@ -16,7 +16,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove};
 
-use super::context::{ApiState, Context};
+use super::context::Context;
 use super::error::ApiError;
 use super::route::{Dialect, Permission, Route, Scoping, ServedBy, unlisted};
 use super::server::extract::path_after;
@@ -175,7 +175,7 @@ impl Mount {
     }
 }
 
-pub fn router(state: ApiState) -> Router {
+pub fn router(context: Context) -> Router {
     let mut router = Router::new();
     for (pattern, mount) in &*MOUNTS {
         let handler = move |State(context): State<Context>, request: Request| {
@@ -184,8 +184,6 @@ pub fn router(state: ApiState) -> Router {
         };
         router = router.route(pattern, any(handler));
     }
-    let context = Context::new(state);
-    v1::status::export_problems(&context);
     router.fallback(unmatched).layer(compression()).with_state(context)
 }
 

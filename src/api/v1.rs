@@ -25,7 +25,6 @@ pub(super) mod instances;
 pub(super) mod join;
 pub(super) mod logs;
 pub(super) mod member_changes;
-mod notices;
 mod progress;
 mod prometheus;
 mod quotas;
@@ -59,7 +58,8 @@ use platformd_core::api_types::agents::{Agent, Drain};
 use platformd_core::api_types::members::{Member, MemberList};
 use platformd_core::domain::{AgentId, AppId, Reserved, Violation};
 use platformd_core::scheduler::{self, agent_status, drain_status};
-use platformd_core::state::{AgentAvailability, AgentRow};
+use platformd_core::state::AgentRow;
+use platformd_master::service::status::unreachable_since;
 use platformd_master::service::{BlockedRelocation, drain_progress};
 
 /// Reads the state for a list that the parameter `app` may limit to one app, which must exist.
@@ -153,13 +153,6 @@ fn agent(row: &AgentRow, status: &str, tasks: usize, drain: Option<Drain>, block
         runs_processes: !row.info.refuses_processes,
         first_registered_at: row.registered_at.to_string(),
         started_at: row.info.incarnation.started.to_string(),
-    }
-}
-
-fn unreachable_since(row: &AgentRow) -> Option<String> {
-    match row.availability {
-        AgentAvailability::Registered => None,
-        AgentAvailability::Unreachable { since } => Some(since.to_string()),
     }
 }
 

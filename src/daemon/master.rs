@@ -183,7 +183,9 @@ pub async fn start_for_hosts(
         security: security.clone(),
         web: Arc::new(crate::web::Embedded),
     };
-    let router = api::with_default_user(api::router(api_state), config.default_user);
+    let context = Arc::new(api_state);
+    context.metrics.add_source(api::problem_metrics(&context));
+    let router = api::with_default_user(api::router(context), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
     let listeners = api::Listeners {
         http: config.http,

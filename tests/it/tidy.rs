@@ -58,6 +58,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "mesos",
             "api_types",
             "state",
+            "endpoints",
             "planner",
             "scheduler",
             "what_if",
@@ -272,8 +273,10 @@ fn modules_depend_only_on_lower_layers() {
 #[test]
 fn pure_modules_avoid_side_effects() {
     let mut violations = Vec::new();
-    let is_checked =
-        |file: &Source| PURE.contains(&file.module_name()) && file.path != "src/core/scheduler/hash_map.rs";
+    let is_checked = |file: &Source| {
+        (PURE.contains(&file.module_name()) && file.path != "src/core/scheduler/hash_map.rs")
+            || file.path.starts_with("src/master/service/status/")
+    };
     for file in sources("src").into_iter().filter(is_checked) {
         for (word, why) in IMPURE {
             violations.extend(file.lines_with(word).map(|at| format!("{at}: `{word}`: {why}")));

@@ -24,7 +24,6 @@ use platformd_base::env;
 use platformd_core::api_types::datacenters::{
     DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,
 };
-use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::DatacenterName;
 use platformd_master::service::{Caller, check_new_link};
 
@@ -146,13 +145,4 @@ async fn show(context: &Context, name: &DatacenterName) -> Result<Json<Datacente
     let link = context.links.get(&context.service, name.as_str()).ok_or_else(removed)?;
     let _may_be_connecting = timeout(CONNECTING_WAIT, link.client()).await;
     Ok(Json(link.describe(context.now())))
-}
-
-/// The links that are down.
-pub(crate) fn problems(context: &Context) -> Vec<Problem> {
-    let problem = |info: DatacenterInfo| {
-        let (code, subject) = (ProblemCode::DatacenterUnreachable, Subject::Datacenter(info.name));
-        Some(Problem { since: info.last_contact_at, ..Problem::new(code, subject, info.problem?) })
-    };
-    context.links.describe(&context.service, context.now()).into_iter().filter_map(problem).collect()
 }

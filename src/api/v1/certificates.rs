@@ -15,9 +15,7 @@ use platformd_core::api_types::certificates::{
     CertificateList, CertificateReasonKind, CertificateRequest, CertificateResult, CertificateSourceKind,
     HostCertificateInfo, OwnCertificateInfo,
 };
-use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
 use platformd_core::domain::{AppId, Timestamp};
-use platformd_core::state::ClusterState;
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{
     CertificateReason, CertificateSource, HostStatus, NewCertificate, ServiceError, host_statuses,
@@ -144,19 +142,4 @@ pub(crate) fn notes(context: &Context, app: &AppId) -> Vec<String> {
     let mut hosts = host_statuses(&state, [app], context.now());
     hosts.sort_by_key(|status| !status.needs_attention());
     hosts.iter().filter_map(HostStatus::note).take(NOTED_MAX).collect()
-}
-
-/// What needs attention in `GET /v1/status`, for the apps in `visible`.
-pub(super) fn problems(context: &Context, visible: &ClusterState) -> Vec<Problem> {
-    let state = context.store().snapshot();
-    let hosts = host_statuses(&state, visible.apps.iter().map(|(id, _)| id), context.now());
-    let problems = hosts.iter().filter(|status| status.needs_attention()).filter_map(|status| {
-        let code = if status.expires_soon {
-            ProblemCode::CertificateExpiring
-        } else {
-            ProblemCode::CertificateOrderFailed
-        };
-        Some(Problem::new(code, Subject::App(status.apps.first()?.to_string()), status.note()?))
-    });
-    problems.take(NOTED_MAX).collect()
 }

@@ -1,7 +1,5 @@
 //! `GET /v1/endpoints`: where the proxies send the traffic of each service port.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -13,14 +11,14 @@ use crate::server::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::endpoints::{self as body, EndpointList, Service};
 use platformd_core::domain::{AgentId, AppId, DatacenterName};
-use platformd_core::endpoints::{AppHosts, ClosedPort, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
+use platformd_core::endpoints::{AppHosts, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
 use platformd_core::state::ClusterState;
+use platformd_master::service::status::{
+    ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames,
+};
 
 /// Maximum number of agents that are listed per service port.
 const NOT_LISTENING_MAX: usize = 100;
-
-/// Agents whose proxies do not listen on a service port, with the reason.
-type ClosedPorts = BTreeMap<u16, Vec<(AgentId, String)>>;
 
 pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let (view, app) = read_for_optional_app(&context, &query).await?;
@@ -58,18 +56,6 @@ pub(crate) async fn list(State(context): State<Context>, query: Query) -> Result
         }
     };
     Ok(Json(blocking(work).await).into_response())
-}
-
-fn by_port(closed: Vec<(AgentId, ClosedPort)>) -> ClosedPorts {
-    let mut ports = ClosedPorts::new();
-    for (agent, closed) in closed {
-        ports.entry(closed.service_port).or_default().push((agent, closed.reason));
-    }
-    ports
-}
-
-fn hostname<'a>(state: &'a ClusterState, agent: &'a AgentId) -> &'a str {
-    state.agents.get(agent).map_or(agent.as_str(), |row| row.info.hostname.as_str())
 }
 
 fn service(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&ClosedPorts>) -> Service {
@@ -124,37 +110,4 @@ pub(crate) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) 
     });
     let closed_ports = ports.iter().filter_map(|port| closed_port_note(state, &closed, port.service_port));
     conflicts.chain(closed_ports).chain(waiting).collect()
-}
-
-fn closed_port_note(state: &ClusterState, closed: &ClosedPorts, port: u16) -> Option<String> {
-    let agents = closed.get(&port)?;
-    let names = summarize_hostnames(state, agents.iter().map(|(agent, _)| agent))?;
-    let (_, reason) = agents.first()?;
-    Some(format!("service port {port} is closed on {names}: {reason}"))
-}
-
-/// One note per service port on which proxies do not listen, each with the first app that uses the port.
-pub(super) fn closed_port_notes(
-    state: &ClusterState,
-    closed: Vec<(AgentId, ClosedPort)>,
-) -> Vec<(AppId, String)> {
-    let closed = by_port(closed);
-    let note = |port: &u16| {
-        let app = state.apps_with_service_port(*port).first()?;
-        Some((app.clone(), closed_port_note(state, &closed, *port)?))
-    };
-    closed.keys().filter_map(note).collect()
-}
-
-/// The host name of the first agent, and the number of others.
-fn summarize_hostnames<'a>(
-    state: &ClusterState,
-    mut agents: impl Iterator<Item = &'a AgentId>,
-) -> Option<String> {
-    let first = hostname(state, agents.next()?).to_owned();
-    Some(match agents.count() {
-        0 => first,
-        1 => format!("{first} (and 1 more agent)"),
-        others => format!("{first} (and {others} more agents)"),
-    })
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/hosts`, and what `explain` and `status` say about host names and the labels of ports.
+//! `GET /v1/hosts`, and what `explain` says about host names and the labels of ports.
 
 use axum::Json;
 use axum::extract::State;
@@ -10,11 +10,11 @@ use crate::error::ApiError;
 use crate::server::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::domain::{AppId, Level, PortProtocol, RunSpec, validate};
-use platformd_core::endpoints::{HostList, HostProblemCode, Ingresses};
+use platformd_core::endpoints::{HostList, Ingresses};
 use platformd_core::state::ClusterState;
 use platformd_master::service::ServiceError;
 
-/// Maximum number of notes of each kind about one app, and of hosts in the status of the cluster.
+/// Maximum number of notes of each kind about one app.
 const NOTES_MAX: usize = 10;
 
 /// Labels of marathon-lb that the proxies follow, without `HAPROXY_{n}_`.
@@ -83,15 +83,4 @@ fn marathon_lb_notes(state: &ClusterState, spec: &RunSpec, ingresses: &Ingresses
         notes.push(format!("agents do not follow these labels of marathon-lb: {}", ignored.join(", ")));
     }
     notes
-}
-
-/// For the status of the cluster: apps with a host name that does not answer although instances may be ready.
-pub(super) fn host_problems(state: &ClusterState, ingresses: &Ingresses) -> Vec<(AppId, String)> {
-    let problem = |app: &AppId| {
-        ingresses.hosts_of(state, app).into_iter().filter(|host| host.is_from_label).find_map(|host| {
-            let problem = host.problem.filter(|problem| problem.code != HostProblemCode::NoInstance)?;
-            Some((app.clone(), format!("host {}{} {}", host.host, host.path, problem.message)))
-        })
-    };
-    state.apps.iter().filter_map(|(app, _)| problem(app)).take(NOTES_MAX).collect()
 }

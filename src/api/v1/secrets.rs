@@ -19,7 +19,7 @@ use platformd_core::api_types::secrets::{
 use platformd_core::domain::{Object, secret_name};
 use platformd_core::state::ClusterState;
 use platformd_master::keyring::{KeyringError, Plaintext};
-use platformd_master::service::{Caller, Replace, SecretOutcome, SecretUser, secret_users};
+use platformd_master::service::{Caller, Replace, SecretOutcome, SecretUser, secret_storage, secret_users};
 
 /// Maximum number of apps and jobs that are listed for one secret.
 const USERS_MAX: usize = 20;
@@ -57,7 +57,7 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
         users.retain(|user| user.is_visible_to(caller));
         let mut info = SecretInfo {
             name: name.clone(),
-            storage: storage(state, name, is_locked),
+            storage: secret_storage(state, name, is_locked),
             changed_at: row.changed_at.to_string(),
             changed_by: row.changed_by.as_deref().map(str::to_owned),
             apps: Vec::new(),
@@ -79,14 +79,6 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
         info
     });
     infos.collect()
-}
-
-fn storage(state: &ClusterState, name: &str, is_locked: bool) -> SecretStorage {
-    match state.secrets.get(name).and_then(|row| state.secret_value(name, row.revision)) {
-        Some(value) if value.is_clear() => SecretStorage::Clear,
-        Some(value) if !is_locked && !state.has_lost_key_of(value) => SecretStorage::Encrypted,
-        _ => SecretStorage::Unreadable,
-    }
 }
 
 fn storage_warning(
@@ -120,7 +112,7 @@ pub(crate) async fn put(
         SecretOutcome::Unchanged => (StatusCode::OK, SecretResultKind::Unchanged),
     };
     let (name, state) = (secret_name(&resource.id), context.store().snapshot());
-    let mut warnings = Vec::from_iter(storage_warning(&state, [storage(&state, &name, false)]));
+    let mut warnings = Vec::from_iter(storage_warning(&state, [secret_storage(&state, &name, false)]));
     // Files of several lines, such as keys in PEM, are expected to end with one.
     if value.expose().strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n')) {
         warnings.push(
@@ -155,17 +147,4 @@ pub(crate) async fn create_recovery_key(
     let status = if key.is_some() { StatusCode::CREATED } else { StatusCode::OK };
     let body = NewRecoveryKey { recovery_key: key.map(|key| key.expose()) };
     Ok((status, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response())
-}
-
-/// What needs attention in `GET /v1/status`.
-pub(super) fn problem(context: &Context) -> Option<String> {
-    let state = context.store().snapshot();
-    if context.service.keyring().is_locked(&state) {
-        return Some(format!("tasks that need a secret cannot start: {}", KeyringError::Locked));
-    }
-    let is_lost = |name: &&String| storage(&state, name, false) == SecretStorage::Unreadable;
-    let lost = state.secrets.iter().map(|(name, _)| name).filter(is_lost).count();
-    (lost > 0).then(|| {
-        format!("secrets were lost with an earlier data key ({lost}); set those that 'platformd secret list' shows as unreadable")
-    })
 }

@@ -19,14 +19,10 @@ use crate::server::extract::{JsonBytes, Query};
 use crate::wire::decode::parse_body;
 use platformd_base::env::{blocking, random_uuid};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};
-use platformd_core::domain::{AgentId, AppId, InstanceId, VolumeStatus, format_size};
-use platformd_core::state::{ClusterState, VolumeRow};
+use platformd_core::domain::{AppId, InstanceId};
 use platformd_master::service::{RestoreMode, check_restore, find_agent, find_volume, volume_agent};
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-
-/// Maximum number of unclaimed volumes that the status names per agent.
-const NAMED_MAX: usize = 3;
 
 fn bad_request(message: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, message)
@@ -141,27 +137,4 @@ pub(crate) async fn import(
     .await?;
     let volume = context.service.wait_for_volume(&agent.id, &instance).await?;
     Ok(Json(VolumeList::of(&context.store().snapshot(), &[volume])).into_response())
-}
-
-/// What `/v1/status` says about the volumes of an agent.
-pub(super) fn problems(state: &ClusterState, agent: &AgentId, has_disk_pressure: bool) -> Vec<String> {
-    let status = |row: &VolumeRow| state.volume_status(agent, &row.instance);
-    let mut problems = Vec::new();
-    let unused = state.volumes_on(agent).filter(|row| has_disk_pressure && status(row).is_restorable());
-    let bytes = unused.fold(0_u64, |sum, row| sum.saturating_add(row.bytes()));
-    problems.extend((bytes > 0).then(|| {
-        format!(
-            "purging deleted and unclaimed volumes would free {} (platformd volumes list)",
-            format_size(bytes)
-        )
-    }));
-    let unclaimed: Vec<_> =
-        state.volumes_on(agent).filter(|row| status(row) == VolumeStatus::Unclaimed).collect();
-    let name = |row: &&VolumeRow| Some(format!("{} of {}", row.instance.short(), row.instance.parse_app()?));
-    let mut names: Vec<String> = unclaimed.iter().take(NAMED_MAX).filter_map(name).collect();
-    names.extend((unclaimed.len() > NAMED_MAX).then(|| format!("{} more", unclaimed.len() - NAMED_MAX)));
-    problems.extend((!names.is_empty()).then(|| {
-        format!("has unclaimed volumes: {}; use 'platformd volumes restore' or 'purge'", names.join(", "))
-    }));
-    problems
 }

@@ -28,6 +28,7 @@ mod rebalance;
 mod rollouts;
 mod secrets;
 mod service_ports;
+pub mod status;
 mod tasks;
 mod tokens;
 mod volumes;
@@ -68,7 +69,7 @@ pub use platformd_core::responses::{
 pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
-pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_users};
+pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
 pub use tasks::KillMode;
 pub use tokens::{TOKEN_PREFIX, token_digest};
 pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::{Plaintext, RecoveryKey};
 use platformd_base::store::View;
+use platformd_core::api_types::secrets::SecretStorage;
 use platformd_core::domain::{
     AppId, JobId, Level, Object, Permission, RunSpec, SECRET_BYTES_MAX, parse_secret_name,
 };
@@ -200,4 +201,12 @@ fn describe_users(state: &ClusterState, caller: &Caller, name: &str) -> Option<S
     let others = users.len() - names.len();
     names.extend((others > 0).then(|| format!("{others} other apps or jobs")));
     (!users.is_empty()).then(|| names.join(", "))
+}
+
+pub fn secret_storage(state: &ClusterState, name: &str, is_locked: bool) -> SecretStorage {
+    match state.secrets.get(name).and_then(|row| state.secret_value(name, row.revision)) {
+        Some(value) if value.is_clear() => SecretStorage::Clear,
+        Some(value) if !is_locked && !state.has_lost_key_of(value) => SecretStorage::Encrypted,
+        _ => SecretStorage::Unreadable,
+    }
 }

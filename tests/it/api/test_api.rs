@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use http_body_util::BodyExt;
 use platformd::api::{
     AccessControl, ApiState, AvailabilitySource, Credentials, Member, Members, Readiness, ReplaceError,
-    ReplaceOutcome, StepDown, router,
+    ReplaceOutcome, StepDown, problem_metrics, router,
 };
 use platformd::domain::{
     AgentId, AgentInfo, AppId, Incarnation, InstanceId, PortRanges, Resources, Scalar, TaskId, TaskState,
@@ -293,7 +293,9 @@ impl TestApi {
             security: Security::off(),
         };
         let frameworks = Arc::clone(&state.frameworks);
-        Self { router: router(state), frameworks, store, clock, fakes }
+        let context = Arc::new(state);
+        context.metrics.add_source(problem_metrics(&context));
+        Self { router: router(context), frameworks, store, clock, fakes }
     }
 
     pub fn state(&self) -> View {

@@ -1,13 +1,21 @@
-//! What needs attention in `GET /v1/status` besides missing agents and instances.
+//! What needs attention besides missing agents and instances.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::wire::job::waiting_for_agent;
+use crate::keyring::KeyringError;
+use crate::service::{host_statuses, secret_storage, unregistered_agents};
+use platformd_core::api_types::datacenters::DatacenterInfo;
+use platformd_core::api_types::secrets::SecretStorage;
 use platformd_core::api_types::status::{Problem, ProblemCode, Subject};
-use platformd_core::domain::{AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp};
+use platformd_core::domain::{
+    AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp, VolumeStatus, format_size,
+};
+use platformd_core::endpoints::{HostProblemCode, Ingresses};
 use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
-use platformd_core::state::{ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow};
+use platformd_core::state::{
+    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, RunRow, VolumeRow,
+};
 
 /// Maximum number of notices of one kind.
 const NOTICES_MAX: usize = 20;
@@ -24,6 +32,12 @@ const AGENT_CHECKS_MAX: usize = 100_000;
 
 /// Maximum number of apps that the notice about an agent names.
 const NAMED_APPS_MAX: usize = 3;
+
+/// Maximum number of unclaimed volumes that the status names per agent.
+const NAMED_VOLUMES_MAX: usize = 3;
+
+/// Maximum number of apps that are listed for a host name that does not answer.
+const HOSTS_MAX: usize = 10;
 
 /// The masters whose clocks differ from the median. Of two masters, either may be wrong, so the message names both.
 pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Problem> {
@@ -42,7 +56,10 @@ pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Problem>
     clocks.into_iter().filter_map(notice).collect()
 }
 
-pub(super) fn unreachable_runs(state: &ClusterState) -> Vec<Problem> {
+pub(super) fn unreachable_runs(
+    state: &ClusterState,
+    waiting_for_agent: fn(&ClusterState, &RunRow) -> Option<String>,
+) -> Vec<Problem> {
     let notices = state.runs.values().filter_map(|run| {
         let message = format!("run {}: {}", run.id, waiting_for_agent(state, run)?);
         Some(Problem::new(ProblemCode::RunUnreachable, Subject::Job(run.job.to_string()), message))
@@ -56,7 +73,7 @@ pub(super) fn unused_keys(state: &ClusterState) -> Vec<Problem> {
             format!("has joined but never registered; start it, or run 'platformd agents remove {id}'");
         Problem::new(ProblemCode::AgentUnregistered, Subject::Agent(hostname.to_owned()), message)
     };
-    platformd_master::service::unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
+    unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
 }
 
 pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
@@ -152,4 +169,75 @@ pub(super) fn agents_failing_starts(state: &ClusterState, now: Timestamp) -> Vec
         Some(Problem { agent_id: Some(agent.to_string()), since: Some(latest.at.to_string()), ..problem })
     });
     notices.take(NOTICES_MAX).collect()
+}
+
+/// What the status says about the volumes of an agent.
+pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_pressure: bool) -> Vec<String> {
+    let status = |row: &VolumeRow| state.volume_status(agent, &row.instance);
+    let mut problems = Vec::new();
+    let unused = state.volumes_on(agent).filter(|row| has_disk_pressure && status(row).is_restorable());
+    let bytes = unused.fold(0_u64, |sum, row| sum.saturating_add(row.bytes()));
+    problems.extend((bytes > 0).then(|| {
+        format!(
+            "purging deleted and unclaimed volumes would free {} (platformd volumes list)",
+            format_size(bytes)
+        )
+    }));
+    let unclaimed: Vec<_> =
+        state.volumes_on(agent).filter(|row| status(row) == VolumeStatus::Unclaimed).collect();
+    let name = |row: &&VolumeRow| Some(format!("{} of {}", row.instance.short(), row.instance.parse_app()?));
+    let mut names: Vec<String> = unclaimed.iter().take(NAMED_VOLUMES_MAX).filter_map(name).collect();
+    names.extend(
+        (unclaimed.len() > NAMED_VOLUMES_MAX)
+            .then(|| format!("{} more", unclaimed.len() - NAMED_VOLUMES_MAX)),
+    );
+    problems.extend((!names.is_empty()).then(|| {
+        format!("has unclaimed volumes: {}; use 'platformd volumes restore' or 'purge'", names.join(", "))
+    }));
+    problems
+}
+
+/// Apps with a host name that does not answer although instances may be ready.
+pub(super) fn unserved_hosts(state: &ClusterState, ingresses: &Ingresses) -> Vec<(AppId, String)> {
+    let problem = |app: &AppId| {
+        ingresses.hosts_of(state, app).into_iter().filter(|host| host.is_from_label).find_map(|host| {
+            let problem = host.problem.filter(|problem| problem.code != HostProblemCode::NoInstance)?;
+            Some((app.clone(), format!("host {}{} {}", host.host, host.path, problem.message)))
+        })
+    };
+    state.apps.iter().filter_map(|(app, _)| problem(app)).take(HOSTS_MAX).collect()
+}
+
+/// The certificates in `state` for the hosts of the apps in `visible`.
+pub(super) fn certificates(state: &ClusterState, visible: &ClusterState, now: Timestamp) -> Vec<Problem> {
+    let hosts = host_statuses(state, visible.apps.iter().map(|(id, _)| id), now);
+    let problems = hosts.iter().filter(|status| status.needs_attention()).filter_map(|status| {
+        let code = if status.expires_soon {
+            ProblemCode::CertificateExpiring
+        } else {
+            ProblemCode::CertificateOrderFailed
+        };
+        Some(Problem::new(code, Subject::App(status.apps.first()?.to_string()), status.note()?))
+    });
+    problems.take(NOTICES_MAX).collect()
+}
+
+pub(super) fn unreadable_secrets(state: &ClusterState, is_locked: bool) -> Option<String> {
+    if is_locked {
+        return Some(format!("tasks that need a secret cannot start: {}", KeyringError::Locked));
+    }
+    let is_lost = |name: &&String| secret_storage(state, name, false) == SecretStorage::Unreadable;
+    let lost = state.secrets.iter().map(|(name, _)| name).filter(is_lost).count();
+    (lost > 0).then(|| {
+        format!("secrets were lost with an earlier data key ({lost}); set those that 'platformd secret list' shows as unreadable")
+    })
+}
+
+/// The links that are down.
+pub(super) fn unreachable_datacenters(links: &[DatacenterInfo]) -> Vec<Problem> {
+    let problem = |info: DatacenterInfo| {
+        let (code, subject) = (ProblemCode::DatacenterUnreachable, Subject::Datacenter(info.name));
+        Some(Problem { since: info.last_contact_at, ..Problem::new(code, subject, info.problem?) })
+    };
+    links.iter().cloned().filter_map(problem).collect()
 }

@@ -1,0 +1,55 @@
+//! Describes the service ports on which the proxies of agents do not listen.
+
+use std::collections::BTreeMap;
+
+use platformd_core::domain::{AgentId, AppId};
+use platformd_core::endpoints::ClosedPort;
+use platformd_core::state::ClusterState;
+
+/// Agents whose proxies do not listen on a service port, with the reason.
+pub type ClosedPorts = BTreeMap<u16, Vec<(AgentId, String)>>;
+
+pub fn by_port(closed: Vec<(AgentId, ClosedPort)>) -> ClosedPorts {
+    let mut ports = ClosedPorts::new();
+    for (agent, closed) in closed {
+        ports.entry(closed.service_port).or_default().push((agent, closed.reason));
+    }
+    ports
+}
+
+pub fn hostname<'a>(state: &'a ClusterState, agent: &'a AgentId) -> &'a str {
+    state.agents.get(agent).map_or(agent.as_str(), |row| row.info.hostname.as_str())
+}
+
+pub fn closed_port_note(state: &ClusterState, closed: &ClosedPorts, port: u16) -> Option<String> {
+    let agents = closed.get(&port)?;
+    let names = summarize_hostnames(state, agents.iter().map(|(agent, _)| agent))?;
+    let (_, reason) = agents.first()?;
+    Some(format!("service port {port} is closed on {names}: {reason}"))
+}
+
+/// One note per service port on which proxies do not listen, each with the first app that uses the port.
+pub(super) fn closed_port_notes(
+    state: &ClusterState,
+    closed: Vec<(AgentId, ClosedPort)>,
+) -> Vec<(AppId, String)> {
+    let closed = by_port(closed);
+    let note = |port: &u16| {
+        let app = state.apps_with_service_port(*port).first()?;
+        Some((app.clone(), closed_port_note(state, &closed, *port)?))
+    };
+    closed.keys().filter_map(note).collect()
+}
+
+/// The host name of the first agent, and the number of others.
+pub fn summarize_hostnames<'a>(
+    state: &ClusterState,
+    mut agents: impl Iterator<Item = &'a AgentId>,
+) -> Option<String> {
+    let first = hostname(state, agents.next()?).to_owned();
+    Some(match agents.count() {
+        0 => first,
+        1 => format!("{first} (and 1 more agent)"),
+        others => format!("{first} (and {others} more agents)"),
+    })
+}

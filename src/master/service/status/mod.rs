@@ -1,0 +1,229 @@
+//! The state of the cluster in numbers, and everything that needs attention.
+//!
+//! This module is pure: what is not in the state comes in [`LeaderFacts`].
+//!
+//! A new kind of problem needs a [`ProblemCode`] and a line in [`other_problems`]. Clients show codes that they do not know.
+
+mod closed_ports;
+mod error_rates;
+mod notices;
+
+use std::collections::BTreeMap;
+
+use self::closed_ports::closed_port_notes;
+pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames};
+pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_around_upgrade};
+use super::{AppHealth, app_health};
+use platformd_base::store::View;
+use platformd_core::api_types::brake::BrakeStatus;
+use platformd_core::api_types::datacenters::DatacenterInfo;
+use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
+use platformd_core::api_types::usage::CpusAndMemory;
+use platformd_core::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
+use platformd_core::endpoints::{ClosedPort, Ingresses};
+use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
+use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, RunRow};
+
+/// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
+const EXPLAINED_APPS_MAX: usize = 20;
+/// Maximum number of agents that are listed with their problem.
+const AGENT_PROBLEMS_MAX: usize = 20;
+/// Maximum number of closed service ports that are listed.
+const CLOSED_PORTS_MAX: usize = 20;
+
+/// What a master knows besides the state that the caller may see. A standby knows only a part of it.
+pub struct LeaderFacts {
+    /// The state of all scopes. Certificates and secrets are checked in it.
+    pub whole_state: View,
+    /// The address of this master's API.
+    pub local_master: String,
+    /// Placement strategy of apps that do not set one.
+    pub strategy: Strategy,
+    pub ineligible_agents: IneligibleAgents,
+    /// Service ports on which the proxies of agents do not listen.
+    pub closed_ports: Vec<(AgentId, ClosedPort)>,
+    /// `None` on a standby.
+    pub ingresses: Option<Ingresses>,
+    pub request_errors: RequestErrors,
+    /// The addresses of their APIs.
+    pub unreachable_masters: Vec<String>,
+    /// The address of the API and the current time of each master whose clock is known.
+    pub clocks: Vec<(String, Timestamp)>,
+    pub linked_datacenters: Vec<DatacenterInfo>,
+    /// Why the scheduled backups of this master need attention.
+    pub backup_problem: Option<String>,
+    /// Whether this master cannot decrypt the secrets of `whole_state`.
+    pub is_keyring_locked: bool,
+    /// Describes a run whose agent is unreachable, in the words of the API of jobs.
+    pub waiting_for_agent: fn(&ClusterState, &RunRow) -> Option<String>,
+}
+
+/// For a token with a scope, `state` has only that scope. `now` is the time of this master's clock.
+pub fn cluster_status(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> ClusterStatus {
+    status(state, facts, now, EXPLAINED_APPS_MAX).0
+}
+
+/// The number of problems with each code, including the agents and apps that [`cluster_status`] leaves out.
+pub fn problem_counts(
+    state: &ClusterState,
+    facts: &LeaderFacts,
+    now: Timestamp,
+) -> BTreeMap<ProblemCode, u64> {
+    let (status, left_out) = status(state, facts, now, 0);
+    let mut counts: BTreeMap<ProblemCode, u64> = ProblemCode::ALL.iter().map(|code| (*code, 0)).collect();
+    for code in status.problems.iter().map(|problem| problem.code).chain(left_out) {
+        *counts.entry(code).or_default() += 1;
+    }
+    counts
+}
+
+/// Also returns the codes of the agents and apps that are not listed.
+fn status(
+    state: &ClusterState,
+    facts: &LeaderFacts,
+    local_time: Timestamp,
+    explained_max: usize,
+) -> (ClusterStatus, Vec<ProblemCode>) {
+    let (ineligible_agents, now) = (&facts.ineligible_agents, local_time.max(state.now));
+    let mut status = ClusterStatus {
+        index: state.index,
+        apps: state.apps.len(),
+        deployments: state.deployments.len(),
+        brake: BrakeStatus::of(state),
+        ..ClusterStatus::default()
+    };
+    status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
+    status.problems.extend(facts.unreachable_masters.iter().cloned().map(Problem::unreachable_master));
+    let mut left_out = add_agents(&mut status, state, ineligible_agents);
+    let mut apps = app_health(state, None, now);
+    for app in &apps {
+        status.instances.desired += app.desired;
+        status.instances.ready += app.ready;
+        status.apps_not_ready += usize::from(app.ready < app.desired);
+        let not_listening = app.not_listening.len().min(app.ready);
+        status.instances.not_listening += not_listening;
+        status.apps_not_listening += usize::from(app.ready == app.desired && not_listening > 0);
+    }
+    apps.retain(|app| app.problem.is_some());
+    apps.sort_by_key(|app| app.problem);
+    status.problems_left_out = left_out.len();
+    for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
+        status.problems_left_out += usize::from(code <= ProblemCode::AppPending);
+        left_out.push(code);
+    }
+    status.problems.extend(apps.iter().take(explained_max).filter_map(|app| {
+        app_problem(state, app, &explain(state, app.app, ineligible_agents, now, facts.strategy)?, now)
+    }));
+    status.problems.extend(notices::rolled_back_upgrades(state, now));
+    status.problems.extend(notices::failing_jobs(state, now));
+    status.problems.extend(notices::agents_failing_starts(state, now));
+    status.problems.extend(other_problems(state, facts, local_time));
+    status.problems.extend(notices::apps_on_one_host(state, ineligible_agents, facts.strategy, now));
+    (status, left_out)
+}
+
+/// Returns the codes of the agents that are not listed.
+fn add_agents(
+    status: &mut ClusterStatus,
+    state: &ClusterState,
+    ineligible_agents: &IneligibleAgents,
+) -> Vec<ProblemCode> {
+    let (mut left_out, listed_max) = (Vec::new(), status.problems.len() + AGENT_PROBLEMS_MAX);
+    let (mut totals, mut used) = ([Scalar::default(); 2], [Scalar::default(); 2]);
+    for row in state.agents.values() {
+        let (connection, drain) = (agent_status(row, ineligible_agents), drain_status(state, &row.info.id));
+        let is_ready = connection == "ready";
+        *status.agents.entry(drain.filter(|_| is_ready).unwrap_or(connection).to_owned()).or_default() += 1;
+        if connection != "unreachable" {
+            *status.agent_versions.entry(row.info.version.clone()).or_default() += 1;
+            for (sum, amounts) in [(&mut totals, &row.info.totals), (&mut used, &row.used)] {
+                *sum = [sum[0].plus(amounts.cpus), sum[1].plus(amounts.mem)];
+            }
+        }
+        // A drained agent may be switched off.
+        let is_missing = !is_ready && drain != Some("drained");
+        let absence = is_missing.then(|| format!("is {connection}"));
+        let mut messages: Vec<String> =
+            absence.into_iter().chain(row.conditions.messages().cloned()).collect();
+        messages.extend(notices::volume_notes(state, &row.info.id, row.conditions.disk_pressure.is_some()));
+        if messages.is_empty() {
+            continue;
+        }
+        let code = if is_missing { ProblemCode::AgentUnavailable } else { ProblemCode::AgentCondition };
+        if status.problems.len() >= listed_max {
+            left_out.push(code);
+            continue;
+        }
+        status.problems.push(Problem {
+            since: unreachable_since(row).filter(|_| is_missing),
+            agent_id: Some(row.info.id.to_string()),
+            ..Problem::new(code, Subject::Agent(row.info.hostname.clone()), messages.join("; "))
+        });
+    }
+    [status.totals, status.used] =
+        [totals, used].map(|[cpus, mem]| CpusAndMemory { cpus: cpus.to_f64(), mem: mem.to_f64() });
+    left_out
+}
+
+/// Describes an app's problem in one line: missing instances, failing tasks or a paused upgrade.
+fn app_problem(
+    state: &ClusterState,
+    health: &AppHealth<'_>,
+    explanation: &Explanation,
+    now: Timestamp,
+) -> Option<Problem> {
+    let (app, counts) = (health.app, &explanation.instances);
+    let pending = counts.pending + counts.replacements;
+    let states = [
+        (pending, "pending"),
+        (counts.starting, "starting"),
+        (counts.unhealthy, "not healthy"),
+        (counts.unreachable, "unreachable"),
+    ];
+    let states =
+        states.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
+    let mut message = format!("{} desired{}", counts.desired, states.collect::<String>());
+    let causes = [
+        state.is_paused(app).then(|| format!("its upgrade is paused; 'platformd resume {app}' continues it")),
+        explanation.why_no_agent_fits().filter(|_| pending > 0),
+        health.failure.map(|it| {
+            format!("last failure {} s ago on {}: {}", now.since(it.at).as_secs(), it.hostname, it.message)
+        }),
+    ];
+    let cause = causes.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));
+    message.extend(cause.as_ref().map(|cause| format!("; {cause}")));
+    let since = health.since.map(|at| at.to_string());
+    Some(Problem { cause, since, ..Problem::new(health.problem?, Subject::App(app.to_string()), message) })
+}
+
+/// Each source limits the number of its problems. For a token with a scope, `state` has only that scope.
+fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> Vec<Problem> {
+    let closed_ports = closed_port_notes(state, facts.closed_ports.clone()).into_iter();
+    let closed_ports = closed_ports
+        .map(|(app, note)| Problem::new(ProblemCode::ServicePortClosed, Subject::App(app.to_string()), note));
+    let of_master = |code, message| Problem::new(code, Subject::Master(facts.local_master.clone()), message);
+    let mut problems: Vec<Problem> = closed_ports.take(CLOSED_PORTS_MAX).collect();
+    let hosts = facts.ingresses.as_ref().map(|it| notices::unserved_hosts(state, it)).unwrap_or_default();
+    let of_host = |(app, note): (AppId, String)| {
+        Problem::new(ProblemCode::HostNotServed, Subject::App(app.to_string()), note)
+    };
+    problems.extend(hosts.into_iter().map(of_host));
+    problems.extend(error_rates::problems(state, &facts.request_errors));
+    problems.extend(notices::certificates(&facts.whole_state, state, now));
+    problems.extend(notices::wrong_clocks(facts.clocks.clone()));
+    problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
+    problems.extend(notices::unreachable_runs(state, facts.waiting_for_agent));
+    problems.extend(notices::unused_keys(state));
+    problems
+        .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
+    let unreadable = notices::unreadable_secrets(&facts.whole_state, facts.is_keyring_locked);
+    problems.extend(unreadable.map(|message| of_master(ProblemCode::SecretsUnreadable, message)));
+    problems
+}
+
+pub fn unreachable_since(row: &AgentRow) -> Option<String> {
+    match row.availability {
+        AgentAvailability::Registered => None,
+        AgentAvailability::Unreachable { since } => Some(since.to_string()),
+    }
+}
