@@ -29,7 +29,7 @@ use self::credentials::{Credentials, DefaultUser, Rejection};
 use self::open_requests::OpenRequests;
 use self::scoped_views::{ScopedView, ScopedViews};
 use super::context::{ApiState, Context};
-use super::datacenters::{is_delegated, narrow};
+use super::datacenters::narrow;
 use super::error::ApiError;
 use super::route::{Dialect, Permission, Route, Scoping};
 use super::router::Resolved;
@@ -39,6 +39,7 @@ use platformd_base::store::View;
 use platformd_core::domain::access::authorize_role;
 use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::{Access, AppId, Denial, Object, Scope, authorize};
+use platformd_master::links::is_delegated;
 use platformd_master::service::Caller;
 
 /// Access control of one master. The default requires no credentials, and has no audit log.

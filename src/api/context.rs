@@ -21,6 +21,7 @@ use platformd_core::endpoints::{ClosedPort, Ingresses, SharedCatalog};
 use platformd_core::scheduler::{IneligibleAgents, draining_agents};
 use platformd_core::state::ClusterState;
 use platformd_master::frameworks::Frameworks;
+use platformd_master::links::Links;
 use platformd_master::measurements::Measurements;
 use platformd_master::service::ClusterService;
 
@@ -54,7 +55,7 @@ pub struct ApiState {
     pub events: Arc<EventFeed>,
     pub blocking_queries: Arc<BlockingQueries>,
     /// To other datacenters.
-    pub links: Arc<super::Links>,
+    pub links: Arc<Links>,
     /// Authenticates this master and the agents that it sends requests to.
     pub security: Security,
     pub web: Arc<dyn WebContent>,

@@ -39,10 +39,10 @@ pub use context::{
     ApiState, AvailabilitySource, Backups, Context, Member, Members, Readiness, ReplaceError, ReplaceOutcome,
     StepDown, WebContent, WebFile,
 };
-pub use datacenters::Links;
 pub use error::ApiError;
 pub use openapi::openapi;
 pub use platformd_base::env::credentials_file::CredentialsError;
+pub use platformd_master::links::Links;
 pub use route::{Dialect, Permission, Route, Scoping};
 pub use router::{router, routes};
 pub use v1::status::problem_metrics;

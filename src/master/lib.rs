@@ -1,4 +1,4 @@
-//! The work of a master, apart from replication and HTTP.
+//! The work of a master, apart from replication and its HTTP API.
 //!
 //! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
 
@@ -9,5 +9,6 @@ pub mod controllers;
 pub mod dispatcher;
 pub mod frameworks;
 pub mod keyring;
+pub mod links;
 pub mod measurements;
 pub mod service;

@@ -70,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("frameworks", &["domain", "mesos", "api_types", "state", "scheduler", "service", "store", "env"]),
+    ("links", &["domain", "api_types", "state", "protocol", "endpoints", "service", "transport", "env"]),
     (
         "controllers",
         &[
@@ -102,6 +103,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "wire",
             "service",
             "frameworks",
+            "links",
             "store",
             "keyring",
             "measurements",
@@ -139,6 +141,7 @@ const ALL_MODULES: &[&str] = &[
     "proxy",
     "service",
     "frameworks",
+    "links",
     "controllers",
     "api",
     "dns",

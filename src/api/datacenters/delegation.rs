@@ -4,55 +4,15 @@
 //! from the link's token, so it needs no proof.
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::StatusCode;
 
 use crate::access::Credential;
 use crate::context::Context;
 use crate::error::ApiError;
 use platformd_core::api_types::error::ErrorCode;
-use platformd_core::domain::{Access, AccessRole, DatacenterName, Level, Permission, Scope};
+use platformd_core::domain::{AccessRole, Level, Permission};
+use platformd_master::links::{Delegation, ON_BEHALF_OF};
 use platformd_master::service::Caller;
-
-/// In the form of a query: `datacenter=dc1&role=deployer&scope=%2Fshop&user=ann`.
-const ON_BEHALF_OF: HeaderName = HeaderName::from_static("x-platformd-on-behalf-of");
-
-const USER_CHARS_MAX: usize = 64;
-
-pub(super) struct Delegation {
-    /// Where the request comes from.
-    pub(super) datacenter: DatacenterName,
-    pub(super) user: Option<String>,
-    pub(super) access: Access,
-}
-
-impl Delegation {
-    pub(super) fn add_to(&self, headers: &mut HeaderMap) {
-        let mut text = form_urlencoded::Serializer::new(String::new());
-        text.append_pair("datacenter", self.datacenter.as_str());
-        text.append_pair("role", self.access.role.as_str());
-        text.extend_pairs(self.access.scope.iter().map(|scope| ("scope", scope.as_str())));
-        text.extend_pairs(self.user.iter().map(|user| ("user", user.as_str())));
-        // The other side refuses an empty value, whereas a request without the header has all rights of the token.
-        let value = HeaderValue::try_from(text.finish()).unwrap_or(HeaderValue::from_static(""));
-        headers.insert(ON_BEHALF_OF, value);
-    }
-
-    fn parse(value: &HeaderValue) -> Option<Self> {
-        let get = |name: &str| {
-            form_urlencoded::parse(value.as_bytes()).find(|(key, _)| key == name).map(|(_, text)| text)
-        };
-        let user =
-            get("user").map(|it| it.chars().filter(|c| !c.is_control()).take(USER_CHARS_MAX).collect());
-        let scope = get("scope").map(|scope| Scope::parse(&scope)).transpose().ok()?;
-        let access = Access { role: get("role")?.parse().ok()?, scope };
-        Some(Self { datacenter: get("datacenter")?.parse().ok()?, user, access })
-    }
-}
-
-/// Whether the request comes from another datacenter.
-pub(crate) fn is_delegated(headers: &HeaderMap) -> bool {
-    headers.contains_key(ON_BEHALF_OF)
-}
 
 /// If the request comes from another datacenter, leaves `caller` only the rights that both the link's token and the caller
 /// over there have.

@@ -17,9 +17,6 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::link_refusal;
-use super::delegation::{Delegation, is_delegated};
-use super::links::Link;
 use crate::access::{self, Credential};
 use crate::consul;
 use crate::context::Context;
@@ -33,6 +30,7 @@ use crate::server::response_memory;
 use platformd_base::env;
 use platformd_core::api_types::error::ErrorCode;
 use platformd_core::endpoints::Catalog;
+use platformd_master::links::{Delegation, Link, is_delegated, link_refusal};
 use platformd_master::service::{Caller, token_digest};
 
 /// Longest wait for a response, beyond the time that the other side may take.

@@ -8,9 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::catalog_feed::{self, FeedClient};
-use super::client::LinkClient;
-use super::delegation::is_delegated;
+use super::catalog_feed;
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
@@ -25,6 +23,7 @@ use platformd_core::api_types::datacenters::{
     DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,
 };
 use platformd_core::domain::DatacenterName;
+use platformd_master::links::{FeedClient, LinkClient, is_delegated};
 use platformd_master::service::{Caller, check_new_link};
 
 /// Longest wait for the first attempt of new links. Less than a standby waits for the leader's list.

@@ -1,19 +1,20 @@
 //! Connects to the masters of another datacenter, and sends them requests with the link's token.
 
+use std::error::Error;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::http::{HeaderValue, Response, StatusCode, Uri, header};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::{Request, Response, StatusCode, Uri};
 use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::service::TOKEN_PREFIX;
 use platformd_base::env::net::TcpStream;
 use platformd_base::transport::{HandshakeProblem, HttpsConnector, Io, send_http};
 use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
-use platformd_master::service::TOKEN_PREFIX;
 
 /// Longest time to connect, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +24,7 @@ const URL_BYTES_MAX: usize = 300;
 const TOKEN_BYTES_MAX: usize = 256;
 const CERTIFICATES_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct LinkClient {
+pub struct LinkClient {
     urls: Vec<LinkUrl>,
     /// `None` if no URL starts with `https://`.
     https: Option<HttpsConnector>,
@@ -40,9 +41,9 @@ struct LinkUrl {
 }
 
 /// Carries one request.
-pub(super) struct LinkConnection {
+pub struct LinkConnection {
     /// Position among the URLs of the link.
-    pub(super) url: usize,
+    pub url: usize,
     stream: Box<dyn Io>,
     authority: HeaderValue,
     authorization: Option<HeaderValue>,
@@ -76,11 +77,7 @@ impl LinkUrl {
 impl LinkClient {
     /// # Errors
     /// What is wrong. It repeats no argument, since any of them may be the token by mistake.
-    pub(super) fn new(
-        urls: &[String],
-        token: Option<&str>,
-        certificates: Option<&str>,
-    ) -> Result<Self, String> {
+    pub fn new(urls: &[String], token: Option<&str>, certificates: Option<&str>) -> Result<Self, String> {
         if !(1..=URLS_MAX).contains(&urls.len()) {
             return Err(format!("a link has 1 to {URLS_MAX} URLs"));
         }
@@ -111,7 +108,7 @@ impl LinkClient {
     }
 
     /// Puts the URL at this position before a problem.
-    pub(super) fn at_url(&self, url: usize, problem: &str) -> String {
+    pub fn at_url(&self, url: usize, problem: &str) -> String {
         format!("{}: {problem}", self.urls.get(url).map_or("", |url| url.text.as_str()))
     }
 
@@ -132,7 +129,7 @@ impl LinkClient {
     }
 
     /// Tries all URLs in turn, starting at position `first`. The error is that of the last one.
-    pub(super) async fn connect_any(&self, first: usize) -> Result<LinkConnection, String> {
+    pub async fn connect_any(&self, first: usize) -> Result<LinkConnection, String> {
         let mut problem = String::new();
         for position in (first..self.urls.len()).chain(0..first) {
             match self.connect(position).await {
@@ -146,11 +143,14 @@ impl LinkClient {
 
 impl LinkConnection {
     /// See [`send_http`].
-    pub(super) async fn send(
+    pub async fn send<B>(
         self,
-        mut request: Request,
+        mut request: Request<B>,
         limit: impl Future<Output = ()> + Send + 'static,
-    ) -> hyper::Result<Response<Incoming>> {
+    ) -> hyper::Result<Response<Incoming>>
+    where
+        B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+    {
         request.headers_mut().insert(header::HOST, self.authority);
         if let Some(authorization) = self.authorization {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
@@ -184,7 +184,7 @@ fn describe(error: &io::Error) -> String {
 }
 
 /// Why the other side refuses the link itself, whatever the request is. Never quotes the body, which could repeat the token.
-pub(super) fn link_refusal(response: &Response<Incoming>) -> Option<&'static str> {
+pub fn link_refusal(response: &Response<Incoming>) -> Option<&'static str> {
     let code = response.headers().get(ERROR_CODE_HEADER)?.to_str().ok()?;
     match serde_json::from_value(Value::from(code)).ok()? {
         ErrorCode::DatacenterUnreachable => {

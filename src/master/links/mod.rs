@@ -1,4 +1,11 @@
-//! The links of one master: for each a task that follows the other catalog, and so knows whether the link works.
+//! The links of one master to other datacenters.
+//!
+//! Every master has a task for each link, which asks the other datacenter for the changes of its catalog, again and again
+//! (`catalog_feed`). That keeps a copy for outages, and shows whether the link works.
+
+mod catalog_feed;
+mod client;
+mod delegation;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,14 +16,16 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::catalog_feed::{Cursors, FeedClient, FeedUpdate};
-use super::client::LinkClient;
+use self::catalog_feed::FeedUpdate;
+pub use self::catalog_feed::{Cursors, FEED_WAIT, FeedClient, FeedResponse};
+pub use self::client::{LinkClient, link_refusal};
+pub use self::delegation::{Delegation, ON_BEHALF_OF, is_delegated};
+use crate::service::ClusterService;
 use platformd_base::env::{self, open_files};
 use platformd_core::api_types::datacenters::{DatacenterInfo, DatacenterStatus};
 use platformd_core::domain::{DatacenterName, Timestamp};
 use platformd_core::endpoints::{Catalog, SharedCatalog};
 use platformd_core::state::LinkRow;
-use platformd_master::service::ClusterService;
 
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,14 +41,14 @@ pub struct Links {
     catalog: Arc<SharedCatalog>,
     on_catalog_change: Box<dyn Fn() + Send + Sync>,
     shutdown: CancellationToken,
-    pub(super) cursors: Cursors,
+    pub cursors: Cursors,
     /// One permit for each request that may be open.
-    pub(super) requests: Arc<Semaphore>,
+    pub requests: Arc<Semaphore>,
 }
 
 /// Replaced whenever its row changes.
-pub(super) struct Link {
-    pub(super) name: DatacenterName,
+pub struct Link {
+    pub name: DatacenterName,
     row: Arc<LinkRow>,
     status: watch::Sender<LinkStatus>,
     /// The time and the round trip of the latest response.
@@ -91,7 +100,7 @@ impl Links {
     }
 
     /// The links of the current state, by name. Starts those that do not run yet, and stops others.
-    pub(super) fn all(self: &Arc<Self>, service: &Arc<ClusterService>) -> Vec<Arc<Link>> {
+    pub fn all(self: &Arc<Self>, service: &Arc<ClusterService>) -> Vec<Arc<Link>> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let mut old = std::mem::take(&mut *running);
         for (name, row) in service.store().snapshot().datacenters.links().iter() {
@@ -108,7 +117,7 @@ impl Links {
         running.values().cloned().collect()
     }
 
-    pub(super) fn get(self: &Arc<Self>, service: &Arc<ClusterService>, name: &str) -> Option<Arc<Link>> {
+    pub fn get(self: &Arc<Self>, service: &Arc<ClusterService>, name: &str) -> Option<Arc<Link>> {
         self.all(service).into_iter().find(|link| link.name.as_str().eq_ignore_ascii_case(name))
     }
 
@@ -117,7 +126,7 @@ impl Links {
         self.all(service).iter().map(|link| link.describe(now)).collect()
     }
 
-    pub(super) fn last_copy(&self, name: &DatacenterName) -> Option<Arc<Catalog>> {
+    pub fn last_copy(&self, name: &DatacenterName) -> Option<Arc<Catalog>> {
         self.catalog.latest().copy_of(name.as_str()).cloned()
     }
 
@@ -211,12 +220,12 @@ impl Link {
     }
 
     /// The time and the round trip of the latest response.
-    pub(super) fn contact(&self) -> Option<(Instant, Duration)> {
+    pub fn contact(&self) -> Option<(Instant, Duration)> {
         *self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why the link is down.
-    pub(super) fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<String> {
         match &*self.status.borrow() {
             LinkStatus::Down(problem) => Some(problem.clone()),
             LinkStatus::Connecting | LinkStatus::Up(..) => None,
@@ -236,7 +245,7 @@ impl Link {
     }
 
     /// The client and the position of the URL that answers, or why there is none. Waits for the first attempt.
-    pub(super) async fn client(&self) -> Result<(Arc<LinkClient>, usize), String> {
+    pub async fn client(&self) -> Result<(Arc<LinkClient>, usize), String> {
         self.wait_for(|status| match status {
             LinkStatus::Connecting => None,
             LinkStatus::Up(client, url) => Some(Ok((Arc::clone(client), *url))),
@@ -246,18 +255,18 @@ impl Link {
     }
 
     /// Completes when the link is down, or has moved to a URL for which `is_kept` is false.
-    pub(super) async fn lost(&self, is_kept: impl Fn(usize) -> bool) {
+    pub async fn lost(&self, is_kept: impl Fn(usize) -> bool) {
         self.wait_for(|status| (!matches!(status, LinkStatus::Up(_, url) if is_kept(*url))).then_some(()))
             .await;
     }
 
     /// Completes when the link is up, or was replaced.
-    pub(super) async fn recovered(&self) {
+    pub async fn recovered(&self) {
         let is_up = self.wait_for(|status| matches!(status, LinkStatus::Up(..)).then_some(()));
         self.stop.run_until_cancelled(is_up).await;
     }
 
-    pub(super) fn describe(&self, now: Timestamp) -> DatacenterInfo {
+    pub fn describe(&self, now: Timestamp) -> DatacenterInfo {
         let status = match &*self.status.borrow() {
             _ if self.row.is_disconnected => DatacenterStatus::Disconnected,
             LinkStatus::Connecting => DatacenterStatus::Connecting,
