@@ -1,81 +1,39 @@
 //! Decides who sent a request to a master, and whether its route is open to them.
 //!
 //! The route's row decides on the role, and on what the path names. `service` checks the objects in a body, and a scoped
-//! caller's handler reads a state that has only its scope (`scoped_views`).
+//! caller's handler reads a state that has only its scope (`caches::scoped_views`).
 
 pub(super) mod allowed_hosts;
 mod audit;
 mod authentication;
-pub(super) mod credentials;
 pub(super) mod cross_origin;
+mod delegation;
 pub(super) mod master_access;
 mod open_requests;
-mod scoped_views;
 
 use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 
-pub use audit::AuditLog;
-pub(super) use audit::{AuditEntry, Refused};
-pub(super) use authentication::Credential;
+pub(super) use audit::AuditEntry;
 pub(super) use open_requests::{end_on_revocation, revoked};
 
-use self::authentication::Verification;
-use self::credentials::{Credentials, DefaultUser, Rejection};
-use self::open_requests::OpenRequests;
-use self::scoped_views::{ScopedView, ScopedViews};
-use super::context::{ApiState, Context};
-use super::datacenters::narrow;
-use super::error::ApiError;
-use super::route::{Dialect, Permission, Route, Scoping};
-use super::router::Resolved;
-use super::server::event_stream::client_ip_of;
-use super::server::headers::VIA;
-use platformd_base::store::View;
+use self::delegation::narrow;
+use crate::context::Context;
+use crate::context::access_control::within;
+use crate::credentials::{DefaultUser, Rejection};
+use crate::error::ApiError;
+use crate::http::headers::{FORWARDED_FOR, VIA};
+use crate::route::{Permission, Resolved, Route, Scoping};
+use platformd_base::env::ClientSocket;
 use platformd_core::domain::access::authorize_role;
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{Access, AppId, Denial, Object, Scope, authorize};
+use platformd_core::domain::{Access, AppId, Denial, Object, authorize};
 use platformd_master::links::is_delegated;
 use platformd_master::service::Caller;
-
-/// Access control of one master. The default requires no credentials, and has no audit log.
-#[derive(Clone, Default)]
-pub struct AccessControl {
-    credentials: Option<Arc<Credentials>>,
-    audit_log: Option<Arc<AuditLog>>,
-    verification: Arc<Verification>,
-    open_requests: Arc<OpenRequests>,
-    views: Arc<ScopedViews>,
-    /// Set in the context of a request that sees only one scope.
-    view: Option<Arc<ScopedView>>,
-}
-
-impl AccessControl {
-    /// With `credentials`, requests need a password from there or a token.
-    pub fn new(credentials: Option<Arc<Credentials>>, audit_log: Option<Arc<AuditLog>>) -> Self {
-        Self { credentials, audit_log, ..Self::default() }
-    }
-
-    pub(super) fn credentials(&self) -> Option<&Credentials> {
-        self.credentials.as_deref()
-    }
-
-    /// The scope to which [`ApiState::read`] is limited.
-    pub(super) fn scope(&self) -> Option<&Scope> {
-        self.view.as_deref().map(ScopedView::scope)
-    }
-
-    pub(super) async fn restrict(&self, state: View) -> View {
-        match &self.view {
-            None => state,
-            Some(view) => Box::pin(view.of(state)).await,
-        }
-    }
-}
 
 /// The caller that [`admit`] has found.
 pub(super) fn caller_of(request: &Parts) -> Result<Caller, ApiError> {
@@ -93,7 +51,7 @@ impl<S: Sync> FromRequestParts<S> for Admitted {
     }
 }
 
-/// Adds the [`Caller`] and its [`Credential`] to the request. Returns the context for its handler, or the refusal.
+/// Adds the [`Caller`] and its `Credential` to the request. Returns the context for its handler, or the refusal.
 pub(super) async fn admit(
     context: &Context,
     resolved: &Resolved,
@@ -107,7 +65,7 @@ pub(super) async fn admit(
     };
     let identified = match route.permission {
         Permission::Public => Ok(()),
-        permission => match authentication::identify(context, request, &mut caller).await {
+        permission => match authentication::identify(context, route, request, &mut caller).await {
             Ok(()) => narrow(context, request, permission, &mut caller),
             Err(rejection) => Err(rejection.into()),
         },
@@ -142,25 +100,21 @@ fn check(access: &Access, Resolved { route, resource }: &Resolved, is_read: bool
     }
 }
 
-/// A context that reads only `scope`. It shares no cache of the state with other scopes.
-fn within(context: &Context, scope: &Scope) -> Context {
-    let view = context.access.views.get(scope);
-    Arc::new(ApiState {
-        catalog: Arc::default(),
-        app_lists: Arc::clone(&view.app_lists),
-        encoded_apps: Arc::clone(&view.encoded_apps),
-        access: AccessControl { view: Some(view), ..context.access.clone() },
-        ..ApiState::clone(context)
-    })
-}
-
 /// The response to a request that is refused before or while its handler runs.
 pub(super) fn refusal(route: &Route, headers: &HeaderMap, error: ApiError) -> Response {
-    match route.dialect {
-        // The master of another datacenter must tell a refusal of the link's token from one of its caller.
-        _ if error.status() == StatusCode::UNAUTHORIZED && is_delegated(headers) => error.into_response(),
-        Dialect::Consul => super::consul::refusal(error),
-        _ if error.status() == StatusCode::UNAUTHORIZED => credentials::challenge(headers, error),
-        _ => error.into_response(),
+    // The master of another datacenter must tell a refusal of the link's token from one of its caller.
+    if error.status() == StatusCode::UNAUTHORIZED && is_delegated(headers) {
+        return error.into_response();
     }
+    (route.rules.refusal)(headers, error)
+}
+
+/// Address of the client, even if another master has forwarded the request.
+fn client_ip_of(headers: &HeaderMap, extensions: &Extensions) -> String {
+    let forwarded = headers.get(FORWARDED_FOR).filter(|_| headers.contains_key(VIA));
+    // A master appends the address of its client. Earlier ones may be made up.
+    if let Some(last) = forwarded.and_then(|value| value.to_str().ok()?.rsplit(',').next()) {
+        return last.trim().to_owned();
+    }
+    extensions.get::<Arc<ClientSocket>>().map(|socket| socket.peer.ip().to_string()).unwrap_or_default()
 }

@@ -4,7 +4,6 @@
 //! as Consul's clients expect.
 
 mod agent;
-mod blocking_queries;
 mod body;
 mod catalog;
 mod duration;
@@ -16,16 +15,16 @@ pub(super) mod routes;
 mod session;
 
 use axum::extract::Request;
-use axum::http::{Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-
-pub use blocking_queries::BlockingQueries;
 
 use error::ConsulError;
 
-use super::error::ApiError;
-use super::route::Route;
-use super::server::extract::Query;
+use crate::context::Context;
+use crate::credentials::Presented;
+use crate::error::ApiError;
+use crate::extract::Query;
+use crate::route::{Dialect, DialectRules, LinkFailure, Route, ServedBy};
 
 /// Prefixes of Consul's paths. All other paths below `/v1/` are platformd's own, including `/v1/status` itself.
 const PREFIXES: [&str; 8] = [
@@ -39,13 +38,29 @@ const PREFIXES: [&str; 8] = [
     "/v1/txn",
 ];
 
+pub(super) static RULES: DialectRules = DialectRules {
+    dialect: Dialect::Consul,
+    wildcards: routes::WILDCARDS,
+    served_by: Some(ServedBy::AnyMasterIfRead),
+    credentials: |request| token_of(request).map(Presented::of_consul),
+    refusal,
+    add_headers,
+    invalid_path: response_to_invalid_path,
+    unknown_method: |method, _, allowed| method_not_allowed(method, allowed),
+    warns_about_flags: false,
+    has_blocking_queries: true,
+    reads_catalog,
+    link_failure: Some(link_failure),
+    ..DialectRules::DEFAULT
+};
+
 /// Whether the path belongs to Consul's API.
 pub(super) fn is_consul_path(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix)) || path == "/v1/kv"
 }
 
 /// The token of a request to Consul's API.
-pub(super) fn token_of(request: &Request) -> Option<String> {
+fn token_of(request: &Request) -> Option<String> {
     if !is_consul_path(request.uri().path()) {
         return None;
     }
@@ -60,17 +75,28 @@ pub(super) fn token_of(request: &Request) -> Option<String> {
 }
 
 /// Consul's clients know no 401.
-pub(super) fn refusal(error: ApiError) -> Response {
+fn refusal(_: &HeaderMap, error: ApiError) -> Response {
     ConsulError::from(error).into_response()
 }
 
 /// Whether the handler can answer from the last copy of another datacenter's catalog.
-pub(super) fn reads_catalog(route: &Route) -> bool {
+fn reads_catalog(route: &Route) -> bool {
     route.method == "GET" && ["/v1/catalog/", "/v1/health/"].iter().any(|it| route.path.starts_with(it))
 }
 
-pub(super) fn no_path_to_datacenter(may_have_changed: bool) -> Response {
-    ConsulError::no_path_to_datacenter(may_have_changed).into_response()
+/// Adds the headers of all responses of Consul's API.
+fn add_headers(_: &Context, headers: &mut HeaderMap) {
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
+fn link_failure(failure: &LinkFailure) -> Response {
+    match failure {
+        LinkFailure::TooManyRequests => {
+            (StatusCode::TOO_MANY_REQUESTS, LinkFailure::TOO_MANY_REQUESTS).into_response()
+        }
+        _ => ConsulError::no_path_to_datacenter(matches!(failure, LinkFailure::OutcomeUnknown(_)))
+            .into_response(),
+    }
 }
 
 /// Tells clients that they need not log in or ask for their permissions.
@@ -79,7 +105,7 @@ async fn acl_disabled() -> ConsulError {
 }
 
 /// Consul's response to `OPTIONS`, and to methods that the path does not have.
-pub(super) fn method_not_allowed(method: &Method, allowed: &[Method]) -> Response {
+fn method_not_allowed(method: &Method, allowed: &[Method]) -> Response {
     let names: Vec<&str> = allowed.iter().filter(|it| **it != Method::HEAD).map(Method::as_str).collect();
     let allow = [(header::ALLOW, format!("OPTIONS,{}", names.join(",")))];
     if method == Method::OPTIONS {
@@ -89,7 +115,7 @@ pub(super) fn method_not_allowed(method: &Method, allowed: &[Method]) -> Respons
 }
 
 /// Rejects control characters in the path, and redirects paths with empty or relative parts.
-pub(super) fn response_to_invalid_path(uri: &Uri) -> Option<Response> {
+fn response_to_invalid_path(uri: &Uri) -> Option<Response> {
     let decoded = percent_encoding::percent_decode_str(uri.path()).decode_utf8_lossy();
     if decoded.bytes().any(|byte| byte.is_ascii_control()) {
         return Some(StatusCode::BAD_REQUEST.into_response());

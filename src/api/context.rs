@@ -1,5 +1,8 @@
 //! The dependencies of request handlers, with traits for those that the API must not depend on directly.
 
+pub(super) mod access_control;
+mod audit_log;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -7,11 +10,13 @@ use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::access::AccessControl;
-use super::consul::BlockingQueries;
-use super::error::ApiError;
-use super::server::event_feed::EventFeed;
-use super::v2::{AppLists, EncodedApps};
+pub use self::access_control::AccessControl;
+pub use self::audit_log::AuditLog;
+use crate::caches::app_lists::AppLists;
+use crate::caches::blocking_queries::BlockingQueries;
+use crate::caches::encoded_apps::EncodedApps;
+use crate::caches::event_feed::EventFeed;
+use crate::error::ApiError;
 use platformd_base::env::Clock;
 use platformd_base::store::{Leadership, Master, StateStore, View};
 use platformd_base::telemetry::Registry;

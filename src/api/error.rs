@@ -6,20 +6,22 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::access::Refused;
-use super::server::extract::JSON;
-use super::server::headers::FORMER_LEADER;
-use super::server::write_request::warn;
+use crate::http::headers::{FORMER_LEADER, JSON, warn};
 use crate::wire::decode::{AppError, BodyError};
 use crate::wire::deployment::locked_json;
 use platformd_base::store::ReadError;
 use platformd_core::api_types::error::{ERROR_CODE_HEADER, ErrorCode};
 use platformd_core::domain::violation::truncated;
 use platformd_core::domain::{Denial, Level};
+use platformd_core::state::joins::JoinRefusal;
 use platformd_master::service::ServiceError;
 
 /// Value of `Retry-After` with a 503, in seconds.
 const RETRY_AFTER_SECONDS: &str = "1";
+
+/// The extension of a response that refuses the caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Refused;
 
 /// The response to a request that failed.
 #[derive(Clone, Debug, PartialEq)]
@@ -163,7 +165,7 @@ impl From<ServiceError> for ApiError {
             )
             .with_code(ErrorCode::HostInUse),
             ServiceError::Invalid(message) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, message),
-            ServiceError::Join(refusal) => super::v1::join::refusal(&refusal),
+            ServiceError::Join(refusal) => join_refusal(&refusal),
             ServiceError::AppExists(app) => {
                 Self::new(StatusCode::CONFLICT, format!("An app with id [{app}] already exists."))
                     .with_code(ErrorCode::AppExists)
@@ -252,4 +254,23 @@ impl IntoResponse for ApiError {
         }
         response
     }
+}
+
+fn join_refusal(refusal: &JoinRefusal) -> ApiError {
+    let status = match refusal {
+        JoinRefusal::UnknownToken
+        | JoinRefusal::Expired(_)
+        | JoinRefusal::Used(_)
+        | JoinRefusal::OtherRole(_) => StatusCode::FORBIDDEN,
+        JoinRefusal::AgentIdTaken(_)
+        | JoinRefusal::KeyTaken
+        | JoinRefusal::TooManyTokens
+        | JoinRefusal::TooManyAgents => StatusCode::CONFLICT,
+    };
+    let error = ApiError::new(status, refusal.to_string());
+    if status == StatusCode::FORBIDDEN { error.into_refusal() } else { error }
+}
+
+pub(crate) fn invalid(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("invalid request: {error}"))
 }

@@ -8,15 +8,16 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::access::caller_of;
-use super::context::Context;
-use super::error::ApiError;
-use super::router::Resource;
-use super::server::decoding::in_background;
-use super::server::extract::{JSON, Query, read_body};
-use super::server::write_request::{request_key, warn};
-use super::wire::decode::{AppError, BodyError, parse_body};
-use super::wire::job::{
+use crate::access::caller_of;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::extract::decoding::in_background;
+use crate::extract::{Query, read_body};
+use crate::http::headers::{JSON, warn};
+use crate::route::Resource;
+use crate::server::write_request::request_key;
+use crate::wire::decode::{AppError, BodyError, parse_body};
+use crate::wire::job::{
     DecodedJob, Embeds, ExplainContext, decode_job, decode_schedule, job_explanation_json, job_json,
     queue_json, run_json, run_list_json, schedule_json, started_run_json, stopped_run_json,
 };
@@ -97,7 +98,7 @@ fn without_prefix(path: &str) -> &str {
 }
 
 /// Metronome's response to a path or a method that it does not have.
-pub(super) fn unknown_route(uri: &Uri) -> Response {
+fn unknown_route(uri: &Uri) -> Response {
     request_error(uri, StatusCode::NOT_FOUND, "Unknown route.").into_response()
 }
 

@@ -6,10 +6,17 @@ mod scheduler;
 mod wire;
 
 use self::operator::endpoints;
-use super::route::Permission::{Deploy, Public, View};
-use super::route::Scoping::Handler;
-use super::route::ServedBy::AnyMaster;
-use super::route::{NUMBER, Route, STRING, TEXT, route};
+use crate::route::Permission::{Deploy, Public, View};
+use crate::route::Scoping::Handler;
+use crate::route::ServedBy::AnyMaster;
+use crate::route::{Dialect, DialectRules, NUMBER, Route, STRING, TEXT, route};
+
+pub(crate) static RULES: DialectRules = DialectRules {
+    dialect: Dialect::Mesos,
+    aliases: Some(aliases),
+    keeps_open_after_accepted: true,
+    ..DialectRules::DEFAULT
+};
 
 pub(super) fn routes() -> Vec<Route> {
     let read = |route: Route| {
@@ -81,11 +88,11 @@ pub(super) fn routes() -> Vec<Route> {
             .reserved(),
         route(
             "POST /api/v1/scheduler",
-            super::route::Permission::Deploy,
+            crate::route::Permission::Deploy,
             scheduler::handle,
             "Make a call as a framework",
         )
-        .scoped(super::route::Scoping::Handler)
+        .scoped(crate::route::Scoping::Handler)
         .body("MesosJson")
         .responds(202, "")
         .or(200, "After SUBSCRIBE, a stream of events", "")
@@ -98,7 +105,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Mesos serves each path with and without `/master` and a final slash, and older tools add `.json` to some.
-pub(super) fn aliases(path: &str) -> Vec<String> {
+fn aliases(path: &str) -> Vec<String> {
     let name = path.strip_prefix("/master").unwrap_or(path);
     let json = ["/state", "/tasks", "/roles"].contains(&name).then_some(".json");
     let suffixes = ["", "/"].into_iter().chain(json);

@@ -3,16 +3,10 @@
 //! The operations come from the route table, the schemas of their bodies from `openapi/schemas.json`.
 //! `tests/it/api/openapi.rs` compares the document with the responses of other tests.
 
-use std::sync::LazyLock;
-
-use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
-use super::route::{Dialect, FLAG, NUMBER, Parameter, Route, STRING, TEXT};
-use super::router::routes;
-use super::server::etag::ETag;
-use super::server::extract::JSON;
+use crate::http::headers::JSON;
+use crate::route::{Dialect, FLAG, NUMBER, Parameter, Route, STRING, TEXT};
 
 const SCHEMAS: &str = include_str!("openapi/schemas.json");
 
@@ -85,9 +79,10 @@ const QUERY: &[Parameter] = &[
     ("wipe", FLAG, "Delete the instances and create new ones, instead of relaunching their tasks"),
 ];
 
-static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+/// The document as JSON.
+pub(super) fn describe(routes: &[Route]) -> String {
     let mut paths = Map::new();
-    for route in routes().iter().filter(|route| route.is_documented) {
+    for route in routes.iter().filter(|route| route.is_documented) {
         let path = route.path;
         let entry = paths.entry(path).or_insert_with(|| json!({ "parameters": path_parameters(path) }));
         if let Some(entry) = entry.as_object_mut() {
@@ -108,17 +103,6 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
          \"token\":{{\"type\":\"http\",\"scheme\":\"bearer\"}}}},\
          \"schemas\":{SCHEMAS}}}}}"
     )
-});
-
-/// The document as JSON.
-pub fn openapi() -> &'static str {
-    &DOCUMENT
-}
-
-/// `GET /v2/openapi.json`
-pub(super) async fn document(headers: HeaderMap) -> Response {
-    let respond = || ([(header::CONTENT_TYPE, JSON)], openapi()).into_response();
-    ETag::of(openapi().as_bytes()).respond(&headers, respond)
 }
 
 fn path_parameters(path: &str) -> Vec<Value> {

@@ -5,15 +5,16 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use super::context::Context;
-use super::route::Permission::{Public, View};
-use super::route::Scoping::Handler;
-use super::route::ServedBy::AnyMaster;
-use super::route::{Route, TEXT, route, unlisted};
-use super::server::accept;
-use super::server::extract::JSON;
-use super::ui;
 use crate::access::Admitted;
+use crate::context::Context;
+use crate::http::accept;
+use crate::http::accept::accept_header;
+use crate::http::headers::JSON;
+use crate::route::Permission::{Public, View};
+use crate::route::Scoping::Handler;
+use crate::route::ServedBy::AnyMaster;
+use crate::route::{Route, TEXT, route, unlisted};
+use crate::ui;
 use platformd_core::domain::AppId;
 use platformd_master::service::Caller;
 
@@ -55,10 +56,6 @@ pub(super) fn routes() -> Vec<Route> {
         unlisted("GET /ui/docs/", Public, ui::docs_home).served_by(AnyMaster),
         unlisted("GET /ui/docs/{*path}", Public, ui::docs_file).served_by(AnyMaster),
     ]
-}
-
-pub(super) fn accept_header(headers: &HeaderMap) -> Option<&str> {
-    headers.get(header::ACCEPT)?.to_str().ok()
 }
 
 /// `GET /ping`: whether the process is up, in the media type that the client prefers.

@@ -1,6 +1,9 @@
 //! A row of the route table: everything that routing, access control, forwarding, limits and OpenAPI know about an
 //! operation.
 
+mod dialect;
+mod selection;
+
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -9,7 +12,12 @@ use axum::http::Method;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 
-use super::context::Context;
+pub use self::dialect::Dialect;
+pub(super) use self::dialect::{DialectRules, LinkFailure};
+pub(super) use self::selection::{
+    Resolved, Resource, Select, Selection, Unmatched, Wildcard, by_suffix, find,
+};
+use crate::context::Context;
 pub use platformd_core::domain::Permission;
 
 /// Media types for [`Route::body`] and [`Route::ok`].
@@ -42,19 +50,6 @@ pub enum Scoping {
     Handler,
 }
 
-/// The API that a route belongs to. It decides the format of errors and the headers of responses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
-    Marathon,
-    Metronome,
-    Consul,
-    Mesos,
-    /// platformd's own API below `/v1`. It rejects query parameters that the route does not name.
-    Native,
-    /// Health, metrics and the web UI of one master.
-    Master,
-}
-
 /// The master that runs the handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServedBy {
@@ -85,6 +80,7 @@ pub struct Route {
     pub permission: Permission,
     pub scoping: Scoping,
     pub dialect: Dialect,
+    pub(super) rules: &'static DialectRules,
     /// Whether OpenAPI lists the route.
     pub is_documented: bool,
     pub(super) summary: &'static str,
@@ -126,7 +122,8 @@ where
         path,
         permission,
         scoping: Scoping::Refused,
-        dialect: Dialect::Master,
+        dialect: DialectRules::DEFAULT.dialect,
+        rules: &DialectRules::DEFAULT,
         is_documented: true,
         summary,
         served_by: ServedBy::Leader,
@@ -235,9 +232,8 @@ impl Route {
         self.method == method.as_str() || self.method == ANY_METHOD || is_head_of_get()
     }
 
-    pub(super) fn in_dialect(self, dialect: Dialect) -> Self {
-        let served_by = if dialect == Dialect::Consul { ServedBy::AnyMasterIfRead } else { self.served_by };
-        Self { dialect, served_by, ..self }
+    pub(super) fn in_dialect(self, rules: &'static DialectRules) -> Self {
+        Self { dialect: rules.dialect, rules, served_by: rules.served_by.unwrap_or(self.served_by), ..self }
     }
 
     pub(super) fn call(&self, request: Request, context: Context) -> BoxFuture<'static, Response> {

@@ -7,24 +7,22 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use axum::Router;
-use axum::extract::{FromRequestParts, Request, State};
-use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use tower_http::CompressionLevel;
-use tower_http::compression::CompressionLayer;
-use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove};
 
-use super::context::Context;
-use super::error::ApiError;
-use super::route::{Dialect, Permission, Route, Scoping, ServedBy, unlisted};
-use super::server::extract::path_after;
-use super::server::pipeline;
-use super::{consul, jobs, mesos, ops, v1, v2};
-
-/// Minimum size of responses that are compressed.
-const COMPRESSED_BYTES_MIN: u64 = 2_048;
+use crate::context::Context;
+use crate::http::compression::compression;
+use crate::http::etag::ETag;
+use crate::http::headers::JSON;
+use crate::openapi::describe;
+use crate::pipeline;
+use crate::route::{
+    DialectRules, Permission, Resolved, Resource, Route, Scoping, Select, ServedBy, Unmatched, Wildcard,
+    route, unlisted,
+};
+use crate::{consul, datacenters, jobs, mesos, ops, v1, v2};
 
 /// Methods in the order of the `Allow` header.
 const METHODS: [Method; 6] =
@@ -55,17 +53,23 @@ const PATTERNS: &[(&str, &str)] = &[
 ];
 
 static TABLE: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    // It describes this table, so no dialect can list it.
+    let document = route("GET /v2/openapi.json", Permission::View, openapi_document, "Show this document")
+        .scoped(Scoping::Open)
+        .ok("Document")
+        .served_by(ServedBy::AnyMaster);
     let dialects = [
-        (Dialect::Marathon, v2::routes::all()),
-        (Dialect::Native, v1::routes::all()),
-        (Dialect::Native, super::datacenters::routes::all()),
-        (Dialect::Metronome, jobs::routes::all()),
-        (Dialect::Consul, consul::routes::all()),
-        (Dialect::Mesos, mesos::routes()),
-        (Dialect::Master, ops::routes()),
+        (&v2::routes::RULES, v2::routes::all()),
+        (&v2::routes::RULES, vec![document]),
+        (&v1::routes::RULES, v1::routes::all()),
+        (&v1::routes::RULES, datacenters::routes::all()),
+        (&jobs::routes::RULES, jobs::routes::all()),
+        (&consul::RULES, consul::routes::all()),
+        (&mesos::RULES, mesos::routes()),
+        (&DialectRules::DEFAULT, ops::routes()),
     ];
-    let rows = |(dialect, routes): (Dialect, Vec<Route>)| {
-        routes.into_iter().map(move |route| route.in_dialect(dialect))
+    let rows = |(rules, routes): (&'static DialectRules, Vec<Route>)| {
+        routes.into_iter().map(move |route| route.in_dialect(rules))
     };
     dialects.into_iter().flat_map(rows).collect()
 });
@@ -74,7 +78,7 @@ static TABLE: LazyLock<Vec<Route>> = LazyLock::new(|| {
 static MOUNTS: LazyLock<BTreeMap<String, Mount>> = LazyLock::new(|| {
     let mut found: BTreeMap<String, (Option<Select>, Vec<&'static Route>)> = BTreeMap::new();
     for route in routes() {
-        let wildcard = wildcards(route.dialect).iter().find(|it| route.path.starts_with(it.prefix));
+        let wildcard = route.rules.wildcards.iter().find(|it| route.path.starts_with(it.prefix));
         for pattern in patterns(route, wildcard) {
             let (_, routes) = found.entry(pattern).or_insert((wildcard.map(|it| it.select), Vec::new()));
             routes.push(route);
@@ -88,46 +92,16 @@ pub fn routes() -> &'static [Route] {
     &TABLE
 }
 
-/// The routes of one dialect whose paths start with `prefix`, if axum cannot tell them apart.
-pub(super) struct Wildcard {
-    pub(super) prefix: &'static str,
-    pub(super) patterns: &'static [&'static str],
-    pub(super) select: Select,
+/// The OpenAPI document as JSON.
+pub fn openapi() -> &'static str {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| describe(routes()));
+    &DOCUMENT
 }
 
-/// Chooses among the routes of a [`Wildcard`].
-type Select = fn(&[&'static Route], &Method, &Uri) -> Selection;
-
-pub(super) type Selection = Result<(&'static Route, Resource), Unmatched>;
-
-pub(super) enum Unmatched {
-    Path,
-    Method,
-}
-
-/// What the path of a request below a [`Wildcard`] names, percent-decoded.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Resource {
-    /// The app, pod, group or job.
-    pub(super) id: String,
-    /// Its task, instance, version, schedule or run. Empty if the path names none.
-    pub(super) item: String,
-}
-
-/// The extension of every request that reaches a handler.
-#[derive(Clone)]
-pub(super) struct Resolved {
-    pub(super) route: &'static Route,
-    pub(super) resource: Resource,
-}
-
-impl<S: Sync> FromRequestParts<S> for Resource {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let resolved = parts.extensions.get::<Resolved>().ok_or_else(ApiError::unknown_uri)?;
-        Ok(resolved.resource.clone())
-    }
+/// `GET /v2/openapi.json`
+async fn openapi_document(headers: HeaderMap) -> Response {
+    let respond = || ([(header::CONTENT_TYPE, JSON)], openapi()).into_response();
+    ETag::of(openapi().as_bytes()).respond(&headers, respond)
 }
 
 /// The routes that share a pattern.
@@ -140,15 +114,11 @@ struct Mount {
 
 impl Mount {
     fn new(routes: Vec<&'static Route>, select: Option<Select>) -> Self {
-        let dialect = routes.first().map_or(Dialect::Master, |route| route.dialect);
+        let rules = routes.first().map_or(&DialectRules::DEFAULT, |route| route.rules);
         let is_allowed = |method: &Method| routes.iter().any(|route| route.accepts(method));
         let allowed: Vec<Method> = METHODS.into_iter().filter(is_allowed).collect();
         let refuse = move |method: Method, uri: Uri| {
-            std::future::ready(match dialect {
-                Dialect::Metronome => jobs::unknown_route(&uri),
-                Dialect::Consul => consul::method_not_allowed(&method, &allowed),
-                _ => method_not_allowed(&method, &allowed),
-            })
+            std::future::ready((rules.unknown_method)(&method, &uri, &allowed))
         };
         let is_local =
             |route: &&Route| matches!(route.served_by, ServedBy::AnyMaster | ServedBy::LeaderIfReachable);
@@ -156,8 +126,8 @@ impl Mount {
         let is_public = routes.iter().all(|route| route.permission == Permission::Public);
         let unknown_method =
             unlisted("*", if is_public { Permission::Public } else { Permission::View }, refuse);
-        let unknown_method = unknown_method.scoped(Scoping::Open).served_by(served_by).in_dialect(dialect);
-        Self { routes, select, unknown_path: unknown_path(dialect), unknown_method }
+        let unknown_method = unknown_method.scoped(Scoping::Open).served_by(served_by).in_dialect(rules);
+        Self { routes, select, unknown_path: unknown_path(rules), unknown_method }
     }
 
     fn resolve(&'static self, method: &Method, uri: &Uri) -> Resolved {
@@ -189,49 +159,23 @@ pub fn router(context: Context) -> Router {
 
 /// Responds to a path that matches no pattern.
 async fn unmatched(State(context): State<Context>, request: Request) -> Response {
-    static OF_CONSUL: LazyLock<Route> = LazyLock::new(|| unknown_path(Dialect::Consul));
-    static OTHER: LazyLock<Route> = LazyLock::new(|| unknown_path(Dialect::Master));
+    static OF_CONSUL: LazyLock<Route> = LazyLock::new(|| unknown_path(&consul::RULES));
+    static OTHER: LazyLock<Route> = LazyLock::new(|| unknown_path(&DialectRules::DEFAULT));
     let route: &Route = if consul::is_consul_path(request.uri().path()) { &OF_CONSUL } else { &OTHER };
     pipeline::handle(context, None, Resolved { route, resource: Resource::default() }, request).await
-}
-
-fn wildcards(dialect: Dialect) -> &'static [Wildcard] {
-    match dialect {
-        Dialect::Marathon => v2::routes::WILDCARDS,
-        Dialect::Native => v1::routes::WILDCARDS,
-        Dialect::Metronome => jobs::routes::WILDCARDS,
-        Dialect::Consul => consul::routes::WILDCARDS,
-        Dialect::Mesos | Dialect::Master => &[],
-    }
 }
 
 fn patterns(route: &Route, wildcard: Option<&Wildcard>) -> Vec<String> {
     if let Some(wildcard) = wildcard {
         return wildcard.patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
     }
-    if route.dialect == Dialect::Mesos {
-        return mesos::aliases(route.path);
+    if let Some(aliases) = route.rules.aliases {
+        return aliases(route.path);
     }
     let path = PATTERNS.iter().find(|(path, _)| *path == route.path).map_or(route.path, |(_, it)| *it);
     // Marathon accepts a trailing slash, so some clients send one.
-    let has_slash = route.dialect == Dialect::Marathon && !path.contains('{');
+    let has_slash = route.rules.accepts_trailing_slash && !path.contains('{');
     [path.to_owned()].into_iter().chain(has_slash.then(|| format!("{path}/"))).collect()
-}
-
-/// The route with this method and this path in the table.
-pub(super) fn find(routes: &[&'static Route], method: &Method, path: &str) -> Option<&'static Route> {
-    routes.iter().copied().find(|route| route.path == path && route.accepts(method))
-}
-
-/// Selects among routes of the form `PREFIX{app}SUFFIX`. The id is not normalized.
-pub(super) fn by_suffix(routes: &[&'static Route], method: &Method, uri: &Uri) -> Selection {
-    let select = |route: &&'static Route| {
-        let (prefix, suffix) = route.path.split_once("{app}").filter(|_| route.accepts(method))?;
-        let rest = path_after(uri, prefix);
-        let rest = if route.dialect == Dialect::Marathon { rest.trim_end_matches('/') } else { &rest };
-        Some((*route, Resource { id: rest.strip_suffix(suffix)?.to_owned(), item: String::new() }))
-    };
-    routes.iter().find_map(select).ok_or(Unmatched::Path)
 }
 
 /// Whether requests for exactly this path are handled even under overload.
@@ -242,29 +186,24 @@ pub(super) fn is_reserved(path: &str) -> bool {
 }
 
 /// The leader responds, since it may run a later release that has the route.
-fn unknown_path(dialect: Dialect) -> Route {
-    let refuse = move |uri: Uri| {
-        std::future::ready(match dialect {
-            Dialect::Metronome => jobs::unknown_route(&uri),
-            _ => ApiError::unknown_uri().into_response(),
-        })
-    };
-    unlisted("*", Permission::View, refuse).scoped(Scoping::Open).in_dialect(dialect)
+fn unknown_path(rules: &'static DialectRules) -> Route {
+    let refuse = move |uri: Uri| std::future::ready((rules.unknown_path)(&uri));
+    unlisted("*", Permission::View, refuse).scoped(Scoping::Open).in_dialect(rules)
 }
 
-fn method_not_allowed(method: &Method, allowed: &[Method]) -> Response {
-    let mut response = ApiError::from_status(StatusCode::METHOD_NOT_ALLOWED).into_response();
-    let names: Vec<&str> = allowed.iter().map(Method::as_str).collect();
-    // If the list has the method, it is about other paths below the same wildcard.
-    if let (false, Ok(names)) = (allowed.contains(method), HeaderValue::try_from(names.join(","))) {
-        response.headers_mut().insert(header::ALLOW, names);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::Dialect;
+
+    /// Otherwise, a token in one of Consul's forms would be ignored on that path.
+    #[test]
+    fn no_other_dialect_has_a_path_of_consul() {
+        for (pattern, mount) in &*MOUNTS {
+            if mount.routes.iter().any(|route| route.dialect != Dialect::Consul) {
+                let matches_any = pattern.starts_with("/{") || pattern.starts_with("/v1/{");
+                assert!(!matches_any && !consul::is_consul_path(pattern), "{pattern}");
+            }
+        }
     }
-    response
-}
-
-/// Compressing takes more time than it saves for responses that fit into a few packets.
-fn compression() -> CompressionLayer<impl Predicate> {
-    let predicate =
-        DefaultPredicate::new().and(SizeAbove::new(COMPRESSED_BYTES_MIN)).and(v1::logs::is_compressible);
-    CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(predicate)
 }

@@ -4,10 +4,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::context::{Context, WebFile};
-use super::error::ApiError;
-use super::server::etag::ETag;
-use super::server::extract::Query;
+use crate::context::{Context, WebFile};
+use crate::error::ApiError;
+use crate::extract::Query;
+use crate::http::etag::ETag;
 
 const HOME: &str = "/ui/";
 const DOCS_HOME: &str = "/ui/docs/";

@@ -19,7 +19,7 @@ pub(super) mod files;
 pub(super) mod flags;
 mod frameworks;
 mod history;
-pub(crate) mod hosts;
+mod hosts;
 pub(super) mod images;
 pub(super) mod instances;
 pub(super) mod join;
@@ -44,14 +44,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::context::{Context, ReplaceError, ReplaceOutcome};
-use super::error::ApiError;
-use super::server::decoding::decode_bytes;
-use super::server::extract::{JsonBytes, Query};
-use super::server::write_request::change_response;
-use super::wire::decode::parse_json;
+use crate::context::{Context, ReplaceError, ReplaceOutcome};
+use crate::deprecated;
+use crate::error::{ApiError, invalid};
+use crate::extract::decoding::decode_bytes;
+use crate::extract::{JsonBytes, Query};
+use crate::server::write_request::change_response;
 use crate::wire;
-use crate::wire::deprecated;
+use crate::wire::decode::parse_json;
 use platformd_base::env::blocking;
 use platformd_base::store::View;
 use platformd_core::api_types::agents::{Agent, Drain};
@@ -253,8 +253,4 @@ impl From<ReplaceError> for ApiError {
             ReplaceError::Unavailable(why) => Self::new(StatusCode::SERVICE_UNAVAILABLE, why),
         }
     }
-}
-
-pub(super) fn invalid(error: impl std::fmt::Display) -> ApiError {
-    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("invalid request: {error}"))
 }

@@ -1,6 +1,7 @@
 //! Checks the architecture and conventions of the repository: module dependencies, pure modules, file sizes,
 //! links and documentation.
 
+mod api_layers;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};

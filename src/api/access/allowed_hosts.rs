@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, StatusCode, header};
 
 use crate::error::ApiError;
-use crate::server::headers::{FETCH_MODE, FETCH_SITE, HOST_CHECKED};
+use crate::http::headers::{FETCH_MODE, FETCH_SITE, HOST_CHECKED};
 
 /// Nobody can register these names in the public DNS.
 const RESERVED: [&str; 4] = ["localhost", "*.localhost", "*.mesos", "*.consul"];

@@ -3,11 +3,7 @@
 //! The master that makes the change or refuses the request writes the line; one that forwards it writes none. A line
 //! has nothing of the body, the query or the headers.
 
-use std::fs::{File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -15,67 +11,10 @@ use axum::response::Response;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::route::Route;
-use crate::router::Resolved;
+use crate::error::Refused;
+use crate::route::{Resolved, Route};
 use platformd_core::domain::violation::truncated;
 use platformd_master::service::{Caller, TOKEN_PREFIX};
-
-const FILE_MODE: u32 = 0o600;
-
-pub struct AuditLog {
-    path: PathBuf,
-    /// With whether the latest write has failed.
-    file: Mutex<(File, bool)>,
-}
-
-impl AuditLog {
-    /// Appends to the file, which only its owner can read from now on.
-    ///
-    /// # Errors
-    /// If the file cannot be opened.
-    pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), file: Mutex::new((open_private(path)?, false)) })
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Continues in a new file if the old one was renamed.
-    ///
-    /// # Errors
-    /// If the file cannot be opened. The old one stays in use.
-    pub fn reopen(&self) -> io::Result<()> {
-        let file = open_private(&self.path)?;
-        self.file.lock().unwrap_or_else(PoisonError::into_inner).0 = file;
-        Ok(())
-    }
-
-    /// A line that cannot be written goes to the master's log, since the change has happened.
-    fn write(&self, line: &str) {
-        let (file, has_failed) = &mut *self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        // The failed write may have left a part of its line.
-        let start = if *has_failed { "\n" } else { "" };
-        let written = file.write_all(format!("{start}{line}\n").as_bytes());
-        *has_failed = written.is_err();
-        if let Err(error) = written {
-            tracing::error!(%error, file = %self.path.display(), line, "failed to write to the audit log");
-        }
-    }
-}
-
-fn open_private(path: &Path) -> io::Result<File> {
-    let file = File::options().create(true).append(true).mode(FILE_MODE).open(path)?;
-    let metadata = file.metadata()?;
-    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
-        file.set_permissions(Permissions::from_mode(FILE_MODE))?;
-    }
-    Ok(file)
-}
-
-/// The extension of a response that refuses the caller.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Refused;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

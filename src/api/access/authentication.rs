@@ -3,8 +3,7 @@
 //! A token is a row of the state, so a master accepts it only while it knows that its copy is current: as the leader, or
 //! shortly after the leader has confirmed the copy. A master that is cut off would otherwise accept revoked tokens.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -13,10 +12,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::credentials::{PasswordDigest, Presented, Rejection};
-use crate::consul;
 use crate::context::Context;
-use crate::server::leader_proxy;
+use crate::credentials::{Credential, Presented, Rejection};
+use crate::leader_proxy;
+use crate::route::Route;
 use platformd_base::env;
 use platformd_core::domain::Level;
 use platformd_core::state::TokenRow;
@@ -35,30 +34,15 @@ const USE_RESOLUTION: Duration = Duration::from_secs(5 * 60);
 /// Pause after an attempt to record the use of a token.
 const USE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// With what a request was authenticated. An extension of the request, unless it had no credentials.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Credential {
-    Password(PasswordDigest),
-    /// Its digest.
-    Token(String),
-}
-
-#[derive(Default)]
-pub(super) struct Verification {
-    /// This master has every change that was acknowledged before this time.
-    confirmed_at: Mutex<Option<Instant>>,
-    /// The latest attempts to record a use, by digest.
-    recorded_uses: Mutex<BTreeMap<String, Instant>>,
-}
-
 /// Completes `caller`. Moves the credentials to the `Authorization` header, which a leader gets if the request is
 /// forwarded.
 pub(super) async fn identify(
     context: &Context,
+    route: &Route,
     request: &mut Request,
     caller: &mut Caller,
 ) -> Result<(), Rejection> {
-    let presented = consul::token_of(request).map(Presented::of_consul);
+    let presented = (route.rules.credentials)(request);
     let presented = presented.or_else(|| Presented::in_headers(request.headers()));
     let credentials = context.access.credentials();
     if let Some(Presented::Password(pair)) = &presented

@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 
 use crate::error::ApiError;
-use crate::server::headers::{FETCH_SITE, VIA};
+use crate::http::headers::{FETCH_SITE, VIA};
 
 pub(crate) fn check_write(request: &Request) -> Result<(), ApiError> {
     if request.method().is_safe() || is_same_origin(request.headers()) {

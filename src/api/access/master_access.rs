@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use super::credentials::{Credentials, require_credentials};
+use crate::credentials::{Credentials, require_credentials};
 use platformd_base::env::{self, open_files};
 use platformd_base::transport::{MasterPeer, Security};
 use platformd_core::protocol::FETCH_HEADER;

@@ -2,36 +2,26 @@
 //!
 //! One task per master checks each credential that such requests use, however many requests there are.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::authentication::{Credential, check_again, confirm};
-use super::credentials::Rejection;
+use super::authentication::{check_again, confirm};
 use crate::context::Context;
+use crate::context::access_control::Watched;
+use crate::credentials::{Credential, Rejection};
 use platformd_base::env;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a standby checks that it is not cut off.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub(super) struct OpenRequests(Mutex<Watched>);
-
-#[derive(Default)]
-struct Watched {
-    is_running: bool,
-    credentials: BTreeMap<Credential, watch::Sender<Option<Rejection>>>,
-}
 
 fn watched(context: &Context) -> MutexGuard<'_, Watched> {
     context.access.open_requests.0.lock().unwrap_or_else(PoisonError::into_inner)

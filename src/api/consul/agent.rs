@@ -13,7 +13,7 @@ use super::query::json_response;
 use super::records::{self, NodeRecord, ServiceRecord};
 use crate::access::Admitted;
 use crate::context::Context;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::store::View;
 use platformd_core::endpoints::Catalog;
 use platformd_core::protocol::EndpointStatus;

@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 
 use super::duration::parse_duration;
 use super::error::ConsulError;
-use crate::server::decoding::decode_bytes;
-use crate::server::extract::read_body;
+use crate::extract::decoding::decode_bytes;
+use crate::extract::read_body;
 use crate::wire::decode::{BodyError, parse_json};
 
 /// Largest JSON body. The values of a transaction have at most 512 KiB, and a third more in base64.

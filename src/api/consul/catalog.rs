@@ -7,12 +7,12 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::blocking_queries::Topic;
 use super::error::{ConsulError, ConsulResult};
 use super::query::ReadQuery;
 use super::records::{self, CONSUL, NodeRecord, ServiceRecord};
+use crate::caches::blocking_queries::Topic;
 use crate::context::Context;
-use crate::server::extract::JSON;
+use crate::http::headers::JSON;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::domain::Scope;
 use platformd_core::endpoints::{Catalog, SharedCatalog};

@@ -4,8 +4,7 @@ use axum::Extension;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::access::Refused;
-use crate::error::ApiError;
+use crate::error::{ApiError, Refused};
 use platformd_base::store::ReadError;
 use platformd_core::domain::Denial;
 use platformd_core::domain::violation::truncated;

@@ -9,13 +9,14 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::blocking_queries::Topic;
 use super::body::{Object, read_json};
 use super::error::{ConsulError, ConsulResult};
 use super::query::{Content, ReadQuery, json_response};
 use crate::access::Admitted;
+use crate::caches::blocking_queries::Topic;
 use crate::context::Context;
-use crate::server::extract::{JSON, Query, declared_length, read_body};
+use crate::extract::{Query, declared_length, read_body};
+use crate::http::headers::JSON;
 use platformd_core::domain::{Object as AccessObject, Permission, Scope, authorize};
 use platformd_core::state::{
     ClusterState, KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite,

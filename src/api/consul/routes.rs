@@ -5,8 +5,7 @@ use axum::http::{Method, Uri};
 use super::{acl_disabled, agent, catalog, kv, session};
 use crate::route::Permission::{Deploy, View};
 use crate::route::Scoping::{Handler, Open};
-use crate::route::{BYTES, Route, route, unlisted};
-use crate::router::{Resource, Selection, Unmatched, Wildcard, find};
+use crate::route::{BYTES, Resource, Route, Selection, Unmatched, Wildcard, find, route, unlisted};
 
 const BLOCKING_QUERY: &str = "index wait stale";
 const KEY_QUERY: &str = "raw recurse keys separator index wait stale";
@@ -16,7 +15,7 @@ const SERVICE_QUERY: &str = "tag node-meta index wait stale";
 const UNKNOWN: &str = "There is no such instance";
 const CRITICAL: &str = "An instance is not healthy";
 
-pub(crate) const WILDCARDS: &[Wildcard] =
+pub(super) const WILDCARDS: &[Wildcard] =
     &[Wildcard { prefix: "/v1/kv/", patterns: &["/v1/kv/", "/v1/kv/{*key}"], select: below_kv }];
 
 pub(crate) fn all() -> Vec<Route> {

@@ -7,15 +7,15 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
-use super::blocking_queries::Topic;
 use super::body::{Object, read_json};
 use super::duration::parse_duration;
 use super::error::{ConsulError, ConsulResult};
 use super::query::{ReadQuery, json_response};
 use super::records::{self, NODE_CHECK};
 use crate::access::Admitted;
+use crate::caches::blocking_queries::Topic;
 use crate::context::Context;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env;
 use platformd_core::domain::AgentId;
 use platformd_core::state::kv::LOCK_DELAY_MAX;

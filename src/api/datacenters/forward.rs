@@ -17,15 +17,15 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{self, Credential};
-use crate::consul;
+use crate::access;
 use crate::context::Context;
+use crate::credentials::Credential;
 use crate::error::ApiError;
-use crate::route::{Dialect, Permission, Route};
+use crate::extract::Query;
+use crate::http::headers::VIA;
+use crate::leader_proxy::{RESPONSE_TIMEOUT, copy_if_repeatable, end_to_end, latest_view};
+use crate::route::{LinkFailure, Permission, Route};
 use crate::server::connections::{Connection, OpenStream};
-use crate::server::extract::Query;
-use crate::server::headers::VIA;
-use crate::server::leader_proxy::{RESPONSE_TIMEOUT, copy_if_repeatable, end_to_end, latest_view};
 use crate::server::response_memory;
 use platformd_base::env;
 use platformd_core::api_types::error::ErrorCode;
@@ -73,15 +73,6 @@ impl LastCopy {
     }
 }
 
-enum Failure {
-    Unknown,
-    TooManyRequests,
-    /// Nothing was changed. With the reason.
-    Unreachable(String),
-    /// A write was sent, but got no response.
-    OutcomeUnknown(String),
-}
-
 /// The value of `dc`, unless the request is for this datacenter.
 pub(crate) fn other_datacenter(context: &Context, route: &Route, uri: &Uri) -> Option<String> {
     // The caller of a public route is not identified.
@@ -105,15 +96,17 @@ pub(crate) async fn forward(
         let message = "The request was already passed on, but not to the datacenter that it is for.";
         return error(StatusCode::BAD_REQUEST, ErrorCode::UnknownDatacenter, message);
     }
-    let Some(link) = find_link(context, name).await else { return respond_to(route, name, Failure::Unknown) };
+    let Some(link) = find_link(context, name).await else {
+        return respond_to(route, name, LinkFailure::Unknown);
+    };
     let (asked_at, credential) = (Instant::now(), request.extensions().get::<Credential>().cloned());
-    let repeated = if consul::reads_catalog(route) { copy_if_repeatable(&request) } else { None };
+    let repeated = if (route.rules.reads_catalog)(route) { copy_if_repeatable(&request) } else { None };
     let responding = async {
         let failure = match send(context, route, &link, request).await {
             Ok(response) => return access::end_on_revocation(context, credential.clone(), response),
             Err(failure) => failure,
         };
-        let (Failure::Unreachable(_), Some(mut request), Some(catalog)) =
+        let (LinkFailure::Unreachable(_), Some(mut request), Some(catalog)) =
             (&failure, repeated, context.links.last_copy(&link.name))
         else {
             return respond_to(route, name, failure);
@@ -146,9 +139,9 @@ async fn send(
     route: &Route,
     link: &Arc<Link>,
     mut request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, LinkFailure> {
     let is_read = route.is_read(request.method());
-    let is_blocking = is_read && route.dialect == Dialect::Consul && Query::of(request.uri()).has("index");
+    let is_blocking = is_read && route.rules.has_blocking_queries && Query::of(request.uri()).has("index");
     let incoming = request.extensions().get::<Arc<Connection>>().cloned();
     let credential = request.extensions().get::<Credential>().cloned();
     // A write may finish while this master stops.
@@ -156,15 +149,15 @@ async fn send(
         request.extensions().get::<CancellationToken>().filter(|_| is_read).cloned().unwrap_or_default();
     let problem = || link.problem().unwrap_or_else(|| "the connection was closed".to_owned());
 
-    let (client, first) = link.client().await.map_err(Failure::Unreachable)?;
+    let (client, first) = link.client().await.map_err(LinkFailure::Unreachable)?;
     let permit = Arc::clone(&context.links.requests).try_acquire_owned();
-    let permit = Arc::new(permit.map_err(|_| Failure::TooManyRequests)?);
+    let permit = Arc::new(permit.map_err(|_| LinkFailure::TooManyRequests)?);
     let blocking = incoming.as_ref().filter(|_| is_blocking).map(Connection::begin_blocking_query);
-    let _blocking = blocking.map(|guard| guard.ok_or(Failure::TooManyRequests)).transpose()?;
+    let _blocking = blocking.map(|guard| guard.ok_or(LinkFailure::TooManyRequests)).transpose()?;
     let connection = tokio::select! {
         biased;
-        connection = Box::pin(client.connect_any(first)) => connection.map_err(Failure::Unreachable)?,
-        () = link.lost(|_| true) => return Err(Failure::Unreachable(problem())),
+        connection = Box::pin(client.connect_any(first)) => connection.map_err(LinkFailure::Unreachable)?,
+        () = link.lost(|_| true) => return Err(LinkFailure::Unreachable(problem())),
     };
     let (url, aborted) = (connection.url, CancellationToken::new());
     let until_lost = || {
@@ -182,15 +175,15 @@ async fn send(
         () if is_blocking => BLOCKING_QUERY_TIMEOUT,
         () => RESPONSE_TIMEOUT + RESPONSE_MARGIN,
     };
-    let lost = if is_read { Failure::Unreachable } else { Failure::OutcomeUnknown };
-    let request = link_request(context, request).ok_or(Failure::Unknown)?;
+    let lost = if is_read { LinkFailure::Unreachable } else { LinkFailure::OutcomeUnknown };
+    let request = link_request(context, request).ok_or(LinkFailure::Unknown)?;
     let mut response = match timeout(limit, connection.send(request, until_lost())).await {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => return Err(lost(problem())),
         Err(_) => return Err(lost(format!("no response within {} s", limit.as_secs()))),
     };
     if let Some(problem) = link_refusal(&response) {
-        return Err(Failure::Unreachable(client.at_url(url, problem)));
+        return Err(LinkFailure::Unreachable(client.at_url(url, problem)));
     }
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let tunnel = tunnel(upgrade, hyper::upgrade::on(&mut response));
@@ -254,28 +247,25 @@ async fn tunnel(client: OnUpgrade, remote: OnUpgrade) -> Option<()> {
     tokio::io::copy_bidirectional(&mut client, &mut remote).await.ok().map(drop)
 }
 
-fn respond_to(route: &Route, name: &str, failure: Failure) -> Response {
+fn respond_to(route: &Route, name: &str, failure: LinkFailure) -> Response {
+    if let Some(respond) = route.rules.link_failure {
+        return respond(&failure);
+    }
     let unavailable = StatusCode::SERVICE_UNAVAILABLE;
-    let is_consul = route.dialect == Dialect::Consul;
     match failure {
-        Failure::TooManyRequests => {
-            let message = "This master has too many open requests to other datacenters. Use another master.";
-            match is_consul {
-                true => (StatusCode::TOO_MANY_REQUESTS, message).into_response(),
-                false => ApiError::new(unavailable, message).into_response(),
-            }
+        LinkFailure::TooManyRequests => {
+            ApiError::new(unavailable, LinkFailure::TOO_MANY_REQUESTS).into_response()
         }
-        _ if is_consul => consul::no_path_to_datacenter(matches!(failure, Failure::OutcomeUnknown(_))),
-        Failure::Unknown => {
+        LinkFailure::Unknown => {
             let message =
                 "There is no link to this datacenter. 'platformd datacenters list' shows the names.";
             error(StatusCode::BAD_REQUEST, ErrorCode::UnknownDatacenter, message)
         }
-        Failure::Unreachable(problem) => {
+        LinkFailure::Unreachable(problem) => {
             let message = format!("No path to datacenter {name}: {problem}.");
             error(unavailable, ErrorCode::DatacenterUnreachable, &message)
         }
-        Failure::OutcomeUnknown(problem) => {
+        LinkFailure::OutcomeUnknown(problem) => {
             let message = format!(
                 "No path to datacenter {name}: {problem}. The change may or may not have happened; check before you retry."
             );

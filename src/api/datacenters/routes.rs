@@ -11,13 +11,12 @@ use tokio::time::timeout;
 use super::catalog_feed;
 use crate::access::Admitted;
 use crate::context::Context;
-use crate::error::ApiError;
+use crate::error::{ApiError, invalid};
+use crate::extract::JsonBytes;
 use crate::route::Permission::{Admin, View};
 use crate::route::Scoping::{Handler, Open};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable};
 use crate::route::{Route, STRING, route};
-use crate::server::extract::JsonBytes;
-use crate::v1::invalid;
 use platformd_base::env;
 use platformd_core::api_types::datacenters::{
     DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,

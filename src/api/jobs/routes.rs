@@ -3,10 +3,11 @@
 use axum::http::{Method, Uri};
 use percent_encoding::percent_decode_str;
 
-use super::{JobRequest as Job, without_prefix};
+use super::{JobRequest as Job, unknown_route, without_prefix};
 use crate::route::Permission::{Deploy, View};
-use crate::route::{Route, Scoping, route, unlisted};
-use crate::router::{Resource, Selection, Unmatched, Wildcard};
+use crate::route::{
+    Dialect, DialectRules, Resource, Route, Scoping, Selection, Unmatched, Wildcard, route, unlisted,
+};
 
 const PATTERNS: &[&str] = &[
     "/v0/scheduled-jobs",
@@ -21,7 +22,15 @@ const PATTERNS: &[&str] = &[
     "/service/metronome/{*rest}",
 ];
 
-pub(crate) const WILDCARDS: &[Wildcard] = &[Wildcard { prefix: "/", patterns: PATTERNS, select }];
+const WILDCARDS: &[Wildcard] = &[Wildcard { prefix: "/", patterns: PATTERNS, select }];
+
+pub(crate) static RULES: DialectRules = DialectRules {
+    dialect: Dialect::Metronome,
+    wildcards: WILDCARDS,
+    unknown_path: unknown_route,
+    unknown_method: |_, uri, _| unknown_route(uri),
+    ..DialectRules::DEFAULT
+};
 
 pub(crate) fn all() -> Vec<Route> {
     vec![

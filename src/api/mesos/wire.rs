@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::error::ApiError;
-use crate::server::extract::read_body;
+use crate::extract::read_body;
 use platformd_base::store::Master;
 use platformd_core::mesos::{self, Encoding, Message, RequestError};
 use platformd_core::state::ClusterState;

@@ -9,25 +9,20 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::connections::{Connection, OpenStream};
-use super::event_feed::{EncodedEvents, EventFeed};
-use super::headers::{FORWARDED_FOR, VIA};
 use crate::access::caller_of;
+use crate::caches::event_feed::{EncodedEvents, EventFeed};
 use crate::context::Context;
 use crate::error::ApiError;
-use platformd_base::env::ClientSocket;
 use platformd_base::store::StateStore;
 use platformd_core::domain::Scope;
 use platformd_core::state::{ClusterState, EventId, PastEvent};
-
-/// Media type of server-sent events.
-const EVENT_STREAM: &str = "text/event-stream";
 
 /// Idle time after which a keep-alive comment is sent. Marathon's clients expect one every 10 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -66,13 +61,6 @@ impl Subscription {
         };
         Self { after, initial_events, filter, encode: Box::new(encode) }
     }
-}
-
-/// Whether the client explicitly asks for server-sent events.
-pub(crate) fn accepts_event_stream(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let mut kinds = values.flat_map(|value| value.split(',')).filter_map(|kind| kind.split(';').next());
-    kinds.any(|kind| kind.trim().eq_ignore_ascii_case(EVENT_STREAM))
 }
 
 /// The header `Last-Event-ID`, with which a client resumes a stream.
@@ -201,14 +189,4 @@ impl Reader {
         self.has_ended = true;
         Some(format!(": the stream ends: {reason}; connect again\r\n").into())
     }
-}
-
-/// Address of the client, even if another master has forwarded the request.
-pub(crate) fn client_ip_of(headers: &HeaderMap, extensions: &Extensions) -> String {
-    let forwarded = headers.get(FORWARDED_FOR).filter(|_| headers.contains_key(VIA));
-    // A master appends the address of its client. Earlier ones may be made up.
-    if let Some(last) = forwarded.and_then(|value| value.to_str().ok()?.rsplit(',').next()) {
-        return last.trim().to_owned();
-    }
-    extensions.get::<Arc<ClientSocket>>().map(|socket| socket.peer.ip().to_string()).unwrap_or_default()
 }

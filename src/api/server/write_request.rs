@@ -12,13 +12,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::SHA256;
 use serde_json::Value;
 
-use super::extract::{JSON, Query, is_boolean, is_json, read_body};
-use super::headers::{DEPLOYMENT, INDEX, is_https};
-use crate::access::{Credential, caller_of};
+use crate::access::caller_of;
 use crate::context::Context;
+use crate::credentials::Credential;
 use crate::error::ApiError;
-use crate::route::{Dialect, Route};
-use crate::router::Resolved;
+use crate::extract::{Query, is_boolean, is_json, read_body};
+use crate::http::headers::{DEPLOYMENT, INDEX, JSON, is_https, warn};
+use crate::route::{Resolved, Route};
 use platformd_core::domain::{SpecVersion, Timestamp};
 use platformd_core::state::RequestKey;
 use platformd_master::service::{Caller, Edit, StartedDeployment, WriteOptions};
@@ -27,12 +27,6 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Longest idempotency key. Masters keep keys in memory for a day.
 const KEY_BYTES_MAX: usize = 255;
-
-/// Maximum number of warnings per response.
-const WARNINGS_MAX: usize = 10;
-
-/// Longest text of one warning, in characters. All warnings fit into the 4 KiB that nginx has for the headers of a response.
-const WARNING_CHARS_MAX: usize = 250;
 
 pub struct WriteRequest {
     pub query: Query,
@@ -120,7 +114,7 @@ impl WriteRequest {
 /// Rejects `dryRun` on writes that do not support it. `/v2` ignores other unknown parameters, as Marathon does, but
 /// ignoring this one would make a change that the client only wanted to preview.
 pub(crate) fn check_dry_run(route: &Route, request: &Request) -> Result<(), ApiError> {
-    if route.dialect != Dialect::Marathon || route.is_read(request.method()) {
+    if !route.rules.checks_dry_run || route.is_read(request.method()) {
         return Ok(());
     }
     let query = Query::of(request.uri());
@@ -206,18 +200,6 @@ pub fn unknown_value(name: &str, value: &str) -> String {
     format!("unknown value '{name}={value}'")
 }
 
-/// Adds `Warning` headers, for example about unknown fields, which Marathon ignores silently.
-pub fn warn(response: &mut Response, warnings: &[String]) {
-    for warning in warnings.iter().take(WARNINGS_MAX) {
-        let visible = |it: char| if matches!(it, ' '..='~') && !matches!(it, '"' | '\\') { it } else { '?' };
-        let mut text: String = warning.chars().take(WARNING_CHARS_MAX).map(visible).collect();
-        text.extend(warning.chars().nth(WARNING_CHARS_MAX).map(|_| "..."));
-        if let Ok(value) = HeaderValue::try_from(format!("299 platformd \"{text}\"")) {
-            response.headers_mut().append(header::WARNING, value);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,15 +216,5 @@ mod tests {
         assert!(checked_key(&HeaderValue::from_static("")).is_err());
         assert!(checked_key(&HeaderValue::from_static("a b")).is_err());
         assert!(checked_key(&HeaderValue::try_from("x".repeat(256)).unwrap()).is_err());
-    }
-
-    #[test]
-    fn limits_and_sanitizes_warning_headers() {
-        let mut response = ().into_response();
-        let unknown: Vec<String> = (0..20).map(|n| format!("unknown field '/ä\"{n}\n'")).collect();
-        warn(&mut response, &unknown);
-        let values: Vec<_> = response.headers().get_all(header::WARNING).iter().collect();
-        assert_eq!(values.len(), WARNINGS_MAX);
-        assert_eq!(values[0], "299 platformd \"unknown field '/??0?'\"");
     }
 }

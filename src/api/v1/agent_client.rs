@@ -14,9 +14,9 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{sleep, timeout};
 
-use crate::access::credentials::Presented;
 use crate::access::master_access::{AGENT_DIGEST, EXCHANGE_TIMEOUT, MASTER_PATH, MASTER_PROTOCOL};
 use crate::context::Context;
+use crate::credentials::Presented;
 use crate::error::ApiError;
 use platformd_base::env::net::TcpStream;
 use platformd_base::transport::{Io, send_http};

@@ -17,9 +17,9 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use super::{agent_client, logs};
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::router::Resource;
-use crate::server::extract::Query;
-use crate::server::write_request;
+use crate::extract::Query;
+use crate::http::headers::warn;
+use crate::route::Resource;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
 use platformd_core::state::ClusterState;
 
@@ -68,7 +68,7 @@ pub(crate) async fn stream(
     }
     let parts = if query.flag("follow", false) { follower.follow(outputs) } else { merge(outputs) };
     let mut response = logs::continuing(parts, permit);
-    write_request::warn(&mut response, &notes);
+    warn(&mut response, &notes);
     Ok(response)
 }
 

@@ -6,7 +6,7 @@ use axum::extract::State;
 use super::read_for_optional_app;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::apps::{AppSummaries, AppSummary};
 use platformd_master::service::app_health;

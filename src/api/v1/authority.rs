@@ -5,7 +5,7 @@ use axum::extract::State;
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::transport::Fingerprint;
 use platformd_core::api_types::authority::AuthorityInfo;
 use platformd_core::state::AuthorityRow;

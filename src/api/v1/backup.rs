@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 
 pub(crate) async fn download(State(context): State<Context>, query: Query) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;

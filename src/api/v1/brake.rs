@@ -6,7 +6,7 @@ use axum::extract::State;
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::brake::{BrakeRelease, BrakeStatus, CurrentBrake};
 

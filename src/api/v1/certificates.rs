@@ -8,14 +8,14 @@ use super::read_for_optional_app;
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::{JsonBytes, Query};
+use crate::extract::{JsonBytes, Query};
 use platformd_base::env::blocking;
 use platformd_base::transport::PemCertificate;
 use platformd_core::api_types::certificates::{
     CertificateList, CertificateReasonKind, CertificateRequest, CertificateResult, CertificateSourceKind,
     HostCertificateInfo, OwnCertificateInfo,
 };
-use platformd_core::domain::{AppId, Timestamp};
+use platformd_core::domain::Timestamp;
 use platformd_master::keyring::Plaintext;
 use platformd_master::service::{
     CertificateReason, CertificateSource, HostStatus, NewCertificate, ServiceError, host_statuses,
@@ -23,7 +23,7 @@ use platformd_master::service::{
 
 const HOSTS_MAX: usize = 10_000;
 
-/// Maximum number of hosts or names in notes and warnings.
+/// Maximum number of names in warnings.
 const NOTED_MAX: usize = 20;
 
 /// `GET /v1/certificates`
@@ -134,12 +134,4 @@ pub(super) async fn delete(
     let row = context.service.delete_certificate(&caller, &name).await?;
     let certificate = own_info(name, row.names.clone(), row.certificate.not_after);
     Ok(Json(CertificateResult { certificate, warnings: Vec::new() }))
-}
-
-/// Why hosts of an app have no trusted certificate. The caller must be allowed to see the app.
-pub(crate) fn notes(context: &Context, app: &AppId) -> Vec<String> {
-    let state = context.store().snapshot();
-    let mut hosts = host_statuses(&state, [app], context.now());
-    hosts.sort_by_key(|status| !status.needs_attention());
-    hosts.iter().filter_map(HostStatus::note).take(NOTED_MAX).collect()
 }

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::deployments::{Deployment, DeploymentList};
 use platformd_core::api_types::failure::FailedTask;

@@ -7,15 +7,13 @@ use axum::response::{IntoResponse, Response};
 use super::read_for_optional_app;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::endpoints::{self as body, EndpointList, Service};
 use platformd_core::domain::{AgentId, AppId, DatacenterName};
-use platformd_core::endpoints::{AppHosts, Endpoint, PortConflict, RoutingTable, ServiceRoutes};
+use platformd_core::endpoints::{AppHosts, Endpoint, RoutingTable, ServiceRoutes};
 use platformd_core::state::ClusterState;
-use platformd_master::service::status::{
-    ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames,
-};
+use platformd_master::service::status::{ClosedPorts, by_port, hostname};
 
 /// Maximum number of agents that are listed per service port.
 const NOT_LISTENING_MAX: usize = 100;
@@ -85,29 +83,4 @@ fn service(state: &ClusterState, routes: &ServiceRoutes, closed: Option<&ClosedP
         not_listening,
         is_private: routes.exposure.is_private,
     }
-}
-
-/// Notes on service ports that another app uses or on which proxies do not listen, and on instances that cannot
-/// stop because a proxy may still send them requests. A standby reports only the port conflicts.
-pub(crate) fn proxy_notes(context: &Context, state: &ClusterState, app: &AppId) -> Vec<String> {
-    let ports = state
-        .current(app)
-        .map(|app_version| app_version.spec.routed_ports(state.level()))
-        .unwrap_or_default();
-    let table = RoutingTable::of_app(state, app);
-    let conflicts = table.conflicts().filter(|conflict| conflict.app == app && conflict.group.is_none()).map(
-        |conflict| {
-            let PortConflict { service_port, used_by, .. } = conflict;
-            format!("service port {service_port} leads to {used_by}, which had it first; choose another one")
-        },
-    );
-    let Some(closed) = context.closed_ports().map(by_port) else { return conflicts.collect() };
-    let drains = state.app_instances(app).filter_map(|row| row.task.as_ref()?.drain.as_ref());
-    let waiting = drains.map(|drain| drain.index).max().and_then(|index| {
-        let behind = context.availability.agents_with_stale_routes(state, index);
-        let names = summarize_hostnames(state, behind.iter())?;
-        Some(format!("instances cannot stop until {names} has confirmed that it sends them no more requests"))
-    });
-    let closed_ports = ports.iter().filter_map(|port| closed_port_note(state, &closed, port.service_port));
-    conflicts.chain(closed_ports).chain(waiting).collect()
 }

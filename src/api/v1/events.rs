@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use crate::access::caller_of;
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::extract::Query;
+use crate::http::accept::accepts_event_stream;
 use crate::server::event_stream::{self, Subscription};
-use crate::server::extract::Query;
 use crate::wire::event::{EventKind, event_json, is_about};
 use platformd_core::domain::{AppId, Scope, Timestamp};
 use platformd_core::state::{ClusterState, EventId, PastEvent};
@@ -92,7 +93,7 @@ pub(crate) async fn list_or_stream(
     let (request, _) = request.into_parts();
     let query = Query::of(&request.uri);
     let mut filter = Filter::parse(&query)?;
-    if !event_stream::accepts_event_stream(&request.headers) {
+    if !accepts_event_stream(&request.headers) {
         return list(&context, &query, &filter, caller_of(&request)?.access.scope.as_ref()).await;
     }
     let last = event_stream::last_event_id(&request.headers);

@@ -16,9 +16,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::agent_client;
-use crate::access::Admitted;
-use crate::access::{Credential, revoked};
+use crate::access::{Admitted, revoked};
 use crate::context::Context;
+use crate::credentials::Credential;
 use crate::error::ApiError;
 use platformd_base::env;
 use platformd_base::transport::Connection;

@@ -9,7 +9,7 @@ use super::{agent_client, logs};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_core::domain::TaskId;
 
 pub(crate) async fn read(

@@ -8,10 +8,11 @@ use serde_json::{Map, Value, json};
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::ops::accept_header;
-use crate::server::accept;
-use crate::server::decoding::decode_bytes;
-use crate::server::extract::{JSON, Query};
+use crate::extract::Query;
+use crate::extract::decoding::decode_bytes;
+use crate::http::accept;
+use crate::http::accept::accept_header;
+use crate::http::headers::JSON;
 use crate::server::write_request::WriteRequest;
 use crate::wire::decode::parse_body;
 use platformd_master::service::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::read_for_optional_app;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use crate::wire::rollout::status_and_reason;
 use platformd_base::env::blocking;
 use platformd_core::api_types::deployments::DeploymentStatus;

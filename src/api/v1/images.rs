@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use super::read_for_optional_app;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::images::{ImageList, Pull, VersionImage};
 use platformd_core::domain::{AppId, AppVersion, PullProgress, SpecVersion, TaskState};

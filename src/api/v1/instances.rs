@@ -13,8 +13,9 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::etag::ETag;
-use crate::server::extract::{JSON, Query};
+use crate::extract::Query;
+use crate::http::etag::ETag;
+use crate::http::headers::JSON;
 use platformd_base::env::blocking;
 use platformd_core::domain::Timestamp;
 use platformd_core::state::{ClusterState, InstanceState};

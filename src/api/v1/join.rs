@@ -8,10 +8,10 @@ use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 
 use crate::access::Admitted;
-use crate::access::credentials::Credentials;
 use crate::context::Context;
+use crate::credentials::Credentials;
 use crate::error::ApiError;
-use crate::server::extract::{JsonBytes, Query};
+use crate::extract::{JsonBytes, Query};
 use crate::wire::join::{
     CreatedJoinToken, JoinRequest, JoinResponse, JoinToken, JoinTokenInfo, JoinTokenList, JoinTokenRequest,
     MasterFiles,
@@ -19,7 +19,7 @@ use crate::wire::join::{
 use platformd_base::store::{MASTERS_MAX, Master};
 use platformd_base::transport::{Fingerprint, MasterList, random_text};
 use platformd_core::domain::agent_limits::NAME_BYTES_MAX;
-use platformd_core::state::joins::{JoinRefusal, JoinRole, JoiningMachine};
+use platformd_core::state::joins::{JoinRole, JoiningMachine};
 use platformd_master::service::{JOIN_TOKEN_TTL, secret_digest};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -104,21 +104,6 @@ pub(crate) async fn join(
     tracing::info!(token, %role, %agent, hostname, "machine joined");
     let addresses = masters.into_iter().map(|master| master.cluster).collect();
     Ok(Json(JoinResponse { masters: MasterList { addresses, keys: context.security.master_keys() }, files }))
-}
-
-pub(crate) fn refusal(refusal: &JoinRefusal) -> ApiError {
-    let status = match refusal {
-        JoinRefusal::UnknownToken
-        | JoinRefusal::Expired(_)
-        | JoinRefusal::Used(_)
-        | JoinRefusal::OtherRole(_) => StatusCode::FORBIDDEN,
-        JoinRefusal::AgentIdTaken(_)
-        | JoinRefusal::KeyTaken
-        | JoinRefusal::TooManyTokens
-        | JoinRefusal::TooManyAgents => StatusCode::CONFLICT,
-    };
-    let error = ApiError::new(status, refusal.to_string());
-    if status == StatusCode::FORBIDDEN { error.into_refusal() } else { error }
 }
 
 /// The voters, and this master first.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{Extensions, HeaderMap, StatusCode, Version, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -16,21 +16,14 @@ use super::agent_client;
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
+use crate::http::compression::Streaming;
 use platformd_core::domain::TaskId;
 use platformd_master::service::authorize_output;
 
 /// Maximum number of concurrent responses. Each one uses two connections.
 const STREAMS_MAX: usize = 256;
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
-
-/// Marks responses that continue while the task runs. Compression would delay them.
-#[derive(Clone, Copy)]
-pub(crate) struct Streaming;
-
-pub(crate) fn is_compressible(_: StatusCode, _: Version, _: &HeaderMap, extensions: &Extensions) -> bool {
-    extensions.get::<Streaming>().is_none()
-}
 
 /// The caller must hold the permit until its response ends.
 pub(super) fn permit() -> Result<SemaphorePermit<'static>, ApiError> {

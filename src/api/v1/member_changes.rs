@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::context::{Context, ReplaceError};
 use crate::error::ApiError;
-use crate::server::extract::JsonBytes;
+use crate::extract::JsonBytes;
 use platformd_core::api_types::members::MemberIds;
 
 /// More than a cluster has.

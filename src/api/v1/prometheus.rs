@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::context::{Context, Member};
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::domain::TaskState;
 use platformd_core::state::{AgentAvailability, ClusterState, InstanceRow};

@@ -7,7 +7,7 @@ use super::{invalid, invalid_fields};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::{JsonBytes, Query};
+use crate::extract::{JsonBytes, Query};
 use crate::wire::decode::parse_body;
 use platformd_core::api_types::quotas::{Amounts, QuotaList, QuotaRequest, RoleQuota};
 use platformd_core::domain::{Quota, ResourceKind, Scalar, Scope, Violation, role_and_parents};

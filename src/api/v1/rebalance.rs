@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::access::Admitted;
 use crate::context::Context;
+use crate::deprecated::{self, MoveLimitsBody};
 use crate::error::ApiError;
-use crate::server::decoding::decode_bytes;
-use crate::server::extract::{JsonBytes, Query};
-use crate::wire::deprecated::{self, MoveLimitsBody};
+use crate::extract::decoding::decode_bytes;
+use crate::extract::{JsonBytes, Query};
 use crate::wire::what_if::agent_name;
 use platformd_core::api_types::what_if::{CancelledMoves, Move, MovePlan};
 use platformd_core::what_if::{MoveLimits, RebalancePlan, Relocation};

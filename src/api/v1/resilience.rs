@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use crate::context::Context;
+use crate::deprecated;
 use crate::error::ApiError;
-use crate::server::extract::Query;
-use crate::wire::deprecated;
+use crate::extract::Query;
 use platformd_core::domain::AppId;
 use platformd_core::what_if::CriticalAgent;
 

@@ -7,8 +7,7 @@ use super::{
 use crate::route::Permission::{Admin, Deploy, Public, View};
 use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
-use crate::route::{BYTES, FLAG, Route, STRING, TEXT, route};
-use crate::router::{Wildcard, by_suffix};
+use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
 use crate::v1::{
     apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, volumes,
 };
@@ -16,10 +15,17 @@ use platformd_core::api_types::volumes::TAR;
 
 const LOG_QUERY: &str = "follow tail since previous timestamps";
 
-pub(crate) const WILDCARDS: &[Wildcard] = &[
+const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v1/apps/", patterns: &["/v1/apps/{*rest}"], select: by_suffix },
     secrets::WILDCARD,
 ];
+
+pub(crate) static RULES: DialectRules = DialectRules {
+    dialect: Dialect::Native,
+    wildcards: WILDCARDS,
+    rejects_unknown_parameters: true,
+    ..DialectRules::DEFAULT
+};
 
 pub(crate) fn all() -> Vec<Route> {
     vec![

@@ -8,9 +8,8 @@ use axum::response::{IntoResponse, Response};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::route::Route;
-use crate::router::{Resource, Selection, Unmatched, Wildcard};
-use crate::server::extract::{Query, path_after};
+use crate::extract::{Query, path_after};
+use crate::route::{Resource, Route, Selection, Unmatched, Wildcard};
 use crate::server::write_request::WriteRequest;
 use platformd_base::env::blocking;
 use platformd_core::api_types::secrets::{

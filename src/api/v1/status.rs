@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use crate::wire::job::waiting_for_agent;
 use platformd_base::env::blocking;
 use platformd_base::telemetry::{Source, metrics};

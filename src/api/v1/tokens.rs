@@ -9,10 +9,10 @@ use axum::{Extension, Json};
 
 use super::invalid;
 use crate::access::Admitted;
-use crate::access::Credential;
 use crate::context::Context;
+use crate::credentials::Credential;
 use crate::error::ApiError;
-use crate::server::extract::{JsonBytes, Query};
+use crate::extract::{JsonBytes, Query};
 use crate::wire::decode::parse_body;
 use platformd_core::api_types::access::{
     Identity, IdentityKind, NewToken, TokenInfo, TokenList, TokenRequest,

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::agent_client;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_core::api_types::usage::{CpusAndMemory, Traffic, UnavailableAgent, Usage, UsageRow};
 use platformd_core::domain::{AgentInfo, AppId, Resources, TaskId};
 use platformd_core::protocol::{AppTraffic, DurationHistogram, RecentTraffic};

@@ -15,7 +15,7 @@ use super::{agent_client, invalid, logs};
 use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::{JsonBytes, Query};
+use crate::extract::{JsonBytes, Query};
 use crate::wire::decode::parse_body;
 use platformd_base::env::{blocking, random_uuid};
 use platformd_core::api_types::volumes::{PurgeRequest, RestoreRequest, TAR, VolumeInfo, VolumeList};

@@ -6,7 +6,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 
 use crate::error::ApiError;
-use crate::router::Resource;
+use crate::route::Resource;
 use platformd_core::domain::{AppId, TaskId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

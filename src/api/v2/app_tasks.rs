@@ -7,13 +7,14 @@ use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 
 use super::app_path::PathId;
-use super::apps::{find_app, visible_task_json, visible_tasks, with_name};
+use super::apps::{find_app, with_name};
 use super::tasks::{TasksToKill, kill, prefers_text, text_response};
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::router::Resource;
-use crate::server::extract::Query;
+use crate::extract::Query;
+use crate::route::Resource;
 use crate::server::write_request::WriteRequest;
+use crate::wire::embeds::{visible_task_json, visible_tasks};
 use crate::wire::task::TaskContext;
 use platformd_core::domain::{AppVersion, TaskId};
 use platformd_core::state::ClusterState;

@@ -8,127 +8,53 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::app_lists::respond_from_list;
 use super::app_path::PathId;
-use super::encoded_apps::EncodedApp;
+use crate::caches::app_list::AppList;
+use crate::caches::encoded_apps::EncodedApp;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::router::Resource;
-use crate::server::extract::{JSON, Query};
-use crate::server::write_request::{unknown_value, warn};
-use crate::wire::app::{AppInfo, Embeds, app_json, readiness_results_json};
-use crate::wire::counts::{Counts, task_stats};
+use crate::extract::Query;
+use crate::http::headers::{JSON, warn};
+use crate::route::Resource;
+use crate::server::write_request::unknown_value;
+use crate::wire::app::app_json;
+use crate::wire::embeds::{EmbedOptions, app_info_json};
 use crate::wire::selector::Selector;
-use crate::wire::task::{TaskContext, ip_addresses, task_addresses, task_json};
 use platformd_base::env::blocking;
 use platformd_base::store::View;
 use platformd_core::domain::group::is_in_group;
-use platformd_core::domain::{AppId, AppVersion, SpecVersion, Timestamp};
-use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
+use platformd_core::domain::{AppVersion, SpecVersion, Timestamp};
+use platformd_core::state::ClusterState;
 
 /// Apps with more instances are encoded on another thread, because that takes longer than a millisecond.
 const INLINE_INSTANCES_MAX: usize = 100;
 
-/// Optional parts of an app in a response.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct EmbedOptions {
-    counts: bool,
-    deployments: bool,
-    tasks: bool,
-    last_task_failure: bool,
-    readiness: bool,
-    pub(super) task_stats: bool,
-    /// Whether a list of apps includes pods. Not part of Marathon's API.
-    pub(super) pods: bool,
-}
-
-impl EmbedOptions {
-    /// Reads the `embed` parameters. Returns warnings for unknown values, which Marathon ignores.
-    fn of(query: &Query) -> (Self, Vec<String>) {
-        let mut embed_options = Self { counts: true, deployments: true, ..Self::default() };
-        let mut warnings = Vec::new();
-        for embed in query.all("embed") {
-            let prefixes = ["group.apps.", "apps.", "app."];
-            let name = prefixes.iter().find_map(|prefix| embed.strip_prefix(prefix)).unwrap_or(embed);
-            if !embed_options.add(name) {
-                warnings.push(unknown_value("embed", embed));
-            }
+/// Reads the `embed` parameters. Returns warnings for unknown values, which Marathon ignores.
+fn embed_options(query: &Query) -> (EmbedOptions, Vec<String>) {
+    let mut embed_options = EmbedOptions { counts: true, deployments: true, ..EmbedOptions::default() };
+    let mut warnings = Vec::new();
+    for embed in query.all("embed") {
+        let prefixes = ["group.apps.", "apps.", "app."];
+        let name = prefixes.iter().find_map(|prefix| embed.strip_prefix(prefix)).unwrap_or(embed);
+        if !embed_options.add(name) {
+            warnings.push(unknown_value("embed", embed));
         }
-        (embed_options, warnings)
     }
-
-    /// Adds a part by the name that clients use. Returns whether there is such a part.
-    pub(super) fn add(&mut self, name: &str) -> bool {
-        match name {
-            "counts" => self.counts = true,
-            "deployments" => self.deployments = true,
-            "tasks" => (self.tasks, self.deployments) = (true, true),
-            "lastTaskFailure" => self.last_task_failure = true,
-            "failures" => {
-                (self.tasks, self.last_task_failure, self.deployments) = (true, true, true);
-            }
-            "readiness" => self.readiness = true,
-            "taskStats" => self.task_stats = true,
-            "pods" => self.pods = true,
-            _ => return false,
-        }
-        true
-    }
+    (embed_options, warnings)
 }
 
-/// The app's instances that are not expunged and have a task, each with that task.
-pub(super) fn visible_tasks<'a>(
-    state: &'a ClusterState,
-    app: &'a AppId,
-) -> impl Iterator<Item = (&'a InstanceRow, &'a TaskRow)> {
-    let shown = state.app_instances(app).filter(|instance| !instance.expunged);
-    shown.filter_map(|instance| Some((instance, instance.task.as_ref()?)))
-}
-
-pub(super) fn visible_task_json(
-    state: &ClusterState,
-    instance: &InstanceRow,
-    task: &TaskRow,
-    context: TaskContext,
-) -> Value {
-    let spec = state.app_version_of(instance).map(|app_version| &app_version.spec);
-    let mut json = task_json(instance, task, spec, context);
-    if task.started_at.is_some()
-        && let Some(shown) = json.get_mut("ipAddresses")
-    {
-        *shown = ip_addresses(task_addresses(state, &task.agent, spec, &task.status.ip_addresses)).into();
-    }
-    json
-}
-
-pub(super) fn app_info_json(
-    state: &ClusterState,
-    app: &AppVersion,
-    embed_options: EmbedOptions,
-    now: Timestamp,
-) -> Value {
-    let id = &app.app;
-    let instances: Vec<&InstanceRow> = state.app_instances(id).collect();
-    let tasks = || {
-        let shown = visible_tasks(state, id);
-        shown.map(|(row, task)| visible_task_json(state, row, task, TaskContext::default())).collect()
-    };
-    let deployments = || state.app_deployments(id).map(|row| row.id.clone()).collect();
-    let failure = || state.apps.get(id).and_then(|row| row.last_failure.clone());
-    let embeds = Embeds {
-        counts: embed_options.counts.then(|| Counts::of(instances.iter().copied())),
-        deployments: embed_options.deployments.then(deployments),
-        tasks: embed_options.tasks.then(tasks),
-        last_task_failure: embed_options.last_task_failure.then(failure),
-        task_stats: embed_options.task_stats.then(|| task_stats(&instances, app, now)),
-        readiness: embed_options.readiness.then(|| readiness_results_json(state, id)),
-    };
-    AppInfo { id, app, embeds: &embeds }.json()
-}
-
-/// All apps in id order.
-pub(super) fn all_apps(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
-    state.apps.iter().filter_map(|(id, _)| state.current(id))
+/// Calls `respond` on another thread with the app list for `embeds`, and adds `warnings` to the response.
+pub(super) async fn respond_from_list(
+    context: &Context,
+    is_stale: bool,
+    (embeds, warnings): (EmbedOptions, Vec<String>),
+    respond: impl FnOnce(&AppList) -> Result<Response, ApiError> + Send + 'static,
+) -> Result<Response, ApiError> {
+    let view = context.read(is_stale).await?;
+    let list = context.app_lists.get(view, embeds, context.now()).await;
+    let mut response = blocking(move || respond(&list)).await?;
+    warn(&mut response, &warnings);
+    Ok(response)
 }
 
 /// # Errors
@@ -147,7 +73,7 @@ pub(crate) async fn list(
     let labels = query.get("label").map(Selector::parse).transpose();
     let labels =
         labels.map_err(|error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()))?;
-    respond_from_list(&context, query.is_stale(), EmbedOptions::of(&query), move |list| {
+    respond_from_list(&context, query.is_stale(), embed_options(&query), move |list| {
         let (id, cmd) = (query.get("id"), query.get("cmd"));
         if id.is_none() && cmd.is_none() && labels.is_none() {
             return Ok(list.response(&headers));
@@ -170,7 +96,7 @@ pub(super) async fn show(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let view = context.read(query.is_stale()).await?;
-    let (embedded, warnings) = EmbedOptions::of(&query);
+    let (embedded, warnings) = embed_options(&query);
     let embeds = EmbedOptions { tasks: true, last_task_failure: true, ..embedded };
     let app = find_app(&view, &id)?;
     let encoded = match context.encoded_apps.get(view.index, &app.app, embeds) {
@@ -214,7 +140,7 @@ pub(super) async fn list_group(
     query: Query,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    respond_from_list(&context, query.is_stale(), EmbedOptions::of(&query), move |list| {
+    respond_from_list(&context, query.is_stale(), embed_options(&query), move |list| {
         if !list.view.has_group(&group) {
             return Err(ApiError::missing_group(&group));
         }

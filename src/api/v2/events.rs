@@ -11,8 +11,9 @@ use axum::response::{IntoResponse, Response};
 use crate::access::caller_of;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::event_stream::{self, Subscription, accepts_event_stream};
-use crate::server::extract::Query;
+use crate::extract::Query;
+use crate::http::accept::accepts_event_stream;
+use crate::server::event_stream::{self, Subscription};
 use crate::wire::marathon_event::{MarathonEvent, marathon_events};
 use platformd_core::state::{ClusterState, EventId, PastEvent};
 

@@ -1,18 +1,19 @@
 //! Explains why instances of an app are pending or where they are placed. Not part of Marathon's API.
 
+mod notes;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 
+use self::notes::{certificate_notes, host_notes, proxy_notes};
 use super::app_path::{AppPath, PathId};
 use super::apps;
 use crate::context::Context;
+use crate::deprecated;
 use crate::error::ApiError;
-use crate::server::extract::Query;
-use crate::v1::endpoints::proxy_notes;
-use crate::v1::hosts::host_notes;
-use crate::wire::deprecated;
+use crate::extract::Query;
 use platformd_base::env::blocking;
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::failure::FailedTask;
@@ -38,7 +39,7 @@ pub(super) async fn show(
     let app = id.app().ok_or_else(missing)?;
     let mut proxy_notes = proxy_notes(&context, &view, &app);
     proxy_notes.extend(host_notes(&context, &view, &app));
-    proxy_notes.extend(crate::v1::certificates::notes(&context, &app));
+    proxy_notes.extend(certificate_notes(&context, &app));
     let work = move || {
         let mut explanation = scheduler::explain(&view, &app, &ineligible_agents, now, strategy)?;
         explanation.notes.extend(proxy_notes);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::apps::EmbedOptions;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use crate::server::write_request::unknown_value;
+use crate::wire::embeds::EmbedOptions;
 use platformd_core::domain::group::{enclosing_groups, is_in_group};
 use platformd_core::domain::{AppId, GroupSettings, SpecVersion};
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::{Query, path_after};
-use crate::server::leader_proxy::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::extract::{Query, path_after};
+use crate::leader_proxy::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use platformd_core::domain::ClusterId;
 
 /// The Marathon version that platformd reports. Some clients choose their behaviour by it.

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::server::extract::Query;
+use crate::extract::Query;
 use platformd_base::env;
 
 /// Delay before the leader steps down, so that the client gets the response. Source: Marathon.

@@ -1,13 +1,10 @@
 //! Handlers of Marathon's API.
 
-mod app_list;
-mod app_lists;
 pub(super) mod app_path;
 pub(super) mod app_tasks;
 pub(super) mod app_writes;
 pub(super) mod apps;
 pub(super) mod deployments;
-mod encoded_apps;
 pub(super) mod events;
 pub(super) mod explain;
 mod group_json;
@@ -19,6 +16,3 @@ pub(super) mod pods;
 pub(super) mod queue;
 pub(super) mod routes;
 pub(super) mod tasks;
-
-pub use app_lists::AppLists;
-pub use encoded_apps::EncodedApps;

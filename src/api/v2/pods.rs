@@ -10,27 +10,23 @@ use serde_json::Value;
 
 use super::app_path::PathId;
 use super::app_writes::set_location;
-use super::apps::{all_apps, parse_version};
+use super::apps::parse_version;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::router::Resource;
-use crate::server::decoding::decode_json;
-use crate::server::extract::Query;
-use crate::server::headers::{DEPLOYMENT, INDEX};
-use crate::server::write_request::{WriteRequest, deployment_response, warn};
+use crate::extract::Query;
+use crate::extract::decoding::decode_json;
+use crate::http::headers::{DEPLOYMENT, INDEX, warn};
+use crate::route::Resource;
+use crate::server::write_request::{WriteRequest, deployment_response};
 use crate::wire::app::Decoded;
 use crate::wire::decode::AppError;
+use crate::wire::embeds::all_pods;
 use crate::wire::limits::check_listed;
 use crate::wire::pod::{decode_pod, pod_json, status_json};
 use platformd_base::env::blocking;
 use platformd_core::domain::{AppId, AppVersion, InstanceId, RunSpec, SpecVersion, Violation};
 use platformd_core::state::ClusterState;
 use platformd_master::service::{Edit, KillMode, ServiceError, StartedDeployment};
-
-/// All pods in id order.
-pub(super) fn all_pods(state: &ClusterState) -> impl Iterator<Item = &AppVersion> {
-    all_apps(state).filter(|app| app.spec.pod.is_some())
-}
 
 fn missing(id: &PathId) -> ApiError {
     ApiError::missing(format!("Pod '{}' does not exist", id.as_str()))

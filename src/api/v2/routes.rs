@@ -7,16 +7,17 @@ use super::group_path::GroupPath;
 use super::{
     app_tasks, app_writes, apps, deployments, events, explain, groups, info, leader, pods, queue, tasks,
 };
-use crate::openapi;
+use crate::extract::path_after;
 use crate::route::Permission::{Admin, Deploy, View};
 use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::AnyMaster;
-use crate::route::{EVENTS, Route, route, unlisted};
-use crate::router::{Resource, Selection, Unmatched, Wildcard, by_suffix, find};
-use crate::server::extract::path_after;
+use crate::route::{
+    Dialect, DialectRules, EVENTS, Resource, Route, Selection, Unmatched, Wildcard, by_suffix, find, route,
+    unlisted,
+};
 use platformd_core::domain::ROOT_GROUP;
 
-pub(crate) const WILDCARDS: &[Wildcard] = &[
+const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v2/apps/", patterns: &["/v2/apps/{*rest}"], select: below_apps },
     Wildcard {
         prefix: "/v2/groups",
@@ -26,6 +27,14 @@ pub(crate) const WILDCARDS: &[Wildcard] = &[
     Wildcard { prefix: "/v2/pods/", patterns: &["/v2/pods/{*rest}"], select: below_pods },
     Wildcard { prefix: "/v2/queue/", patterns: &["/v2/queue/{*rest}"], select: by_suffix },
 ];
+
+pub(crate) static RULES: DialectRules = DialectRules {
+    dialect: Dialect::Marathon,
+    wildcards: WILDCARDS,
+    accepts_trailing_slash: true,
+    checks_dry_run: true,
+    ..DialectRules::DEFAULT
+};
 
 pub(crate) fn all() -> Vec<Route> {
     vec![
@@ -250,10 +259,6 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v2/plugins", View, info::plugins, "List plugins; there are none")
             .scoped(Open)
             .ok("Plugins"),
-        route("GET /v2/openapi.json", View, openapi::document, "Show this document")
-            .scoped(Open)
-            .ok("Document")
-            .served_by(AnyMaster),
         unlisted("DELETE /v2/pods/{pod}::{other}", Deploy, pods::unknown_part).scoped(Path),
         unlisted("* /v2/plugins/{plugin}/{*rest}", View, info::plugin).scoped(Open),
     ]

@@ -5,8 +5,8 @@
 
 pub mod changes;
 pub mod deployment;
-pub(super) mod deprecated;
 pub mod drain;
+pub(super) mod embeds;
 pub mod event;
 pub mod marathon_event;
 pub mod offer;

@@ -7,14 +7,12 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::access::Admitted;
-use crate::access::AuditEntry;
+use crate::access::{Admitted, AuditEntry};
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::extract::read_body;
 use crate::mesos::wire::MesosError;
-use crate::route::{Permission, Route, unlisted};
-use crate::router::{Resolved, Resource};
-use crate::server::extract::read_body;
+use crate::route::{Permission, Resolved, Resource, Route, unlisted};
 use platformd_core::domain::access::authorize_role;
 use platformd_core::domain::{FrameworkId, Quota, Scalar, quota_role_error};
 use platformd_core::mesos::operator::{Call, CallType, QuotaConfig};

@@ -10,8 +10,9 @@ use serde_json::{Map, Value, json};
 
 use super::cluster::{Cluster, describe, is_listed, sum};
 use crate::context::Context;
+use crate::extract::Query;
+use crate::http::headers::JSON;
 use crate::mesos::wire::MesosError;
-use crate::server::extract::{JSON, Query};
 use platformd_core::domain::ANY_ROLE;
 use platformd_core::mesos::endpoints::{self as json, fields, list, merged};
 use platformd_core::mesos::{self, Id, Json, Nanoseconds, Task, TaskState, operator};

@@ -17,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Cluster, describe, describe_state, is_listed};
 use super::{frameworks, marathon};
-use crate::access::{Credential, end_on_revocation};
+use crate::access::end_on_revocation;
 use crate::context::Context;
+use crate::credentials::Credential;
+use crate::http::headers::VIA;
 use crate::mesos::master::redirect_to_leader;
 use crate::mesos::wire::MesosError;
 use crate::server::connections::{Connection, OpenStream};
-use crate::server::headers::VIA;
 use platformd_base::store::View;
 use platformd_core::mesos::operator::{self, Event, EventType};
 use platformd_core::mesos::{Encoding, Id, Task, TaskState};

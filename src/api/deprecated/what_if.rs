@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use super::explain::short_explanation_json;
 use super::{LISTED_MAX, add_list, agent_json, copy, elements, extend};
-use crate::error::ApiError;
-use crate::v1::invalid;
+use crate::error::{ApiError, invalid};
 use crate::wire::what_if::AddRequest;
 use platformd_core::domain::{AgentId, PortRanges, Resources};
 use platformd_core::state::{ClusterState, InstanceRow};

@@ -18,11 +18,11 @@ use http_body_util::BodyExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use super::event_stream;
-use super::extract::{Query, incomplete};
-use super::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::extract::{Query, incomplete};
+use crate::http::accept::accepts_event_stream;
+use crate::http::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
 use crate::route::{Route, ServedBy};
 use platformd_base::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
 use platformd_base::store::{Leadership, Master, View};
@@ -263,7 +263,7 @@ fn bad_gateway(message: impl Into<String>) -> ApiError {
 fn is_local(route: &Route, request: &Request) -> bool {
     let is_local = match route.served_by {
         ServedBy::AnyMaster | ServedBy::LeaderIfReachable => true,
-        ServedBy::LeaderUnlessStream => event_stream::accepts_event_stream(request.headers()),
+        ServedBy::LeaderUnlessStream => accepts_event_stream(request.headers()),
         ServedBy::Leader | ServedBy::AnyMasterIfRead => false,
     };
     is_local || (route.is_read(request.method()) && Query::of(request.uri()).is_stale())

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::digest::{SHA256, digest};
 
-use crate::ApiError;
+use crate::error::ApiError;
 use platformd_base::env::credentials_file::{CredentialsError, CredentialsFile};
 use platformd_base::env::private_file::read_private;
 use platformd_core::api_types::error::ErrorCode;
@@ -143,6 +143,14 @@ impl Presented {
         };
         text.starts_with(TOKEN_PREFIX).then_some(text)
     }
+}
+
+/// With what a request was authenticated. An extension of the request, unless it had no credentials.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Credential {
+    Password(PasswordDigest),
+    /// Its digest.
+    Token(String),
 }
 
 /// Why the credentials of a request are not accepted.

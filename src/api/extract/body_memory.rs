@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::body::Bytes;
 use tokio::sync::Notify;
 
-use super::extract::BODY_BYTES_MAX;
+use super::BODY_BYTES_MAX;
 
 /// Memory for the bodies of all requests that this process receives.
 const TOTAL_BYTES_MAX: usize = 32 * 1024 * 1024;

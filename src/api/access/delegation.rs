@@ -6,8 +6,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 
-use crate::access::Credential;
 use crate::context::Context;
+use crate::credentials::Credential;
 use crate::error::ApiError;
 use platformd_core::api_types::error::ErrorCode;
 use platformd_core::domain::{AccessRole, Level, Permission};
@@ -16,7 +16,7 @@ use platformd_master::service::Caller;
 
 /// If the request comes from another datacenter, leaves `caller` only the rights that both the link's token and the caller
 /// over there have.
-pub(crate) fn narrow(
+pub(super) fn narrow(
     context: &Context,
     request: &Request,
     permission: Permission,

@@ -12,16 +12,17 @@ use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
-use super::connections::Connection;
-use super::extract::{self, BODY_BYTES_MAX, Query};
-use super::{headers, leader_proxy, response_memory, write_request};
-use crate::access::cross_origin;
-use crate::access::{self, AuditEntry, Credential};
+use crate::access::{self, AuditEntry, cross_origin};
 use crate::context::Context;
+use crate::credentials::Credential;
+use crate::datacenters;
 use crate::error::ApiError;
-use crate::route::{Dialect, Route, ServedBy};
-use crate::router::Resolved;
-use crate::{consul, datacenters};
+use crate::extract::{self, BODY_BYTES_MAX, Query};
+use crate::http::headers::warn;
+use crate::leader_proxy;
+use crate::route::{Resolved, Route, ServedBy};
+use crate::server::connections::Connection;
+use crate::server::{response_memory, write_request};
 use platformd_base::env::ClientSocket;
 use platformd_master::service::ServiceError;
 
@@ -36,18 +37,18 @@ pub(crate) async fn handle(
     let metrics = context.metrics.api();
     let _active = metrics.begin();
     let (method, route) = (request.method().clone(), resolved.route);
-    let socket =
-        (route.dialect == Dialect::Mesos).then(|| request.extensions().get::<Arc<ClientSocket>>().cloned());
+    let socket = route
+        .rules
+        .keeps_open_after_accepted
+        .then(|| request.extensions().get::<Arc<ClientSocket>>().cloned());
     let responding = AssertUnwindSafe(respond(&context, resolved, request)).catch_unwind();
     let mut response = responding.await.unwrap_or_else(|cause| panicked(&*cause));
-    if route.dialect == Dialect::Mesos && response.status() == StatusCode::ACCEPTED {
+    if route.rules.keeps_open_after_accepted && response.status() == StatusCode::ACCEPTED {
         // Schedulers send all their calls over one connection, however long it has been idle. The response is empty, so it
         // needs no headers for browsers and caches.
         socket.flatten().inspect(|socket| socket.keep_open());
-    } else if route.dialect == Dialect::Consul {
-        headers::add_for_consul(response.headers_mut());
     } else {
-        headers::add_for_marathon(&context, response.headers_mut());
+        (route.rules.add_headers)(&context, response.headers_mut());
     }
     metrics.answered(method.as_str(), pattern, response.status().as_u16(), started_at.elapsed());
     response
@@ -66,9 +67,7 @@ async fn respond(context: &Context, resolved: Resolved, mut request: Request) ->
         }
         Err(error) => return error.into_response(),
     };
-    if route.dialect == Dialect::Consul
-        && let Some(response) = consul::response_to_invalid_path(request.uri())
-    {
+    if let Some(response) = (route.rules.invalid_path)(request.uri()) {
         return response;
     }
     if let Some(name) = datacenters::other_datacenter(context, route, request.uri()) {
@@ -114,7 +113,7 @@ fn check_head(route: &Route, request: &Request) -> Result<(), ApiError> {
 /// count as false.
 async fn respond_locally(context: &Context, route: &'static Route, request: Request) -> Response {
     let query = Query::of(request.uri());
-    let warnings = if route.dialect == Dialect::Consul { Vec::new() } else { query.invalid_flags() };
+    let warnings = if route.rules.warns_about_flags { query.invalid_flags() } else { Vec::new() };
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let is_read = route.is_read(request.method());
     let may_stream = matches!(route.served_by, ServedBy::AnyMaster | ServedBy::LeaderUnlessStream);
@@ -132,13 +131,13 @@ async fn respond_locally(context: &Context, route: &'static Route, request: Requ
     AuditEntry::end(entry, &response);
     let response = access::end_on_revocation(context, credential, response);
     let mut response = old_masters::name_in(context, response).await;
-    write_request::warn(&mut response, &warnings);
+    warn(&mut response, &warnings);
     response_memory::limit(response, connection, is_read).await
 }
 
 /// Rejects unknown query parameters of platformd's own API. The other dialects ignore them, as their originals do.
 fn check_query(route: &Route, query: &Query) -> Result<(), ApiError> {
-    if route.dialect != Dialect::Native || route.is_refusal() {
+    if !route.rules.rejects_unknown_parameters || route.is_refusal() {
         return Ok(());
     }
     let Some(name) =

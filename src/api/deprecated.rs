@@ -13,9 +13,8 @@ use serde_json::{Map, Value, json};
 
 pub(crate) use self::explain::extend_explanation;
 pub(crate) use self::what_if::{extend_outcome, take_added_agents};
-use super::decode::parse_body;
-use crate::error::ApiError;
-use crate::v1::invalid;
+use crate::error::{ApiError, invalid};
+use crate::wire::decode::parse_body;
 use platformd_core::domain::Timestamp;
 use platformd_core::state::{ClusterState, InstanceRow};
 use platformd_core::what_if::{CriticalAgent, RebalancePlan, Relocation, ResilienceReport};

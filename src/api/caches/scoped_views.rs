@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use crate::v2::{AppLists, EncodedApps};
+use super::app_lists::AppLists;
+use super::encoded_apps::EncodedApps;
 use platformd_base::env;
 use platformd_base::store::View;
 use platformd_core::domain::Scope;
@@ -16,18 +17,18 @@ const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 /// There are no more scopes than tokens.
 #[derive(Default)]
-pub(super) struct ScopedViews(Mutex<BTreeMap<Scope, Weak<ScopedView>>>);
+pub(crate) struct ScopedViews(Mutex<BTreeMap<Scope, Weak<ScopedView>>>);
 
-pub(super) struct ScopedView {
+pub(crate) struct ScopedView {
     scope: Scope,
     state: Arc<tokio::sync::Mutex<ScopedState>>,
-    pub(super) app_lists: Arc<AppLists>,
-    pub(super) encoded_apps: Arc<EncodedApps>,
+    pub(crate) app_lists: Arc<AppLists>,
+    pub(crate) encoded_apps: Arc<EncodedApps>,
     was_used: AtomicBool,
 }
 
 impl ScopedViews {
-    pub(super) fn get(&self, scope: &Scope) -> Arc<ScopedView> {
+    pub(crate) fn get(&self, scope: &Scope) -> Arc<ScopedView> {
         let mut views = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(view) = views.get(scope).and_then(Weak::upgrade) {
             view.was_used.store(true, Ordering::Relaxed);
@@ -55,12 +56,12 @@ async fn keep_while_used(view: Arc<ScopedView>) {
 }
 
 impl ScopedView {
-    pub(super) fn scope(&self) -> &Scope {
+    pub(crate) fn scope(&self) -> &Scope {
         &self.scope
     }
 
     /// The scope's part of `whole`, or of a later state.
-    pub(super) async fn of(&self, whole: View) -> View {
+    pub(crate) async fn of(&self, whole: View) -> View {
         // Other requests wait here, and then use the updated copy.
         let mut state = Arc::clone(&self.state).lock_owned().await;
         match state.at(whole.index) {

@@ -1,5 +1,8 @@
 //! Extracts query parameters, decoded paths and JSON bodies from requests, within size and time limits.
 
+mod body_memory;
+pub(super) mod decoding;
+
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -9,10 +12,9 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 
-use super::body_memory::{BodyBuffer, Evicted};
+use self::body_memory::{BodyBuffer, Evicted};
 use crate::error::ApiError;
-
-pub const JSON: &str = "application/json";
+use crate::http::headers::JSON;
 
 /// Largest request body in bytes. The largest Marathon documents, whole group trees, have a few hundred KiB.
 pub const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -2,6 +2,9 @@
 
 use axum::http::{HeaderMap, header};
 
+/// Media type of server-sent events.
+const EVENT_STREAM: &str = "text/event-stream";
+
 /// The offered media type with the highest quality; the first one wins ties. `None` if the client accepts
 /// none of them. Without a header, all are acceptable.
 pub fn best<'a>(accept: Option<&str>, offered: &[&'a str]) -> Option<&'a str> {
@@ -54,6 +57,17 @@ fn thousandths(text: &str) -> u32 {
     }
     let digits: String = part.chars().chain("000".chars()).take(3).collect();
     digits.parse().unwrap_or(0)
+}
+
+pub(crate) fn accept_header(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::ACCEPT)?.to_str().ok()
+}
+
+/// Whether the client explicitly asks for server-sent events.
+pub(crate) fn accepts_event_stream(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut kinds = values.flat_map(|value| value.split(',')).filter_map(|kind| kind.split(';').next());
+    kinds.any(|kind| kind.trim().eq_ignore_ascii_case(EVENT_STREAM))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use tokio::sync::mpsc;
 
-use super::headers::{HOST_CHECKED, HTTPS, VIA};
+use crate::http::headers::{HOST_CHECKED, HTTPS, VIA};
 use platformd_base::env::net::{TcpListener, TcpStream};
 use platformd_base::store::StateStore;
 use platformd_base::transport::{HttpsAcceptor, Io};

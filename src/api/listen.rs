@@ -3,6 +3,9 @@
 //! Replaces axum's, which does not limit the number of connections or the time for headers and shutdown, and
 //! does not run in the simulator.
 
+mod client_stream;
+pub(super) mod listeners;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +23,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::client_stream::{ClientStream, RequestBody};
-use super::connections::{Connection, Connections};
-use super::headers::VIA;
-use super::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
+use self::client_stream::{ClientStream, RequestBody};
+use self::listeners::{Accepted, Channel, ForwardingOverHttp, Listeners};
 use crate::access::allowed_hosts::AllowedHosts;
 use crate::error::ApiError;
+use crate::http::headers::VIA;
+use crate::server::connections::{Connection, Connections};
 use platformd_base::env::net::{TcpListener, peek_byte};
 use platformd_base::env::{self, ClientSocket, IdleTimer};
 use platformd_base::transport::{HttpsAcceptor, Io};

@@ -12,7 +12,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::connections::{AwaitingBody, Connection};
+use crate::server::connections::{AwaitingBody, Connection};
 use platformd_base::transport::Io;
 
 /// A connection fails if a write makes no progress for this long.

@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::apps::EmbedOptions;
-use crate::server::etag::ETag;
+use crate::http::etag::ETag;
+use crate::wire::embeds::EmbedOptions;
 use platformd_core::domain::AppId;
 
 /// Maximum number of cached apps.
@@ -14,13 +14,13 @@ const APPS_MAX: usize = 1_000;
 
 /// The body of a response to `GET /v2/apps/{id}`.
 #[derive(Clone)]
-pub(super) struct EncodedApp {
-    pub(super) text: Bytes,
-    pub(super) tag: ETag,
+pub(crate) struct EncodedApp {
+    pub(crate) text: Bytes,
+    pub(crate) tag: ETag,
 }
 
 impl EncodedApp {
-    pub(super) fn new(text: String) -> Self {
+    pub(crate) fn new(text: String) -> Self {
         Self { tag: ETag::of(text.as_bytes()), text: text.into() }
     }
 }
@@ -36,13 +36,13 @@ struct Cache {
 }
 
 impl EncodedApps {
-    pub(super) fn get(&self, index: u64, app: &AppId, embeds: EmbedOptions) -> Option<EncodedApp> {
+    pub(crate) fn get(&self, index: u64, app: &AppId, embeds: EmbedOptions) -> Option<EncodedApp> {
         let cache = self.lock();
         let (cached_embeds, encoded) = cache.apps.get(app).filter(|_| cache.index == index)?;
         (*cached_embeds == embeds).then(|| encoded.clone())
     }
 
-    pub(super) fn insert(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
+    pub(crate) fn insert(&self, index: u64, app: &AppId, embeds: EmbedOptions, encoded: EncodedApp) {
         let mut cache = self.lock();
         if index > cache.index {
             *cache = Cache { index, apps: HashMap::new() };

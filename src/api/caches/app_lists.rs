@@ -3,13 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use axum::response::Response;
-
 use super::app_list::AppList;
-use super::apps::EmbedOptions;
-use crate::context::Context;
-use crate::error::ApiError;
-use crate::server::write_request::warn;
+use crate::wire::embeds::EmbedOptions;
 use platformd_base::env::{self, blocking};
 use platformd_base::store::View;
 use platformd_core::domain::Timestamp;
@@ -51,7 +46,7 @@ impl AppLists {
     }
 
     /// The apps in `view`, or in a later state.
-    pub(super) async fn get(&self, view: View, embeds: EmbedOptions, now: Timestamp) -> Arc<AppList> {
+    pub(crate) async fn get(&self, view: View, embeds: EmbedOptions, now: Timestamp) -> Arc<AppList> {
         if embeds.task_stats {
             // Task statistics change with time, so the list is not cached.
             return blocking(move || Arc::new(AppList::new(view, embeds, now, None))).await;
@@ -71,20 +66,6 @@ impl AppLists {
         entry.list = (list.size() <= LIST_BYTES_MAX).then(|| Arc::clone(&list));
         list
     }
-}
-
-/// Calls `respond` on another thread with the app list for `embeds`, and adds `warnings` to the response.
-pub(super) async fn respond_from_list(
-    context: &Context,
-    is_stale: bool,
-    (embeds, warnings): (EmbedOptions, Vec<String>),
-    respond: impl FnOnce(&AppList) -> Result<Response, ApiError> + Send + 'static,
-) -> Result<Response, ApiError> {
-    let view = context.read(is_stale).await?;
-    let list = context.app_lists.get(view, embeds, context.now()).await;
-    let mut response = blocking(move || respond(&list)).await?;
-    warn(&mut response, &warnings);
-    Ok(response)
 }
 
 /// Drops the list in `slot` once it has not been used for [`UNUSED_MAX`].

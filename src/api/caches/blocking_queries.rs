@@ -16,7 +16,7 @@ use platformd_core::state::ClusterState;
 
 /// What a request waits for. A spurious wakeup is harmless, but costs time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Topic {
+pub(crate) enum Topic {
     /// One key of the key/value store.
     Key(String),
     /// All keys with a prefix.
@@ -73,7 +73,7 @@ struct LeaderIndex {
 }
 
 /// Wakes one blocking query.
-pub(super) struct Wakeup {
+pub(crate) struct Wakeup {
     owner: Arc<BlockingQueries>,
     topic: Topic,
     receiver: watch::Receiver<()>,
@@ -81,7 +81,7 @@ pub(super) struct Wakeup {
 
 impl Wakeup {
     /// Completes when the topic has changed since the last call.
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.receiver.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -112,7 +112,7 @@ impl BlockingQueries {
     }
 
     /// Subscribes to changes that happen after this call. Read the state afterwards, so that no change is missed.
-    pub(super) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>, topic: Topic) -> Wakeup {
+    pub(crate) fn subscribe(self: &Arc<Self>, store: &Arc<dyn StateStore>, topic: Topic) -> Wakeup {
         let mut topics = self.topics();
         let receiver = match topics.senders.get(&topic) {
             Some(sender) => sender.subscribe(),

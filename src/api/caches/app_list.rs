@@ -14,11 +14,10 @@ use flate2::write::GzEncoder;
 use futures_util::stream;
 use ring::digest::{Digest, SHA256, digest};
 
-use super::apps::{EmbedOptions, app_info_json};
-use super::pods::all_pods;
-use crate::server::accept::accepts_gzip;
-use crate::server::etag::ETag;
-use crate::server::extract::JSON;
+use crate::http::accept::accepts_gzip;
+use crate::http::etag::ETag;
+use crate::http::headers::JSON;
+use crate::wire::embeds::{EmbedOptions, all_pods, app_info_json};
 use platformd_base::store::View;
 use platformd_core::domain::group::is_in_group;
 use platformd_core::domain::{AppId, AppVersion, Timestamp};
@@ -53,8 +52,8 @@ impl Block {
 }
 
 /// All apps at one log index.
-pub(super) struct AppList {
-    pub(super) view: View,
+pub(crate) struct AppList {
+    pub(crate) view: View,
     embeds: EmbedOptions,
     now: Timestamp,
     blocks: Vec<Arc<Block>>,
@@ -66,7 +65,7 @@ pub(super) struct AppList {
 impl AppList {
     /// Takes the JSON of unchanged apps from `previous`, which must have the same `embeds`. `now` matters only
     /// for `taskStats`.
-    pub(super) fn new(view: View, embeds: EmbedOptions, now: Timestamp, previous: Option<&Self>) -> Self {
+    pub(crate) fn new(view: View, embeds: EmbedOptions, now: Timestamp, previous: Option<&Self>) -> Self {
         let mut list =
             Self { view, embeds, now, blocks: Vec::new(), pods: BTreeSet::new(), gzip: OnceLock::new() };
         let old_blocks = previous.map_or(&[][..], |previous| &previous.blocks);
@@ -136,30 +135,30 @@ impl AppList {
     }
 
     /// Size of the JSON in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.blocks.iter().map(|block| block.text.len()).sum()
     }
 
     /// Each app in a group and its subgroups, with its JSON.
-    pub(super) fn apps_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a AppId, &'a [u8])> {
+    pub(crate) fn apps_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a AppId, &'a [u8])> {
         let apps = self.blocks.iter().flat_map(|block| block.texts());
         apps.filter(move |(id, _)| is_in_group(id.as_str(), group))
     }
 
     /// Each pod in a group and its subgroups.
-    pub(super) fn pods_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a AppVersion> {
+    pub(crate) fn pods_in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a AppVersion> {
         let pods = self.pods.iter().filter(move |id| is_in_group(id.as_str(), group));
         pods.filter_map(|id| self.view.current(id))
     }
 
     /// Changes if any app does, or if `other_content` does.
-    pub(super) fn etag(&self, other_content: &[u8]) -> ETag {
+    pub(crate) fn etag(&self, other_content: &[u8]) -> ETag {
         let digests = self.blocks.iter().flat_map(|block| block.digest.as_ref());
         ETag::of(&digests.chain(other_content).copied().collect::<Vec<u8>>())
     }
 
     /// `{"apps": […]}` with all apps.
-    pub(super) fn response(&self, request: &HeaderMap) -> Response {
+    pub(crate) fn response(&self, request: &HeaderMap) -> Response {
         self.etag(&[]).respond(request, || {
             let is_gzip = accepts_gzip(request);
             let pieces = if is_gzip { vec![self.gzip()] } else { self.pieces() };
@@ -195,7 +194,7 @@ impl AppList {
     }
 
     /// `{"name": […]}` with the apps for which `is_selected` returns true.
-    pub(super) fn selection(
+    pub(crate) fn selection(
         &self,
         name: &str,
         request: &HeaderMap,
