@@ -26,8 +26,10 @@ impl Level {
     pub const FRAMEWORKS: Self = Self(5);
     /// Links to other datacenters.
     pub const DATACENTERS: Self = Self(5);
-    /// The level of this binary.
-    pub const LATEST: Self = Self::DATACENTERS;
+    /// Everything that release 0.3.0 adds. Release 0.2.0 has level 5.
+    pub const V0_3: Self = Self(6);
+    /// The level of this binary. A feature names its own level instead, because this one rises.
+    pub const LATEST: Self = Self::V0_3;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL

@@ -24,7 +24,7 @@ API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
-LEVEL = 5
+LEVEL = 6
 # False only from a release until the next one gets its level and version.
 IS_NEWER = LEVEL > OLD_LEVEL
 # Needs level 1: agents of 0.1.0 do not know this parameter.
