@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transport", &["env"]),
     ("telemetry", &[]),
     ("measurements", &["domain", "state", "protocol"]),
-    ("wire", &["domain", "api_types", "state", "scheduler", "planner", "transport", "env"]),
+    ("wire", &["domain", "api_types", "state", "scheduler", "planner", "responses", "transport", "env"]),
     (
         "cli",
         &["domain", "api_types", "state", "protocol", "endpoints", "planner", "wire", "transport", "env"],

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::Query;
-use crate::wire::job::waiting_for_agent;
 use platformd_base::env::blocking;
 use platformd_base::telemetry::{Source, metrics};
 use platformd_core::api_types::status::ClusterStatus;
@@ -54,7 +53,6 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         linked_datacenters: context.links.describe(&context.service, context.now()),
         backup_problem: context.backups.problem(),
         is_keyring_locked: context.service.keyring().is_locked(&whole_state),
-        waiting_for_agent,
         whole_state,
     }
 }

@@ -4,6 +4,7 @@ pub mod access;
 pub mod brake;
 pub mod explain;
 pub mod failure;
+pub mod jobs;
 pub mod rollout;
 mod rollout_progress;
 pub mod volumes;

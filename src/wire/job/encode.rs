@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::skipped::{skipped_times, waiting_for_agent};
+use super::skipped::skipped_times;
 use platformd_core::domain::StartedRun;
 use platformd_core::domain::{JobId, RunCause, RunId, Schedule, TaskState, Timestamp};
+use platformd_core::responses::jobs::waiting_for_agent;
 use platformd_core::scheduler::{IneligibleAgents, explain};
 use platformd_core::state::{ClusterState, EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask};
 

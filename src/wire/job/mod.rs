@@ -12,4 +12,4 @@ pub use encode::{
     stopped_run_json,
 };
 pub use explain::job_explanation_json;
-pub use skipped::{SkippedTime, waiting_for_agent};
+pub use skipped::SkippedTime;

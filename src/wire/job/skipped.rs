@@ -1,11 +1,10 @@
-//! Why a job does not run: scheduled times that were skipped, and runs on unreachable agents.
+//! Why a job does not run: scheduled times that were skipped.
 
 use serde::{Deserialize, Serialize};
 
-use platformd_core::domain::{ConcurrencyPolicy, JobId, Timestamp};
+use platformd_core::domain::{JobId, Timestamp};
 use platformd_core::state::event::JobChange;
-use platformd_core::state::jobs::RUN_LOST_AFTER;
-use platformd_core::state::{ClusterState, Event, EventId, RunRow};
+use platformd_core::state::{ClusterState, Event, EventId};
 
 /// Maximum number of skipped times that are listed.
 const SKIPPED_MAX: usize = 100;
@@ -37,17 +36,4 @@ pub(super) fn skipped_times(state: &ClusterState, job: &JobId) -> Vec<SkippedTim
     latest
         .map(|(due, reason)| SkippedTime { scheduled_for: due.to_string(), reason: reason.clone() })
         .collect()
-}
-
-/// What happens to a run whose agent is unreachable. `None` for other runs.
-pub fn waiting_for_agent(state: &ClusterState, run: &RunRow) -> Option<String> {
-    let task = state.instance_of_run(run)?.task.as_ref().filter(|task| task.is_live())?;
-    let lost_at = task.unreachable_since?.plus(RUN_LOST_AFTER);
-    let mut schedules = state.jobs.get(&run.job)?.schedules.iter().map(|row| &row.schedule);
-    let blocks = schedules.any(|it| it.enabled && it.concurrency == ConcurrencyPolicy::Forbid);
-    Some(format!(
-        "agent {} is unreachable, so the command may still run; it counts as failed at {lost_at}{}",
-        task.hostname,
-        if blocks { ", and scheduled times are skipped until then" } else { "" }
-    ))
 }

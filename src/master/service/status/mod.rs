@@ -22,7 +22,7 @@ use platformd_core::api_types::usage::CpusAndMemory;
 use platformd_core::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
-use platformd_core::state::{AgentAvailability, AgentRow, ClusterState, RunRow};
+use platformd_core::state::{AgentAvailability, AgentRow, ClusterState};
 
 /// Maximum number of apps whose problem is explained. Each explanation takes a pass over all agents.
 const EXPLAINED_APPS_MAX: usize = 20;
@@ -54,8 +54,6 @@ pub struct LeaderFacts {
     pub backup_problem: Option<String>,
     /// Whether this master cannot decrypt the secrets of `whole_state`.
     pub is_keyring_locked: bool,
-    /// Describes a run whose agent is unreachable, in the words of the API of jobs.
-    pub waiting_for_agent: fn(&ClusterState, &RunRow) -> Option<String>,
 }
 
 /// For a token with a scope, `state` has only that scope. `now` is the time of this master's clock.
@@ -212,7 +210,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::certificates(&facts.whole_state, state, now));
     problems.extend(notices::wrong_clocks(facts.clocks.clone()));
     problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
-    problems.extend(notices::unreachable_runs(state, facts.waiting_for_agent));
+    problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));

@@ -12,9 +12,10 @@ use platformd_core::domain::{
     AgentId, AppId, CLOCK_TOLERANCE, Strategy, Timestamp, VolumeStatus, format_size,
 };
 use platformd_core::endpoints::{HostProblemCode, Ingresses};
+use platformd_core::responses::jobs::waiting_for_agent;
 use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
 use platformd_core::state::{
-    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, RunRow, VolumeRow,
+    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, VolumeRow,
 };
 
 /// Maximum number of notices of one kind.
@@ -56,10 +57,7 @@ pub(super) fn wrong_clocks(mut clocks: Vec<(String, Timestamp)>) -> Vec<Problem>
     clocks.into_iter().filter_map(notice).collect()
 }
 
-pub(super) fn unreachable_runs(
-    state: &ClusterState,
-    waiting_for_agent: fn(&ClusterState, &RunRow) -> Option<String>,
-) -> Vec<Problem> {
+pub(super) fn unreachable_runs(state: &ClusterState) -> Vec<Problem> {
     let notices = state.runs.values().filter_map(|run| {
         let message = format!("run {}: {}", run.id, waiting_for_agent(state, run)?);
         Some(Problem::new(ProblemCode::RunUnreachable, Subject::Job(run.job.to_string()), message))
