@@ -15,6 +15,7 @@ use crate::access::Admitted;
 use crate::context::Context;
 use crate::extract::Query;
 use platformd_base::store::View;
+use platformd_core::domain::Sorting as _;
 use platformd_core::endpoints::Catalog;
 use platformd_core::protocol::EndpointStatus;
 use platformd_core::state::ClusterState;
@@ -228,7 +229,7 @@ pub(super) async fn peers(
         false => format!("{}:{}", master.host, master.port),
     };
     let mut peers: Vec<String> = catalog.masters().iter().map(address).collect();
-    peers.sort();
+    peers.order();
     Ok(json_response(&query, &peers))
 }
 

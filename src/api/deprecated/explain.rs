@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{LISTED_MAX, elements, extend};
 use platformd_core::api_types;
 use platformd_core::domain::AgentInfo;
+use platformd_core::domain::Sorting as _;
 use platformd_core::scheduler::{
     Explanation, IneligibleReason, InfeasibleAgent, UnmetRequirement, tie_breaker,
 };
@@ -94,7 +95,7 @@ fn obstacles_json(ineligible: &[InfeasibleAgent]) -> Value {
         }
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, (count, _))| Reverse(*count));
+    groups.order_by_key(|(_, (count, _))| Reverse(*count));
     let to_json = |(lacks, (count, nearest)): (Vec<Cow<'_, str>>, (usize, &InfeasibleAgent))| {
         let messages: Vec<String> = nearest.unmet.iter().map(UnmetRequirement::message).collect();
         let others = if count > 1 { format!("; {} more like it", count - 1) } else { String::new() };

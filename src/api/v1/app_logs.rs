@@ -20,6 +20,7 @@ use crate::error::ApiError;
 use crate::extract::Query;
 use crate::http::headers::warn;
 use crate::route::Resource;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, TaskId, TaskState, Timestamp};
 use platformd_core::state::ClusterState;
 
@@ -123,7 +124,7 @@ fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<Tas
         !matches!(state, TaskState::Staging | TaskState::Starting) && (with_ended || !state.is_terminal())
     };
     let mut tasks: Vec<_> = tasks.filter(|task| has_started(task.status.state)).collect();
-    tasks.sort_by_key(|task| (task.staged_at, task.id.clone()));
+    tasks.order_by_key(|task| (task.staged_at, task.id.clone()));
     tasks.into_iter().map(|task| task.id.clone()).collect()
 }
 

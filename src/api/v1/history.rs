@@ -14,6 +14,7 @@ use crate::extract::Query;
 use crate::wire::rollout::status_and_reason;
 use platformd_base::env::blocking;
 use platformd_core::api_types::deployments::DeploymentStatus;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, Scalar, Timestamp};
 use platformd_core::state::{AppChangeRecord, ClusterState, DeploymentRow};
 use platformd_master::measurements::{HISTORY, Measurements, Point, Rates, STEP};
@@ -78,7 +79,7 @@ fn deployments_json(state: &ClusterState, app: Option<&AppId>, from: Timestamp) 
         .flat_map(|(row, status)| row.changes.iter().map(move |change| (row, change, status)))
         .filter(|(_, change, _)| app.is_none_or(|app| *app == change.app))
         .collect();
-    changes.sort_by_key(|(row, ..)| row.version);
+    changes.order_by_key(|(row, ..)| row.version);
     let latest = changes.iter().skip(changes.len().saturating_sub(DEPLOYMENTS_MAX));
     latest
         .map(|(row, change, status)| {

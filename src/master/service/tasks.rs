@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, Goal, InstanceId, Level, TaskId};
 use platformd_core::state::{ClusterState, Command};
 
@@ -30,7 +31,7 @@ impl ClusterService {
     ) -> Result<Option<StartedDeployment>, ServiceError> {
         let state = self.store.snapshot();
         let mut tasks: Vec<TaskId> = tasks.into_iter().filter(|task| state.task(task).is_some()).collect();
-        tasks.sort();
+        tasks.order();
         tasks.dedup();
         options.caller.note_objects(&tasks);
         tasks.iter().try_for_each(|task| authorize_task(&options.caller.access, &state, task))?;

@@ -1,6 +1,7 @@
 //! What `explain` says about the service ports, host names and certificates of an app.
 
 use crate::context::Context;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AppId, Level, PortProtocol, RunSpec, validate};
 use platformd_core::endpoints::{Ingresses, PortConflict, RoutingTable};
 use platformd_core::state::ClusterState;
@@ -100,6 +101,6 @@ fn marathon_lb_notes(state: &ClusterState, spec: &RunSpec, ingresses: &Ingresses
 pub(super) fn certificate_notes(context: &Context, app: &AppId) -> Vec<String> {
     let state = context.store().snapshot();
     let mut hosts = host_statuses(&state, [app], context.now());
-    hosts.sort_by_key(|status| !status.needs_attention());
+    hosts.order_by_key(|status| !status.needs_attention());
     hosts.iter().filter_map(HostStatus::note).take(CERTIFICATE_NOTES_MAX).collect()
 }

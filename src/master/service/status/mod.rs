@@ -19,6 +19,7 @@ use platformd_core::api_types::brake::BrakeStatus;
 use platformd_core::api_types::datacenters::DatacenterInfo;
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
 use platformd_core::api_types::usage::CpusAndMemory;
+use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, Scalar, Strategy, Timestamp};
 use platformd_core::endpoints::{ClosedPort, Ingresses};
 use platformd_core::scheduler::{Explanation, IneligibleAgents, agent_status, drain_status, explain};
@@ -103,7 +104,7 @@ fn status(
         status.apps_not_listening += usize::from(app.ready == app.desired && not_listening > 0);
     }
     apps.retain(|app| app.problem.is_some());
-    apps.sort_by_key(|app| app.problem);
+    apps.order_by_key(|app| app.problem);
     status.problems_left_out = left_out.len();
     for code in apps.iter().skip(explained_max).filter_map(|app| app.problem) {
         status.problems_left_out += usize::from(code <= ProblemCode::AppPending);
