@@ -179,7 +179,7 @@ mod tests {
         assert_eq!((found.address.as_str(), found.authorization.is_some()), ("es.example:9200", true));
         assert!(!format!("{found:?}").contains("cret"));
         assert_eq!(parse("loki://[::1]:3100/").kind, Kind::Loki { tenant: None });
-        assert_eq!(parse("loki+https://[::1]:3100?ca-file=tests/it/localhost.pem").host(), "::1");
+        assert_eq!(parse("loki+https://[::1]:3100?ca-file=../../tests/it/localhost.pem").host(), "::1");
         assert_eq!(parse("syslog://10.0.0.1:514").kind, Kind::Syslog { message_bytes_max: 200_000 });
     }
 
