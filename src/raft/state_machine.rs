@@ -131,7 +131,7 @@ impl StateMachine {
 /// The log has verified the checksum, so an entry that cannot be decoded is from a newer release.
 pub(super) fn decode_entry(index: u64, bytes: &[u8]) -> Result<LogEntry, TooNew> {
     let what = || format!("log entry {index}");
-    let entry: LogEntry = codec::decode("log entry", bytes).map_err(|error| {
+    let entry: LogEntry = codec::decode_entry(bytes).map_err(|error| {
         // The rest of the message lists all known commands.
         let why = error.source.to_string().split(", expected").next().unwrap_or_default().to_owned();
         TooNew { what: what(), why }

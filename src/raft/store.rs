@@ -52,7 +52,7 @@ impl RaftStateStore {
     async fn write(&self, commands: Vec<Command>, term: Option<u64>) -> Result<Applied, ProposeError> {
         let _permit = self.in_flight.try_acquire().map_err(|_| ProposeError::Busy)?;
         let entry = LogEntry { at: Timestamp::from_millis(self.clock.now_millis()), commands };
-        let bytes: Bytes = codec::encode(&entry).into();
+        let bytes: Bytes = codec::encode_entry(&entry).into();
         if bytes.len() > PROPOSAL_BYTES_MAX {
             warn!(bytes = bytes.len(), max = PROPOSAL_BYTES_MAX, "rejected a proposal that is too large");
             return Err(ProposeError::Busy);

@@ -6,6 +6,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::{Command, LogEntry, StartDeployment};
+
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode {what}")]
 pub struct DecodeError {
@@ -48,4 +50,26 @@ pub fn encode_by_position<T: Serialize>(value: &T) -> Vec<u8> {
 /// If the bytes are not a value of this type.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes).map_err(|source| DecodeError { what, source })
+}
+
+// These have no type parameters, so that the large encoders and decoders are compiled only in this crate.
+
+pub fn encode_entry(entry: &LogEntry) -> Vec<u8> {
+    encode(entry)
+}
+
+/// # Errors
+/// If the bytes are not an entry that this release knows.
+pub fn decode_entry(bytes: &[u8]) -> Result<LogEntry, DecodeError> {
+    decode("log entry", bytes)
+}
+
+/// The number of bytes that a command takes in the log.
+pub fn command_bytes(command: &Command) -> usize {
+    encode(command).len()
+}
+
+/// The same for the content of [`Command::StartDeployment`].
+pub fn deployment_bytes(start: &StartDeployment) -> usize {
+    encode(start).len()
 }

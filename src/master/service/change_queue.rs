@@ -221,7 +221,7 @@ fn plan_entry(
             Ok(None) => match plan_request(&mut state, &request, now, service_ports) {
                 Ok((commands, started)) => {
                     let command = entry.commands.len();
-                    bytes += commands.iter().map(|command| codec::encode(command).len()).sum::<usize>();
+                    bytes += commands.iter().map(codec::command_bytes).sum::<usize>();
                     entry.commands.extend(commands);
                     (Some(command), Ok(started))
                 }
@@ -288,7 +288,7 @@ fn plan_request(
 fn check_size(start: &StartDeployment) -> Result<(), ServiceError> {
     // A few definitions always fit, so most requests need not be encoded for this.
     let may_exceed = start.changes.len() * SPEC_BYTES_MAX > DEPLOYMENT_BYTES_MAX / 2;
-    if may_exceed && codec::encode(start).len() > DEPLOYMENT_BYTES_MAX {
+    if may_exceed && codec::deployment_bytes(start) > DEPLOYMENT_BYTES_MAX {
         let max = DEPLOYMENT_BYTES_MAX >> 20;
         let message =
             format!("One request may change at most {max} MiB of definitions. Change fewer apps at a time.");
