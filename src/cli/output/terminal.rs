@@ -1,6 +1,6 @@
 //! Keeps text from tasks, definitions and masters from controlling the terminal.
 //!
-//! [`crate::commands::cluster::print`], notes, errors and the log escape what they print. Only `logs`, `files`, `exec` and `kv get` print
+//! [`super::print()`], notes, errors and the log escape what they print. Only `logs`, `files`, `exec` and `kv get` print
 //! bytes as they are.
 
 use std::fmt::Write as _;
