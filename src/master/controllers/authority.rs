@@ -43,7 +43,7 @@ impl ApiAuthority {
             Ok(Some(command)) => drop(self.store.propose(vec![command]).await?),
             // The controller of the data key is about to create it, or reports why it cannot be opened.
             Ok(None) | Err(KeyError::Keyring(KeyringError::NotReady | KeyringError::Locked)) => {
-                self.logged = None
+                self.logged = None;
             }
             Err(error) => {
                 let error = error.to_string();
