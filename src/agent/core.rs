@@ -151,6 +151,10 @@ impl AgentCore {
         self.tasks.is_empty()
     }
 
+    pub(crate) fn has_ended_tasks(&self) -> bool {
+        self.tasks.values().any(|task| task.record.is_ended())
+    }
+
     fn unacknowledged_updates(&self) -> impl Iterator<Item = &platformd_core::protocol::StatusUpdate> {
         self.tasks.values().flat_map(|task| &task.record.unacknowledged)
     }

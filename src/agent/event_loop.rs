@@ -1,9 +1,9 @@
 //! The agent's event loop: waits for an event, passes it to the core, and carries out the resulting effects.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -17,14 +17,15 @@ use super::executors::{ExecutorRequest, Executors};
 use super::leader_connection::{self, ConnectionEvent};
 use super::measurements::{MeasurementSources, Reporter};
 use super::operations::Operations;
-use super::storage::checkpoint::Checkpoints;
 use super::storage::data_dir::AgentDataDir;
+use super::storage::saver::Saver;
+use super::storage::traffic_copy::TrafficCopy;
 use super::view::AgentView;
 use super::{HostDns, HostProxy};
 use platformd_base::env::{self, Clock};
 use platformd_base::transport::Security;
 use platformd_core::domain::{AgentConditions, Level, PortRanges, TaskId, TaskState, Timestamp};
-use platformd_core::protocol::{Fence, FromAgent, FromMaster, RoutesApplied};
+use platformd_core::protocol::{FromAgent, FromMaster, RoutesApplied};
 
 /// Capacity of the queue of operation results. Operations block while it is full.
 pub(super) const INPUTS_MAX: usize = 1024;
@@ -40,7 +41,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct EventLoop {
     pub(super) core: AgentCore,
     pub(super) data_dir: AgentDataDir,
-    pub(super) checkpoints: Checkpoints,
+    pub(super) saver: Saver,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) operations: Operations,
     pub(super) executors: Executors,
@@ -62,15 +63,8 @@ pub(super) struct EventLoop {
     pub(super) volume_retention: Duration,
     /// Messages to the connected master.
     pub(super) outbox: Option<mpsc::Sender<FromAgent>>,
-    pub(super) unsaved: Unsaved,
-}
-
-/// State that is not on disk yet. The agent keeps working if it cannot be saved, since these files are read only
-/// at the next start.
-#[derive(Default)]
-pub(super) struct Unsaved {
-    fence: Option<Fence>,
-    records: BTreeMap<TaskId, TaskRecord>,
+    /// `None` in `platformd dev`.
+    pub(super) traffic_copy: Option<Arc<TrafficCopy>>,
 }
 
 enum LoopEvent {
@@ -94,7 +88,7 @@ impl EventLoop {
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Must precede the registration, which reports the conditions. Otherwise a full disk
         // would be reported as healthy.
-        let checkpoints = self.checkpoints.clone();
+        let checkpoints = self.saver.checkpoints();
         let disk_pressure = env::blocking(move || checkpoints.check_disk()).await;
         self.on_operation_result(Input::DiskChecked(disk_pressure)).await;
         if let Some(report) = &mut self.proxy_report {
@@ -104,6 +98,9 @@ impl EventLoop {
         self.operations.manage_volumes(self.data_dir.path(), self.volume_retention);
         self.handle(Input::AgentStarted).await;
         self.operations.watch_pulls();
+        if let Some(copy) = &self.traffic_copy {
+            self.operations.run(Arc::clone(copy).run());
+        }
         self.exclude_task_ports_from_proxy();
         let mut shutdown_deadline: Option<Instant> = None;
         loop {
@@ -175,9 +172,9 @@ impl EventLoop {
         let proxy_ports = self.proxy.as_ref().map(|proxy| proxy.listening_ports()).unwrap_or_default();
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
         self.operations.check_runtime();
-        self.operations.check_disk(self.checkpoints.clone());
         self.operations.list_unused_images();
         self.save().await;
+        self.operations.check_disk(self.saver.checkpoints());
     }
 
     fn list_volumes(&mut self) {
@@ -192,9 +189,14 @@ impl EventLoop {
         }
     }
 
-    async fn on_operation_result(&mut self, input: Input) {
-        let is_runtime_unavailable =
-            matches!(&input, Input::TaskStarted { result: Err(DriverError::Unavailable { .. }), .. });
+    async fn on_operation_result(&mut self, mut input: Input) {
+        if let Input::DiskChecked(reason) = &mut input {
+            *reason = self.saver.stall().or(reason.take());
+        }
+        let is_runtime_unavailable = matches!(
+            &input,
+            Input::TaskStarted { result: Err(DriverError::Unavailable { .. } | DriverError::Stalled(_)), .. }
+        );
         if is_runtime_unavailable && self.core.conditions().runtime_unavailable.is_none() {
             // Check immediately, since the leader keeps assigning containers until the condition is reported.
             self.operations.check_runtime();
@@ -259,23 +261,38 @@ impl EventLoop {
             Input::MessageReceived(FromMaster::Acknowledge { updates, .. }) => updates.clone(),
             _ => Vec::new(),
         };
+        let was_registered = self.core.is_registered();
+        let is_start = matches!(input, Input::AgentStarted);
         let effects = on_input(&mut self.core, input, now);
         self.view.update(&self.core);
         // Acknowledgements change records but are not saved.
         let changed = acknowledged.iter().filter_map(|update| self.core.record(&update.task));
         changed.for_each(|record| self.view.set_task(record));
-        let mut has_changes = false;
+        let (mut has_changes, mut has_ended_task) = (false, false);
         for effect in &effects {
             match effect {
-                Effect::SaveFence(fence) => self.unsaved.fence = Some(fence.clone()),
+                Effect::SaveFence(fence) => self.saver.set_fence(self.data_dir.set_fence(fence)),
                 Effect::SaveRecord(record) => {
                     log_progress(self.view.task(record.task()).as_ref(), record);
                     self.view.set_task(record);
-                    self.unsaved.records.insert(record.task().clone(), TaskRecord::clone(record));
+                    self.saver.set_record(record.task().clone(), Some(TaskRecord::clone(record)));
+                    has_ended_task |= record.is_ended();
                 }
+                Effect::DeleteRecord(task) => self.saver.set_record(task.clone(), None),
                 _ => continue,
             }
             has_changes = true;
+        }
+        let is_registered = self.core.is_registered();
+        if is_registered != was_registered {
+            self.notify_traffic_copy();
+        }
+        if let Some(copy) = &self.traffic_copy
+            && !is_registered
+            && (is_start || was_registered || has_ended_task)
+            && self.core.has_ended_tasks()
+        {
+            copy.remove_tasks(&|task: &TaskId| self.core.record(task).is_some_and(TaskRecord::is_ended));
         }
         if has_changes {
             self.save().await;
@@ -283,29 +300,17 @@ impl EventLoop {
         effects.into_iter().for_each(|effect| self.perform(effect));
     }
 
-    /// Writes all unsaved state. After an error, it stays unsaved until the next change or periodic check.
-    async fn save(&mut self) {
-        if let Some(fence) = &self.unsaved.fence {
-            match self.data_dir.save_fence(fence) {
-                Ok(()) => self.unsaved.fence = None,
-                Err(error) => self.on_save_failed(&error),
-            }
-        }
-        if self.unsaved.records.is_empty() {
-            return;
-        }
-        let records: Vec<TaskRecord> = self.unsaved.records.values().cloned().collect();
-        let checkpoints = self.checkpoints.clone();
-        match env::blocking(move || checkpoints.save(&records)).await {
-            Ok(()) => self.unsaved.records.clear(),
-            Err(error) => self.on_save_failed(&error),
-        }
+    fn notify_traffic_copy(&self) {
+        self.traffic_copy.iter().for_each(|copy| copy.notify(self.core.is_registered()));
     }
 
-    fn on_save_failed(&mut self, error: &std::io::Error) {
+    async fn save(&mut self) {
+        let Err(error) = self.saver.save().await else { return };
         tracing::debug!(%error, "failed to save agent state");
-        if self.core.conditions().disk_pressure.is_none() {
-            self.operations.check_disk(self.checkpoints.clone());
+        match self.saver.stall() {
+            _ if self.core.conditions().disk_pressure.is_some() => {}
+            None => self.operations.check_disk(self.saver.checkpoints()),
+            stall => self.operations.report(Input::DiskChecked(stall)),
         }
     }
 
@@ -315,10 +320,6 @@ impl EventLoop {
             Effect::DeleteRecord(task) => {
                 self.view.remove_task(&task);
                 self.executors.forget(&task);
-                self.unsaved.records.remove(&task);
-                if let Err(error) = self.checkpoints.delete(&task) {
-                    tracing::warn!(%task, %error, "failed to delete task record");
-                }
             }
             Effect::Send(message) => self.send(message),
             Effect::Disconnect(reason) => {
@@ -327,6 +328,10 @@ impl EventLoop {
             }
             Effect::SendToExecutor { executor, event } => self.executors.send(&executor, &event),
             Effect::StartTask { mut launch, check_ports } => {
+                if let Some(stall) = self.saver.stall() {
+                    let result = Err(DriverError::Stalled(stall));
+                    return self.operations.report(Input::TaskStarted { task: launch.task, result });
+                }
                 self.executors.host.add_variables(&mut launch);
                 self.exclude_task_ports_from_proxy();
                 self.operations.start(launch, check_ports);
@@ -356,6 +361,7 @@ impl EventLoop {
             Effect::UpdateRoutes(routes) => {
                 if let Some(proxy) = self.proxy.as_ref().filter(|_| self.proxy_report.is_some()) {
                     proxy.update_routes(routes);
+                    self.notify_traffic_copy();
                 }
             }
             Effect::SendCatalog => {
@@ -366,6 +372,7 @@ impl EventLoop {
             Effect::UpdateCatalog(changes) => {
                 if let Some(dns) = &self.dns {
                     dns.update_catalog(changes);
+                    self.notify_traffic_copy();
                 }
             }
             Effect::StartTimer { delay, timer } => self.operations.start_timer(delay, timer),
@@ -376,10 +383,14 @@ impl EventLoop {
     /// Disconnects if the master reads too slowly. The core sends the whole state again after the next registration.
     fn send(&mut self, message: FromAgent) {
         let Some(outbox) = &self.outbox else { return };
-        if outbox.try_send(message).is_err() {
-            tracing::warn!("disconnected from master: too many unsent messages");
-            self.outbox = None;
+        match outbox.try_send(message) {
+            Ok(()) => return,
+            Err(TrySendError::Full(_)) => {
+                tracing::warn!("disconnected from master: too many unsent messages")
+            }
+            Err(TrySendError::Closed(_)) => {} // The connection has ended, and has logged why.
         }
+        self.outbox = None;
     }
 }
 

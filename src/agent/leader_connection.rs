@@ -190,6 +190,15 @@ impl LeaderConnection {
                 tracing::info!(leader = address, "registered with the leader");
                 (self.failures, self.redirects, self.refusals) = (0, 0, 0);
                 let end = session.run(heartbeat_interval).await;
+                match &end {
+                    ConnectionEnd::Failed(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                        tracing::info!(leader = address, "the leader closed the connection");
+                    }
+                    ConnectionEnd::Failed(error) => {
+                        tracing::info!(leader = address, %error, "lost the leader")
+                    }
+                    _ => {}
+                }
                 (self.disconnected_since, self.is_warning_logged) = (Instant::now(), false);
                 end
             }

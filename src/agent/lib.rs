@@ -43,11 +43,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::core::AgentCore;
 use self::driver::TaskDriver;
-use self::event_loop::{EventLoop, INPUTS_MAX, Unsaved};
+use self::event_loop::{EventLoop, INPUTS_MAX};
 use self::executors::Executors;
 use self::measurements::MeasurementSources;
 use self::operations::Operations;
 use self::storage::checkpoint::Checkpoints;
+use self::storage::saver::Saver;
+use self::storage::traffic_copy::TrafficCopy;
 use platformd_base::env::Clock;
 use platformd_base::telemetry::{RuntimeMetrics, Samples};
 use platformd_base::transport::Security;
@@ -152,6 +154,18 @@ pub trait HostProxy: Send + Sync + 'static {
     /// Applies a routing table or changes to it from the leader.
     fn update_routes(&self, routes: Routes);
 
+    /// The whole table with the certificates; `None` without one.
+    fn copy_routes(&self) -> Option<Routes> {
+        None
+    }
+
+    /// Takes a result of [`HostProxy::copy_routes`] in an earlier run. It is used until a leader sends routes, unless the
+    /// proxy has newer ones.
+    fn set_stored_routes(&self, _routes: Routes) {}
+
+    /// Sends no more requests to these tasks, until a leader names them again.
+    fn remove_endpoints(&self, _is_removed: &dyn Fn(&TaskId) -> bool) {}
+
     /// Sets the host ports of an agent's tasks. The proxy closes its listeners on them.
     fn set_task_ports(&self, agent: &AgentId, ports: PortRanges);
 
@@ -232,6 +246,12 @@ impl Agent {
         let clock = Arc::clone(&dependencies.clock);
         let (proxy, dns) = (dependencies.proxy.clone(), dependencies.dns.clone());
         let proxy_report = proxy.as_ref().filter(|_| settings.updates_proxy).map(|proxy| proxy.report());
+        // No route is valid after a shutdown that stops all tasks.
+        let traffic_copy = (!settings.stop_tasks_on_shutdown).then(|| {
+            let proxy = proxy.clone().filter(|_| settings.updates_proxy);
+            Arc::new(TrafficCopy::new(&path, proxy, dns.clone(), Arc::clone(&clock)))
+        });
+        traffic_copy.iter().for_each(|copy| copy.load());
         let measurement_sources = MeasurementSources {
             view: Arc::clone(&view),
             driver: Arc::clone(&dependencies.driver),
@@ -265,7 +285,7 @@ impl Agent {
         let event_loop = EventLoop {
             core,
             data_dir,
-            checkpoints,
+            saver: Saver::new(checkpoints),
             clock,
             operations,
             executors,
@@ -282,7 +302,7 @@ impl Agent {
             stop_tasks_on_shutdown: settings.stop_tasks_on_shutdown,
             volume_retention: settings.volume_retention,
             outbox: None,
-            unsaved: Unsaved::default(),
+            traffic_copy,
         };
         Ok(Self { event_loop, view })
     }

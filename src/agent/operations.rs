@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::AgentDependencies;
@@ -23,6 +23,7 @@ use super::core::readiness;
 use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
 use super::storage::checkpoint::Checkpoints;
+use super::storage::saver::DISK_TIMEOUT;
 use super::{HostProxy, PortProbe, VolumeManager};
 use platformd_base::env;
 use platformd_base::telemetry::RuntimeMetrics;
@@ -69,6 +70,8 @@ pub(super) struct Operations {
     stop_permits: Arc<Semaphore>,
     probe_permits: Arc<Semaphore>,
     output_permits: Arc<Semaphore>,
+    /// One, so that the checks of a hung disk do not use up the threads.
+    disk_permits: Arc<Semaphore>,
 }
 
 impl Operations {
@@ -92,11 +95,12 @@ impl Operations {
             stop_permits: Arc::new(Semaphore::new(STOPS_MAX)),
             probe_permits: Arc::new(Semaphore::new(PROBES_MAX)),
             output_permits: Arc::new(Semaphore::new(OUTPUTS_MAX)),
+            disk_permits: Arc::new(Semaphore::new(1)),
         }
     }
 
     /// Boxed, so that tokio's code for a task is compiled once.
-    fn run(&mut self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(super) fn run(&mut self, work: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         self.running.spawn(work.boxed())
     }
 
@@ -106,6 +110,11 @@ impl Operations {
             let input = work.await;
             let _ = results.send(input).await;
         }))
+    }
+
+    /// Queues an input that needs no work.
+    pub(super) fn report(&mut self, input: Input) {
+        self.spawn(std::future::ready(input));
     }
 
     pub(super) fn start(&mut self, launch: Box<TaskLaunch>, check_ports: bool) {
@@ -257,9 +266,14 @@ impl Operations {
     }
 
     pub(super) fn check_disk(&mut self, checkpoints: Checkpoints) {
-        let images = self.driver.images();
+        let (images, permits) = (self.driver.images(), self.disk_permits.clone());
         self.spawn(async move {
-            Input::DiskChecked(match (env::blocking(move || checkpoints.check_disk()).await, images) {
+            let stall = checkpoints.stall_message();
+            let check = async {
+                let permit = permits.acquire_owned().await;
+                env::blocking(move || (checkpoints.check_disk(), permit).0).await
+            };
+            Input::DiskChecked(match (timeout(DISK_TIMEOUT, check).await.unwrap_or(Some(stall)), images) {
                 (None, Some(images)) => images.check_disk().await,
                 (reason, _) => reason,
             })

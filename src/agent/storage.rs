@@ -3,4 +3,6 @@
 pub(super) mod checkpoint;
 pub(super) mod checksummed_file;
 pub(super) mod data_dir;
+pub(crate) mod saver;
+pub(crate) mod traffic_copy;
 pub(super) mod volume_manager;

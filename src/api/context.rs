@@ -18,7 +18,7 @@ use crate::caches::encoded_apps::EncodedApps;
 use crate::caches::event_feed::EventFeed;
 use crate::error::ApiError;
 use platformd_base::env::Clock;
-use platformd_base::store::{Leadership, Master, StateStore, View};
+use platformd_base::store::{Leadership, Master, MasterHealth, StateStore, View};
 use platformd_base::telemetry::Registry;
 use platformd_base::transport::Security;
 use platformd_core::domain::{AgentId, Level, PullProgress, Strategy, Timestamp};
@@ -29,6 +29,7 @@ use platformd_master::frameworks::Frameworks;
 use platformd_master::links::Links;
 use platformd_master::measurements::Measurements;
 use platformd_master::service::ClusterService;
+use platformd_master::service::status::KnownMaster;
 
 /// One pointer, because axum clones it many times for each request.
 pub type Context = Arc<ApiState>;
@@ -160,8 +161,8 @@ pub trait Readiness: Send + Sync + 'static {
 }
 
 pub trait Members: Send + Sync + 'static {
-    /// All members, and running masters that are not members. Asks each whether it is reachable, which takes up to a
-    /// second.
+    /// All members, and running masters that are not members. Asks each whether it is reachable, which takes up to
+    /// 4 s.
     fn list(&self) -> BoxFuture<'_, Vec<Member>>;
 
     /// Replaces the master `old` with `new`. Returns when `new` is a voter.
@@ -186,8 +187,8 @@ pub trait Members: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// The addresses of the APIs of members that have not answered this master's latest queries. Asks nobody.
-    fn unreachable(&self) -> Vec<String> {
+    /// The members, with what this master's latest queries have found. Asks nobody.
+    fn known(&self) -> Vec<KnownMaster> {
         Vec::new()
     }
 
@@ -213,6 +214,7 @@ pub struct Member {
     pub entries_behind: Option<u64>,
     /// The version and level that it reported last. `None` if it has not reported to this master.
     pub release: Option<(String, Level)>,
+    pub health: MasterHealth,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

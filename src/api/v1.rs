@@ -163,6 +163,7 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
     // This master does not report itself as the leader if it was elected but has lost contact with the majority.
     let leader = leadership.leader.map(|leader| leader.node);
     let leader = leader.filter(|node| leadership.is_leader || *node != context.local_master.node);
+    let millis = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
     let members = context.members.list().await.into_iter().map(|member| Member {
         id: member.master.node.to_string(),
         is_leader: member.is_reachable && Some(member.master.node) == leader,
@@ -172,6 +173,8 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
         is_voter: member.is_voter,
         is_reachable: member.is_reachable,
         entries_behind: member.entries_behind,
+        round_trip_millis: member.health.round_trip.map(millis),
+        sync_millis: member.health.sync_time.map(millis),
         level: member.release.as_ref().map(|(_, level)| *level),
         version: member.release.map(|(version, _)| version),
     });

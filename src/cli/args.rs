@@ -5,6 +5,7 @@ pub mod other_tools;
 mod secret_argument;
 pub(super) mod task_flags;
 
+use crate::client::without_leader::{FindLocalMaster, look};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -492,13 +493,16 @@ pub struct ExecFlags {
 }
 
 /// Each command is a future of its own, so that none has to hold the states of all others.
-pub(crate) fn run(command: AppCommand) -> LocalBoxFuture<'static, Result<(), ExitError>> {
+pub(crate) fn run(
+    command: AppCommand,
+    local: FindLocalMaster,
+) -> LocalBoxFuture<'static, Result<(), ExitError>> {
     match command {
-        AppCommand::Ps { master, app, output } => {
-            Box::pin(async move { ps::ps(&master.connect()?, app.as_deref(), output).await })
-        }
+        AppCommand::Ps { master, app, output } => Box::pin(async move {
+            look(&master, &local, async |it| ps::ps(it, app.as_deref(), output).await).await
+        }),
         AppCommand::Status { master, name, output } => {
-            Box::pin(async move { status::status(&master.connect()?, name.as_deref(), output).await })
+            Box::pin(async move { status::status(&master, &local, name.as_deref(), output).await })
         }
         AppCommand::Top { master, app, output } => {
             Box::pin(async move { top::top(&master.connect()?, app.as_deref(), output).await })
@@ -527,7 +531,7 @@ pub(crate) fn run(command: AppCommand) -> LocalBoxFuture<'static, Result<(), Exi
             )
         }
         AppCommand::Logs { master, flags } => {
-            Box::pin(async move { logs::logs(&master.connect()?, &flags).await })
+            Box::pin(async move { look(&master, &local, async |it| logs::logs(it, &flags).await).await })
         }
         AppCommand::Files { master, name, path } => Box::pin(async move {
             files::files(&master.connect()?, &name, path.as_deref().unwrap_or_default()).await

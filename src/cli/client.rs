@@ -8,3 +8,4 @@ pub(super) mod master_address;
 pub(super) mod master_client;
 pub(super) mod master_urls;
 pub(super) mod metronome;
+pub mod without_leader;

@@ -3,6 +3,7 @@
 use futures_util::future::LocalBoxFuture;
 
 use super::args::{self, AppCommand};
+use super::client::without_leader::FindLocalMaster;
 use super::commands::agents::AgentsCommand;
 use super::commands::cluster::{RebalanceFlags, WhatIfFlags};
 use super::commands::jobs::JobCommand;
@@ -72,9 +73,9 @@ pub enum ClientCommand {
 
 impl ClientCommand {
     /// The future is boxed, so that its code is compiled in this crate.
-    pub fn run(self) -> LocalBoxFuture<'static, Result<(), ExitError>> {
+    pub fn run(self, local: FindLocalMaster) -> LocalBoxFuture<'static, Result<(), ExitError>> {
         match self {
-            Self::App(command) => args::run(command),
+            Self::App(command) => args::run(command, local),
             Self::Job(command) => Box::pin(commands::jobs::run(command)),
             Self::Frameworks(command) => Box::pin(commands::frameworks::run(command)),
             Self::Explain { master, app } => {
@@ -87,7 +88,7 @@ impl ClientCommand {
                 Box::pin(async move { commands::cluster::rebalance(&master.connect()?, &flags).await })
             }
             Self::Login(command) => Box::pin(commands::login::run(command)),
-            Self::Agents(command) => Box::pin(commands::agents::run(command)),
+            Self::Agents(command) => Box::pin(commands::agents::run(command, local)),
             Self::Brake(command) => Box::pin(commands::brake::run(command)),
             Self::Quota(command) => Box::pin(commands::quotas::run(command)),
             Self::Cert(command) => Box::pin(commands::certificates::run(command)),

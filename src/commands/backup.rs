@@ -181,7 +181,8 @@ fn restore(file: &Path, dir: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
 
 fn recover(dir: &Path, keys: &KeyFiles, is_confirmed: bool) -> Result<(), ExitError> {
     let mut survivor = Survivor::open(dir).map_err(IntoExit::into_exit)?;
-    let backup::Contents { state, term, unconfirmed_entries, others, is_superseded } = &survivor.contents;
+    let backup::Contents { state, term, unconfirmed_entries, others, is_superseded, damage } =
+        &survivor.contents;
     let others: Vec<&str> = others.iter().map(|other| other.cluster_address.as_str()).collect();
     let mut text =
         format!("Last change:  {}, term {term}, index {}\n{}", time(state.now), state.index, describe(state));
@@ -195,6 +196,12 @@ fn recover(dir: &Path, keys: &KeyFiles, is_confirmed: bool) -> Result<(), ExitEr
     if *unconfirmed_entries > 0 {
         let changes = count_of(*unconfirmed_entries as u64, "change");
         text += &format!("Kept, although clients may have got an error: the last {changes}.\n");
+    }
+    if let Some(damage) = damage {
+        text += &format!(
+            "\nThe log is damaged: {damage}.\nAll changes after the last one above are lost, so use another master or \
+             a newer backup if there is one.\n"
+        );
     }
     if *is_superseded {
         text +=
@@ -269,10 +276,11 @@ fn next_steps(restored: &Restored) -> String {
         restored.kept.as_ref().map(|dir| format!("The earlier content is kept in {}.\n", dir.display()));
     kept.unwrap_or_default()
         + "\nNext:\n  \
-           1. Start this master at its old addresses, without --masters. The brake is on: no task starts or stops.\n  \
+           1. Start this master at its old addresses: 'systemctl start platformd-master' after 'init' or 'join', and\n     \
+              otherwise without --masters. The brake is on: no task starts or stops.\n  \
            2. 'platformd status' shows how the state differs from what runs. Deploy what is missing.\n  \
            3. 'platformd brake release' lets the cluster act again.\n  \
-           4. Start the other masters with empty directories, and run 'platformd members add'.\n"
+           4. Add the other masters with empty directories: 'platformd join TOKEN --master', or 'platformd members add'.\n"
 }
 
 /// What a user must know after the cluster has gone back to `state`. Empty if it has no tokens and no keys of agents.

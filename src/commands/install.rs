@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use crate::cli::args::SecretArgument;
 use crate::cli::{ExitError, MasterAddress};
 
+pub(super) use self::services::find_local_master;
 pub use self::{init::init, join::join};
 
 /// The settings file of the systemd units.

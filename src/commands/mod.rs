@@ -25,7 +25,8 @@ use crate::settings::{
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "a process has only one")]
 pub enum Command {
-    Client(ClientCommand),
+    /// With the value of `--config`.
+    Client(ClientCommand, Option<PathBuf>),
     Master(MasterSettings),
     Agent(AgentSettings),
     Dev(DevSettings),
@@ -113,7 +114,7 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
         _ => SettingsFile::load(parsed.config.as_deref())?,
     };
     Ok(match parsed.command {
-        CliCommand::Client(command) => Command::Client(command),
+        CliCommand::Client(command) => Command::Client(command, parsed.config),
         CliCommand::Master(flags) => Command::Master(MasterSettings::from_flags(flags.or(file.master))?),
         CliCommand::Agent(flags) => Command::Agent(AgentSettings::from_flags(flags.or(file.agent))?),
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
@@ -127,7 +128,10 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
 /// Runs a command to its end; servers run until `stop` is requested.
 pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
     match command {
-        Command::Client(command) => daemon::main_runtime()?.block_on(command.run()),
+        Command::Client(command, settings) => {
+            let local = Box::new(move || install::find_local_master(settings.as_deref()));
+            daemon::main_runtime()?.block_on(command.run(local))
+        }
         Command::Master(settings) => daemon::serve_master(settings, stop),
         Command::Agent(settings) => daemon::serve_agent(settings, stop),
         Command::Dev(settings) => daemon::serve_dev(settings, stop),

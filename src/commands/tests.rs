@@ -10,7 +10,7 @@ fn parse_line(line: &str) -> Result<Command, ExitError> {
 
 fn client_command(line: &str) -> ClientCommand {
     match parse_line(line) {
-        Ok(Command::Client(command)) => command,
+        Ok(Command::Client(command, _)) => command,
         other => panic!("{other:?}"),
     }
 }

@@ -18,6 +18,7 @@ use crate::env;
 use crate::protocol::MasterAddress;
 use crate::raft::{self, MasterNode, Membership, MembershipError, MembershipStatus, RaftHandle};
 use crate::scheduler::IneligibleAgents;
+use crate::service::status::KnownMaster;
 use crate::state::ClusterState;
 use crate::store::Master;
 
@@ -43,6 +44,7 @@ impl api::Members for Members {
                     is_reachable: reachable.contains(&node),
                     entries_behind,
                     release: self.0.release(node).map(|release| (release.version, release.level)),
+                    health: self.0.health(node),
                 };
             all.into_iter().map(member).collect()
         })
@@ -93,13 +95,13 @@ impl api::Members for Members {
         Some(reason.to_owned())
     }
 
-    fn unreachable(&self) -> Vec<String> {
-        self.0
-            .members()
-            .into_iter()
-            .filter(|member| !member.is_reachable)
-            .map(|member| member.at.http)
-            .collect()
+    fn known(&self) -> Vec<KnownMaster> {
+        let known = |raft::Member { node, at, is_reachable, .. }: raft::Member| KnownMaster {
+            master: Master { node, http: at.http, https: at.https, cluster: at.cluster_address },
+            is_reachable,
+            health: self.0.health(node),
+        };
+        self.0.members().into_iter().map(known).collect()
     }
 
     fn awaited(&self) -> Vec<String> {

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -88,6 +89,8 @@ pub(super) struct AgentDns {
     catalog: Arc<SharedCatalog>,
     /// `None` unless the proxy is the name server of containers.
     proxy: Option<Arc<ProxyClient>>,
+    /// The resolver then needs the whole catalog, too: it may have refused a stored one that was older than its own.
+    was_replaced: Arc<AtomicBool>,
 }
 
 impl AgentDns {
@@ -95,9 +98,12 @@ impl AgentDns {
     pub(super) fn new(settings: &DnsSettings, proxy: Option<&Arc<ProxyClient>>) -> Arc<Self> {
         let catalog = Arc::<SharedCatalog>::default();
         let proxy = proxy.filter(|_| settings.has_resolver).cloned();
+        let was_replaced = Arc::<AtomicBool>::default();
         if let Some(proxy) = &proxy {
+            let was_replaced = Arc::clone(&was_replaced);
             let (catalog, mut sent) = (Arc::clone(&catalog), None::<Arc<Catalog>>);
             let feed = move |is_full: bool| {
+                let is_full = was_replaced.swap(false, Ordering::SeqCst) || is_full;
                 let latest = catalog.latest();
                 let changes = latest.copy_changes_since(sent.as_deref().filter(|_| !is_full))?;
                 sent = Some(latest);
@@ -105,7 +111,7 @@ impl AgentDns {
             };
             proxy.resolver().enable(Box::new(feed), settings.ttl);
         }
-        Arc::new(Self { catalog, proxy })
+        Arc::new(Self { catalog, proxy, was_replaced })
     }
 
     pub(super) fn catalog(&self) -> CatalogSource {
@@ -120,7 +126,9 @@ impl HostDns for AgentDns {
     }
 
     fn update_catalog(&self, changes: CatalogChanges) {
+        let is_full = changes.full;
         self.catalog.merge(changes);
+        self.was_replaced.fetch_or(is_full, Ordering::SeqCst);
         if let Some(proxy) = &self.proxy {
             proxy.resolver().notify_catalog_changed();
         }

@@ -158,6 +158,7 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     let raft = RaftSettings {
         security,
         advertise_https: ports.advertise_https,
+        timing: settings.timing,
         ..RaftSettings::new(settings.data_dir, masters, advertise_cluster, ports.advertise)
     };
     let join: Vec<String> = settings.join.iter().map(ToString::to_string).collect();

@@ -3,7 +3,7 @@
 //! They take precedence over the addresses in the membership, which may be outdated, because a master can
 //! restart on other ports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::level::Release;
-use super::messages::PeerInfo;
+use super::messages::{DiskReport, PeerInfo};
 use super::types::MasterNode;
 use platformd_core::domain::Timestamp;
 
@@ -33,6 +33,8 @@ pub(crate) struct AddressBook {
     unanswered: Mutex<BTreeMap<u64, u32>>,
     /// While the cluster forms: the addresses in `--masters` that have not answered the latest round of queries.
     awaited: Mutex<Vec<String>>,
+    /// On the leader: the members that lack entries which it had a while ago.
+    lagging: Mutex<BTreeSet<u64>>,
     notify: Notify,
 }
 
@@ -44,6 +46,9 @@ struct KnownPeer {
     /// Its clock at `last_seen`.
     clock: Option<Timestamp>,
     last_seen: Instant,
+    disk: DiskReport,
+    /// `None` until it has answered a query of this master.
+    round_trip: Option<Duration>,
     /// `None` unless it was started with `--join`.
     joining: Option<JoinProgress>,
 }
@@ -99,22 +104,39 @@ impl AddressBook {
             PeerInfo { is_ready: true, .. } => JoinProgress::Ready,
             _ => JoinProgress::Copying,
         });
+        let (addresses, disk) = (addresses.clone(), peer_info.disk);
+        let peer =
+            KnownPeer { addresses, members, release, clock, last_seen, disk, round_trip: None, joining };
         let mut peers = self.peers();
-        if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == *addresses) {
-            *known = KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen, joining };
+        if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == peer.addresses) {
+            *known = KnownPeer { round_trip: known.round_trip, ..peer };
             return;
         }
         if peers.len() >= MASTERS_MAX && !peers.contains_key(node) {
             return;
         }
         // An address belongs to the master that reported it last.
-        peers.retain(|_, known| known.addresses.cluster_address != addresses.cluster_address);
-        peers.insert(
-            *node,
-            KnownPeer { addresses: addresses.clone(), members, release, clock, last_seen, joining },
-        );
+        peers.retain(|_, known| known.addresses.cluster_address != peer.addresses.cluster_address);
+        peers.insert(*node, peer);
         drop(peers);
         self.notify.notify_waiters();
+    }
+
+    pub(crate) fn record_round_trip(&self, node: u64, round_trip: Duration) {
+        if let Some(peer) = self.peers().get_mut(&node) {
+            peer.round_trip = Some(round_trip);
+        }
+    }
+
+    /// The round trip to a master and the state of its disk, if it has reported recently.
+    pub(crate) fn link_and_disk(&self, node: u64) -> Option<(Option<Duration>, DiskReport)> {
+        let peers = self.peers();
+        let peer = peers.get(&node).filter(|peer| peer.last_seen.elapsed() < PEER_EXPIRY)?;
+        Some((peer.round_trip, peer.disk))
+    }
+
+    pub(crate) fn lagging(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.lagging.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Completes when a master reports a new address.

@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// Runs until it is dropped.
-    pub(super) async fn admit_joining_masters(self) {
+    pub(super) async fn admit_joining_masters(&self) {
         loop {
             sleep(CHECK_INTERVAL).await;
             let is_leader = self.local_node.leadership.borrow().is_leader;

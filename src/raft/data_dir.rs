@@ -101,7 +101,7 @@ impl LockedDir {
         if let Some(parent) = dir.parent().filter(|parent| fs::exists(parent)) {
             fs::sync_dir(parent).map_err(io_error)?;
         }
-        locked.complete_replacement()?;
+        locked.complete_replacement().map_err(io_error)?;
         Ok(locked)
     }
 
@@ -133,7 +133,10 @@ pub(super) fn foreign_file(dir: &Path) -> Option<String> {
     }
     let names =
         fs::read_dir(dir).ok()?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-    names.filter(|name| ![LOCK, "lost+found"].contains(&name.as_str())).min()
+    // An interrupted start or restore leaves an empty log.
+    let is_empty_log =
+        |name: &str| name == LOG && fs::read_dir(dir.join(LOG)).is_ok_and(|mut it| it.next().is_none());
+    names.filter(|name| ![LOCK, "lost+found"].contains(&name.as_str()) && !is_empty_log(name)).min()
 }
 
 pub(super) fn is_superseded(dir: &Path) -> bool {

@@ -13,7 +13,9 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::address_book::AddressBook;
+use super::disk_space::DiskSpace;
 use super::leader_contact::LeaderContact;
+use super::leader_loss::LeaderLoss;
 use super::leadership::LeadershipWatcher;
 use super::level::TooNew;
 use super::local_node::LocalNode;
@@ -23,13 +25,13 @@ use super::membership_status::{MembershipStatus, PeerReports};
 use super::network::ClientFactory;
 use super::peer_discovery::{self, PeerDiscovery, Superseded};
 use super::server::Server;
-use super::settings::{RaftSettings, RaftTiming, StartError};
+use super::settings::{RaftSettings, StartError};
 use super::snapshots::Snapshots;
 use super::state_machine::{PublishedState, StateMachine};
 use super::stats::{Counters, RaftStats};
 use super::store::RaftStateStore;
 use super::types::{MasterNode, Metrics, Raft};
-use super::{data_dir, heartbeats, way_back};
+use super::{data_dir, way_back};
 use platformd_base::env::{self, Clock};
 use platformd_base::store::{Leadership, StateStore};
 use platformd_base::transport::Connection;
@@ -69,7 +71,8 @@ struct Running {
 pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<RaftHandle, StartError> {
     let config = Arc::new(settings.openraft_config()?);
     let dir = data_dir::open(&settings.data_dir)?;
-    let counters = Arc::new(Counters::default());
+    let (counters, timing) = (Arc::new(Counters::default()), settings.timing);
+    let disk = DiskSpace { dir: dir.log.clone(), counters: Arc::clone(&counters) };
 
     let snapshot_error = |source: io::Error| match source.downcast::<TooNew>() {
         Ok(too_new) => StartError::TooNew(too_new),
@@ -85,9 +88,12 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let log_reader = log.reader();
 
     let address_book = Arc::new(AddressBook::default());
-    let clients =
-        ClientFactory { address_book: Arc::clone(&address_book), security: settings.security.clone() };
-    let raft = Raft::new(dir.node, config, clients, log, state_machine).await;
+    let clients = ClientFactory {
+        address_book: Arc::clone(&address_book),
+        security: settings.security.clone(),
+        timing,
+    };
+    let raft = Raft::new(dir.node, config, clients, log, state_machine.with_disk(disk.clone())).await;
     let raft = raft.map_err(|error| {
         published.too_new().map_or_else(|| StartError::Raft(error.to_string()), StartError::TooNew)
     })?;
@@ -96,7 +102,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let (set_leadership, leadership) = watch::channel(Leadership::default());
     let (set_failed, failed) = watch::channel(None);
     let (set_peer_reports, peer_reports) = watch::channel(PeerReports::default());
-    let leader_contact = Arc::new(LeaderContact::new());
+    let leader_contact = Arc::new(LeaderContact::new(timing));
     let local_node = LocalNode {
         clock: Arc::clone(&clock),
         node: dir.node,
@@ -107,6 +113,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         },
         is_joining: settings.is_joining,
         raft: raft.clone(),
+        disk: disk.clone(),
         published: Arc::clone(&published),
         membership_status,
         leadership: leadership.clone(),
@@ -114,17 +121,19 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     address_book.record(&local_node.peer_info().await);
     elect_if_single(&local_node, settings.is_single_master()).await;
 
-    let mut timing = settings.timing;
-    if timing == RaftTiming::SINGLE_MASTER {
-        // The lease matters only with other members, which have the usual timers.
-        timing = RaftTiming::default();
-        env::spawn(heartbeats::send_while_needed(raft.clone()));
-    }
+    let leader_loss = LeaderLoss {
+        node: dir.node,
+        raft: raft.clone(),
+        address_book: Arc::clone(&address_book),
+        leader_contact: Arc::clone(&leader_contact),
+        security: settings.security.clone(),
+        timing,
+    };
     let leadership_watcher = LeadershipWatcher {
         node: dir.node,
         raft: raft.clone(),
         address_book: Arc::clone(&address_book),
-        lease: Duration::from_millis(timing.election_max_ms),
+        lease: timing.lease(),
         counters: Arc::clone(&counters),
         log: log_reader,
         leadership: set_leadership,
@@ -156,10 +165,12 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
             biased;
             () = peer_discovery.run() => {}
             () = membership.admit_joining_masters() => {}
+            () = membership.watch_lag() => {}
+            () = leader_loss.run() => {}
         }
     };
     let running = Running {
-        store: Arc::new(RaftStateStore::new(raft, clock, Arc::clone(&published), leadership)),
+        store: Arc::new(RaftStateStore::new(raft, clock, Arc::clone(&published), leadership, disk, timing)),
         data_dir: settings.data_dir,
         published,
         server: Server { local_node, address_book, leader_contact, snapshots, security: settings.security },
@@ -297,12 +308,14 @@ impl RaftHandle {
     }
 }
 
-/// The voter with the longest log, except `own`. `None` if this master is not the leader or is the only
-/// voter.
+/// The voter with the longest log, except `own`, and of several the one that has answered last. `None` if this master is
+/// not the leader or is the only voter.
 fn transfer_target(metrics: &Metrics, own: u64) -> Option<u64> {
     let replication = metrics.replication.as_ref()?;
+    let index = |node: &u64| replication.get(node)?.as_ref().map(|id| id.index);
+    let answered_at = |node: &u64| metrics.heartbeat.as_ref()?.get(node)?.as_deref().copied();
     let others = metrics.membership_config.voter_ids().filter(|node| *node != own);
-    others.max_by_key(|node| replication.get(node).and_then(|last| last.as_ref()).map(|id| id.index))
+    others.max_by_key(|node| (index(node), answered_at(node)))
 }
 
 impl From<&RaftHandle> for Arc<dyn StateStore> {

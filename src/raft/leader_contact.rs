@@ -9,15 +9,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A leader that has sent nothing for this long counts as silent. Heartbeats are sent every 60 ms and
-/// elections take less than half a second, so a high load alone does not cause this.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+use super::settings::RaftTiming;
 
 /// Records when a leader last sent something to this master.
 #[derive(Debug)]
 pub(crate) struct LeaderContact {
+    /// A leader that has sent nothing for this long counts as silent. An election is over by then.
+    timeout: Duration,
+    started_at: Instant,
     state: Mutex<State>,
     resumed: Notify,
+    disconnected: Notify,
 }
 
 #[derive(Debug)]
@@ -28,8 +30,14 @@ struct State {
 }
 
 impl LeaderContact {
-    pub(crate) fn new() -> Self {
-        Self { state: Mutex::new(State { last: None, was_silent: true }), resumed: Notify::new() }
+    pub(crate) fn new(timing: RaftTiming) -> Self {
+        Self {
+            timeout: timing.lease() + timing.election_timeout,
+            started_at: Instant::now(),
+            state: Mutex::new(State { last: None, was_silent: true }),
+            resumed: Notify::new(),
+            disconnected: Notify::new(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -53,7 +61,7 @@ impl LeaderContact {
     /// [`LeaderContact::resumed`].
     pub(crate) fn remaining(&self) -> Option<Duration> {
         let mut state = self.state();
-        let remaining = state.last.and_then(|last| LEADER_TIMEOUT.checked_sub(last.elapsed()));
+        let remaining = state.last.and_then(|last| self.timeout.checked_sub(last.elapsed()));
         let remaining = remaining.filter(|remaining| !remaining.is_zero());
         state.was_silent = remaining.is_none();
         remaining
@@ -63,15 +71,31 @@ impl LeaderContact {
     pub(crate) async fn resumed(&self) {
         self.resumed.notified().await;
     }
+
+    /// Time since the last contact, or else since the start.
+    pub(crate) fn silence(&self) -> Duration {
+        self.state().last.unwrap_or(self.started_at).elapsed()
+    }
+
+    /// Call it when a connection has ended on which a leader sent heartbeats.
+    pub(crate) fn record_disconnection(&self) {
+        self.disconnected.notify_one();
+    }
+
+    pub(crate) async fn disconnected(&self) {
+        self.disconnected.notified().await;
+    }
 }
 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
 
+    const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
     #[tokio::test(start_paused = true)]
     async fn detects_start_and_end_of_leader_silence() {
-        let contact = LeaderContact::new();
+        let contact = LeaderContact::new(RaftTiming::default());
         assert!(contact.remaining().is_none() && !contact.has_had_contact());
         contact.record();
         contact.resumed().await;

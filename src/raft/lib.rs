@@ -4,11 +4,11 @@
 //! masters and reports fatal errors.
 //!
 //! * Bootstrap: `peer_discovery`, `address_book`, `data_dir`
-//! * Membership changes: `membership`, `membership_status`, `admission`
+//! * Membership changes: `membership`, `membership_status`, `admission`, `health`
 //! * Backups, restore and recovery: `backup`
 //! * Upgrades of masters: `level`, `way_back`
-//! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `heartbeats`, `handle`
-//! * Write-ahead log, snapshots, state machine: `log_store`, `wal`, `snapshots`, `state_machine`
+//! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `leader_loss`, `handle`
+//! * Write-ahead log, snapshots, state machine: `log_store`, `wal`, `disk_space`, `snapshots`, `state_machine`
 //! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
 //!
 //! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
@@ -21,9 +21,11 @@ mod admission;
 pub mod backup;
 mod clocks;
 mod data_dir;
+mod disk_space;
 mod handle;
-mod heartbeats;
+mod health;
 mod leader_contact;
+mod leader_loss;
 mod leadership;
 mod level;
 mod local_node;

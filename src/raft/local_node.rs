@@ -5,6 +5,7 @@ use std::sync::Arc;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
+use super::disk_space::DiskSpace;
 use super::level::Release;
 use super::membership_status::MembershipStatus;
 use super::messages::{LeaderRecord, PeerInfo};
@@ -25,6 +26,7 @@ pub(crate) struct LocalNode {
     pub(crate) addresses: MasterNode,
     pub(crate) is_joining: bool,
     pub(crate) raft: Raft,
+    pub(crate) disk: DiskSpace,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) membership_status: watch::Receiver<MembershipStatus>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -46,6 +48,7 @@ impl LocalNode {
             membership_version: entries_up_to(membership.log_id().as_ref()),
             leader: self.leader(),
             release: Release::own(),
+            disk: self.disk.report(),
             epoch: view.cluster.clone().map(|cluster| (cluster, view.epoch)),
             is_ready: *self.membership_status.borrow() == MembershipStatus::Member,
         }

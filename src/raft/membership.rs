@@ -151,7 +151,7 @@ impl Membership {
         live.filter(|(node, _)| !members.contains(node)).collect()
     }
 
-    /// Queries `masters` (id and cluster address) and returns the ids of the masters that answer. Takes at most a second.
+    /// Queries `masters` (id and cluster address) and returns the ids of the masters that answer. Takes at most 4 s.
     pub async fn reachable(&self, masters: &[(u64, String)]) -> BTreeSet<u64> {
         let own = self.local_node.peer_info().await;
         let queries = masters.iter().map(|(node, address)| {

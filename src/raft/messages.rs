@@ -100,6 +100,16 @@ pub(crate) struct PeerInfo {
     /// Cluster id and epoch of its state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) epoch: Option<(ClusterId, u64)>,
+    #[serde(default)]
+    pub(crate) disk: DiskReport,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DiskReport {
+    /// The usual time of a recent sync of the log. `None` before the first.
+    pub(crate) sync_micros: Option<u64>,
+    pub(crate) is_full: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

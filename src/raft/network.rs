@@ -2,6 +2,8 @@
 //!
 //! Log entries are streamed ([`super::pipeline`]). Heartbeats and votes are single requests on
 //! separate connections. Every error becomes `Unreachable`, which makes openraft back off.
+//!
+//! openraft's limits for a request are shorter than a round trip may be, so [`RaftTiming::lease`] replaces them.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use sync_wrapper::SyncWrapper;
 use tokio::time::{Instant, timeout};
 
 use super::address_book::AddressBook;
-use super::messages::{Reply, ReplyEnvelope, Request, RequestEnvelope};
+use super::messages::{AppendReply, Reply, ReplyEnvelope, Request, RequestEnvelope};
+use super::settings::RaftTiming;
 use super::snapshots::SnapshotFile;
 use super::types::{MasterNode, TypeConfig, Vote};
 use super::{pipeline, snapshot_transfer};
@@ -30,6 +33,9 @@ use platformd_base::transport::{Connection, Purpose, Security};
 /// Time without a reply after which an outage of a master is logged.
 const OUTAGE_LOG_DELAY: Duration = Duration::from_secs(1);
 
+/// A connection is kept after a late reply, and dropped when this many in a row are late.
+const LATE_REPLIES_MAX: u32 = 2;
+
 type RpcError = RPCError<TypeConfig>;
 type Responses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
 
@@ -37,12 +43,14 @@ type Responses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
 pub(crate) struct ClientFactory {
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) security: Security,
+    pub(crate) timing: RaftTiming,
 }
 
 impl ClientFactory {
     fn client(&self, target: u64, node: &MasterNode, is_heartbeat: bool) -> Client {
         let address_book = Arc::clone(&self.address_book);
-        let peer = Peer { target, recorded: node.clone(), address_book, security: self.security.clone() };
+        let (security, reply_timeout) = (self.security.clone(), self.timing.lease());
+        let peer = Peer { target, reply_timeout, recorded: node.clone(), address_book, security };
         Client { peer, session: None, outage: is_heartbeat.then(Outage::default) }
     }
 }
@@ -62,6 +70,8 @@ impl RaftNetworkFactory<TypeConfig> for ClientFactory {
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) target: u64,
+    /// Does not include the time to connect.
+    pub(crate) reply_timeout: Duration,
     /// Addresses in the membership, used until the peer reports its current ones.
     recorded: MasterNode,
     address_book: Arc<AddressBook>,
@@ -83,6 +93,23 @@ struct Session {
     connection: SyncWrapper<Connection>,
     /// Number of the latest request.
     number: u64,
+    late_replies: u32,
+}
+
+impl Session {
+    /// Skips the late replies to earlier requests.
+    async fn exchange(&mut self, to: u64, request: Request) -> io::Result<Reply> {
+        self.number += 1;
+        let (number, connection) = (self.number, self.connection.get_mut());
+        connection.send(&RequestEnvelope { number, to: Some(to), request }).await?;
+        loop {
+            let envelope: Option<ReplyEnvelope> = connection.receive().await?;
+            let envelope = envelope.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+            if envelope.number == number {
+                return Ok(envelope.reply);
+            }
+        }
+    }
 }
 
 pub(crate) struct Client {
@@ -139,44 +166,25 @@ fn unexpected(reply: &Reply) -> io::Error {
 }
 
 impl Client {
-    /// Sends a request and waits for its reply. `limit` is needed: openraft sends no further heartbeat until then.
-    async fn call(&mut self, request: Request, limit: Duration) -> Result<Reply, RpcError> {
-        let outcome = timeout(limit, self.exchange(request)).await.unwrap_or_else(|_| Err(timed_out()));
-        outcome.map_err(|error| {
-            self.session = None;
-            unreachable(&error)
-        })
-    }
-
-    async fn exchange(&mut self, request: Request) -> io::Result<Reply> {
-        let to = Some(self.peer.target);
-        let session = self.connected().await?;
-        session.number += 1;
-        let number = session.number;
-        session.connection.get_mut().send(&RequestEnvelope { number, to, request }).await?;
-        loop {
-            let envelope: Option<ReplyEnvelope> = session.connection.get_mut().receive().await?;
-            let envelope = envelope.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-            if envelope.number == number {
-                return Ok(envelope.reply);
+    /// Sends a request and waits for its reply. openraft sends no further heartbeat until then.
+    async fn call(&mut self, request: Request) -> Result<Reply, RpcError> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let connection = self.peer.connect().await.map_err(|error| unreachable(&error))?;
+                Session { connection: SyncWrapper::new(connection), number: 0, late_replies: 0 }
             }
+        };
+        let outcome = timeout(self.peer.reply_timeout, session.exchange(self.peer.target, request)).await;
+        session.late_replies = if outcome.is_ok() { 0 } else { session.late_replies + 1 };
+        if !matches!(outcome, Ok(Err(_))) && session.late_replies < LATE_REPLIES_MAX {
+            self.session = Some(session);
         }
+        outcome.unwrap_or_else(|_| Err(timed_out())).map_err(|error| unreachable(&error))
     }
 
-    async fn connected(&mut self) -> io::Result<&mut Session> {
-        if self.session.is_none() {
-            let connection = SyncWrapper::new(self.peer.connect().await?);
-            self.session = Some(Session { connection, number: 0 });
-        }
-        self.session.as_mut().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))
-    }
-
-    async fn request_vote(
-        &mut self,
-        request: Request,
-        option: &RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self.call(request, option.hard_ttl()).await? {
+    async fn request_vote(&mut self, request: Request) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self.call(request).await? {
             Reply::Vote(reply) => Ok(reply.into()),
             other => Err(unreachable(&unexpected(&other))),
         }
@@ -189,14 +197,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
         if let Some(outage) = &mut self.outage {
             outage.on_request(&self.peer);
         }
-        let reply = self.call(Request::Append(rpc.into()), option.hard_ttl()).await?;
+        let reply = self.call(Request::Append(rpc.into())).await?;
         if let Some(outage) = &mut self.outage {
             outage.on_reply(&self.peer);
+            // A heartbeat names the last entry that the follower has acknowledged.
+            if matches!(reply, Reply::Append(AppendReply::Conflict(_))) {
+                let master = self.peer.address();
+                tracing::warn!(
+                    master,
+                    "master has lost the end of its log; sending it again. Check its disk"
+                );
+            }
         }
         match reply {
             Reply::Append(reply) => Ok(reply.into()),
@@ -221,17 +237,17 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(Request::Vote(rpc.into()), &option).await
+        self.request_vote(Request::Vote(rpc.into())).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.request_vote(Request::PreVote(rpc.into()), &option).await
+        self.request_vote(Request::PreVote(rpc.into())).await
     }
 
     async fn full_snapshot(
@@ -257,9 +273,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        match self.call(Request::TransferLeader(rpc.into()), option.hard_ttl()).await? {
+        match self.call(Request::TransferLeader(rpc.into())).await? {
             Reply::TransferLeader(reply) => Ok(reply.into()),
             other => Err(unreachable(&unexpected(&other))),
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::address_book::AddressBook;
@@ -26,7 +26,8 @@ use super::types::{MasterNode, Raft};
 use platformd_base::env;
 use platformd_base::transport::{Purpose, Security};
 
-const PEER_INFO_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the reply, once there is a connection.
+const PEER_INFO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause after the first round. It grows by half each time.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -123,15 +124,16 @@ impl PeerDiscovery {
         }
         addresses.remove(&self.local_node.addresses.cluster_address);
         let queries = addresses.into_iter().map(|address| async move {
-            let answer = exchange_peer_info(&self.security, &address, own).await;
+            let answer = timed_exchange(&self.security, &address, own).await;
             (address, answer)
         });
         let mut peers = BTreeMap::from([(self.local_node.addresses.cluster_address.clone(), own.clone())]);
         for (address, answer) in join_all(queries).await {
             match answer {
-                Ok(peer) => {
+                Ok((peer, round_trip)) => {
                     if peer.node != self.local_node.node {
                         self.address_book.record(&peer);
+                        self.address_book.record_round_trip(peer.node, round_trip);
                     }
                     peers.insert(address, peer);
                 }
@@ -241,12 +243,22 @@ pub(super) async fn exchange_peer_info(
     address: &str,
     own: &PeerInfo,
 ) -> io::Result<PeerInfo> {
+    timed_exchange(security, address, own).await.map(|(peer, _)| peer)
+}
+
+/// Also returns the time between request and reply.
+async fn timed_exchange(
+    security: &Security,
+    address: &str,
+    own: &PeerInfo,
+) -> io::Result<(PeerInfo, Duration)> {
+    let mut connection = security.dial(address, Purpose::Masters).await?;
+    let sent_at = Instant::now();
     let exchange = async {
-        let mut connection = security.dial(address, Purpose::Masters).await?;
         let request = Request::PeerInfo(own.clone());
         connection.send(&RequestEnvelope { number: 0, to: None, request }).await?;
         match connection.receive::<ReplyEnvelope>().await?.map(|envelope| envelope.reply) {
-            Some(Reply::PeerInfo(peer)) => Ok(peer),
+            Some(Reply::PeerInfo(peer)) => Ok((peer, sent_at.elapsed())),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     };

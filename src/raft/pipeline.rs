@@ -20,9 +20,8 @@ use super::types::TypeConfig;
 use platformd_base::env;
 use platformd_base::transport::{ConnectionReceiver, ConnectionSender};
 
-/// Maximum time until a follower acknowledges a batch. Long enough for a busy disk, short enough to
-/// reconnect soon after a network partition.
-const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A batch takes longer than a heartbeat: 4 MiB need 3.4 s at 10 Mbit/s.
+const ACK_TIMEOUT_FACTOR: u32 = 2;
 
 type RpcError = RPCError<TypeConfig>;
 type Item = Result<AppendResult<TypeConfig>, RpcError>;
@@ -51,20 +50,19 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
     let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
-    let connect = async {
-        let (mut sender, receiver) = peer.connect().await?.split();
+    let (mut sender, receiver) = peer.connect().await.map_err(|error| unreachable(&error))?.split();
+    let begin = async {
         sender
             .feed(&RequestEnvelope { number: 0, to: Some(peer.target), request: Request::StreamAppend })
             .await?;
-        sender.send(&AppendRequest::from(first)).await?;
-        Ok((sender, receiver))
+        sender.send(&AppendRequest::from(first)).await
     };
-    let connected =
-        timeout(ACK_TIMEOUT, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let (sender, receiver) = connected.map_err(|error| unreachable(&error))?;
+    let limit = peer.reply_timeout * ACK_TIMEOUT_FACTOR;
+    let begun = timeout(limit, begin).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    begun.map_err(|error| unreachable(&error))?;
     let progress = Arc::new(Progress { sent: AtomicU64::new(1), ..Progress::default() });
     let sending = AbortOnDrop(env::spawn(forward(input, sender, Arc::clone(&progress))));
-    let acks = Acknowledgements { receiver, progress, received: 0, _sending: sending };
+    let acks = Acknowledgements { receiver, limit, progress, received: 0, _sending: sending };
     Ok(Box::pin(stream::unfold(Some(acks), next)))
 }
 
@@ -85,6 +83,8 @@ where
 
 struct Acknowledgements {
     receiver: ConnectionReceiver,
+    /// Longest wait for an acknowledgement.
+    limit: Duration,
     progress: Arc<Progress>,
     received: u64,
     _sending: AbortOnDrop,
@@ -99,7 +99,7 @@ impl Acknowledgements {
     async fn receive(&mut self) -> io::Result<Option<AppendReply>> {
         loop {
             let has_pending = self.has_unacknowledged();
-            match timeout(ACK_TIMEOUT, self.receiver.receive()).await {
+            match timeout(self.limit, self.receiver.receive()).await {
                 Ok(Ok(Some(reply))) => {
                     self.received += 1;
                     return Ok(Some(reply));

@@ -34,7 +34,16 @@ pub(crate) struct Server {
 
 impl Server {
     /// Runs until the peer closes the connection or is silent for [`IDLE_TIMEOUT`].
-    pub(crate) async fn serve(&self, mut connection: Connection) -> io::Result<()> {
+    pub(crate) async fn serve(&self, connection: Connection) -> io::Result<()> {
+        let mut has_heartbeats = false;
+        let ended = self.serve_requests(connection, &mut has_heartbeats).await;
+        if has_heartbeats {
+            self.leader_contact.record_disconnection();
+        }
+        ended
+    }
+
+    async fn serve_requests(&self, mut connection: Connection, has_heartbeats: &mut bool) -> io::Result<()> {
         loop {
             let Ok(received) = timeout(IDLE_TIMEOUT, connection.receive()).await else { return Ok(()) };
             let Some(RequestEnvelope { number, to, request }) = received? else { return Ok(()) };
@@ -42,6 +51,7 @@ impl Server {
                 let reason = format!("this is master {}, not {to}", self.local_node.node);
                 return connection.send(&ReplyEnvelope { number, reply: Reply::Refused(reason) }).await;
             }
+            *has_heartbeats |= matches!(request, Request::Append(_));
             let reply = match request {
                 Request::StreamAppend => return self.append_stream(connection).await,
                 Request::Snapshot { vote, meta, bytes } => {

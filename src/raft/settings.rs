@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
@@ -13,27 +14,29 @@ use platformd_base::transport::Security;
 pub(super) const REPLACE_MEMBER: &str = "move the data directory away, start the master with an empty one, \
                                          then run 'platformd members replace'";
 
-/// Heartbeat and election timeouts, in milliseconds.
+/// Does not depend on [`RaftTiming`], so masters with different timeouts keep one leader. Followers of release 0.2.0 start
+/// an election after 360 ms.
+const HEARTBEAT: Duration = Duration::from_millis(100);
+
+/// How patient masters are with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTiming {
-    pub heartbeat_ms: u64,
-    /// A follower without heartbeats starts an election after a random time between this and
-    /// `election_max_ms`.
-    pub election_min_ms: u64,
-    /// Also the leader's lease: how long an acknowledgement of the quorum is valid.
-    pub election_max_ms: u64,
+    /// A follower without heartbeats starts an election after a random time between this and twice as long.
+    pub election_timeout: Duration,
 }
 
 impl RaftTiming {
-    /// For a single master. openraft needs a heartbeat timer even without followers; long intervals save
-    /// CPU time.
-    pub(super) const SINGLE_MASTER: Self =
-        Self { heartbeat_ms: 400, election_min_ms: 1_200, election_max_ms: 2_400 };
+    /// How long an acknowledgement of the quorum is valid, and so the longest useful wait for a reply. It covers two
+    /// heartbeats, each of which waits for a round trip and up to two syncs.
+    pub(super) fn lease(self) -> Duration {
+        self.election_timeout * 2
+    }
 }
 
+/// As in etcd.
 impl Default for RaftTiming {
     fn default() -> Self {
-        Self { heartbeat_ms: 60, election_min_ms: 120, election_max_ms: 240 }
+        Self { election_timeout: Duration::from_secs(1) }
     }
 }
 
@@ -68,7 +71,7 @@ impl RaftSettings {
         advertise_cluster: String,
         advertise_http: String,
     ) -> Self {
-        let settings = Self {
+        Self {
             data_dir,
             masters,
             is_joining: false,
@@ -80,15 +83,13 @@ impl RaftSettings {
             snapshot_every: 50_000,
             trailing_log_entries: 10_000,
             segment_bytes: SEGMENT_BYTES,
-        };
-        let timing = if settings.is_single_master() { RaftTiming::SINGLE_MASTER } else { settings.timing };
-        Self { timing, ..settings }
+        }
     }
 
     /// For a master that finds a running cluster at `masters`.
     #[must_use]
     pub fn joining(self, masters: Vec<String>) -> Self {
-        Self { masters, is_joining: true, timing: RaftTiming::default(), ..self }
+        Self { masters, is_joining: true, ..self }
     }
 
     pub(super) fn is_single_master(&self) -> bool {
@@ -96,11 +97,14 @@ impl RaftSettings {
     }
 
     pub(super) fn openraft_config(&self) -> Result<Config, StartError> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "platformd".into(),
-            heartbeat_interval: self.timing.heartbeat_ms,
-            election_timeout_min: self.timing.election_min_ms,
-            election_timeout_max: self.timing.election_max_ms,
+            heartbeat_interval: millis(HEARTBEAT),
+            election_timeout_min: millis(self.timing.election_timeout),
+            election_timeout_max: millis(self.timing.lease()),
+            // A follower whose disk has lost the end of its log gets those entries again.
+            allow_log_reversion: Some(true),
             enable_pre_vote: Some(true),
             // A leader that restarts would call an election at once, without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),

@@ -11,6 +11,7 @@ use openraft::alias::SnapshotOf;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use tokio::sync::watch;
 
+use super::disk_space::DiskSpace;
 use super::level::TooNew;
 use super::records::SnapshotMetaRecord;
 use super::snapshots::{self, SnapshotFile, Snapshots};
@@ -67,6 +68,8 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     published: Arc<PublishedState>,
     snapshots: Snapshots,
+    /// `None` if snapshots never wait for space.
+    disk: Option<DiskSpace>,
 }
 
 impl StateMachine {
@@ -82,12 +85,17 @@ impl StateMachine {
             membership: StoredMembership::default(),
             published,
             snapshots,
+            disk: None,
         };
         if let Some(path) = machine.snapshots.latest()? {
             let (meta, state) = snapshots::read(&path)?;
             machine.replace(meta, state);
         }
         Ok(machine)
+    }
+
+    pub(crate) fn with_disk(self, disk: DiskSpace) -> Self {
+        Self { disk: Some(disk), ..self }
     }
 
     fn replace(&mut self, meta: SnapshotMetaRecord, state: ClusterState) {
@@ -181,6 +189,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         self.publish(&mut proposals);
         Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        let has_room = self.disk.as_ref().is_none_or(DiskSpace::has_room_for_snapshot);
+        if force || has_room { Some(self.get_snapshot_builder().await) } else { None }
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {

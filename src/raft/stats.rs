@@ -1,6 +1,6 @@
 //! Counters of the log and of snapshots, for `/metrics`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Upper bounds of the fsync histogram's buckets, in microseconds. A further bucket counts slower fsyncs.
@@ -13,16 +13,23 @@ pub(crate) struct Counters {
     pub(crate) log_entries: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
     pub(crate) fsync_us: AtomicU64,
+    /// A moving average; 0 before the first fsync.
+    pub(crate) recent_fsync_us: AtomicU64,
     pub(crate) fsync_buckets: [AtomicU64; FSYNC_BUCKETS_US.len() + 1],
     pub(crate) snapshot_bytes: AtomicU64,
     pub(crate) snapshot_ms: AtomicU64,
     pub(crate) snapshots: AtomicU64,
+    /// Whether the disk had no room for the next segment, so that the current one is the last of the reserve.
+    pub(crate) is_reserve_low: AtomicBool,
 }
 
 impl Counters {
     pub(crate) fn record_fsync(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.fsync_us.fetch_add(us, Ordering::Relaxed);
+        let before = self.recent_fsync_us.load(Ordering::Relaxed);
+        let average = if before == 0 { us } else { before - before / 4 + us / 4 };
+        self.recent_fsync_us.store(average.max(1), Ordering::Relaxed);
         let bucket = FSYNC_BUCKETS_US.partition_point(|bound| *bound < us);
         if let Some(count) = self.fsync_buckets.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -14,6 +14,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
+use super::disk_space::DiskSpace;
+use super::settings::RaftTiming;
 use super::state_machine::PublishedState;
 use super::types::{CommittedLeaderId, Proposal, Raft, TypeConfig};
 use platformd_base::env::{Clock, injected_bugs};
@@ -28,15 +30,15 @@ pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum size of an encoded proposal. It must fit into one message to a follower.
 pub const PROPOSAL_BYTES_MAX: usize = 32 << 20;
 
-/// Maximum time to confirm with a majority that this master is the leader.
-pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub struct RaftStateStore {
     raft: Raft,
     clock: Arc<dyn Clock>,
     published: Arc<PublishedState>,
     leadership: watch::Receiver<Leadership>,
     in_flight: Semaphore,
+    disk: DiskSpace,
+    /// Maximum time to confirm with a majority that this master is the leader, and to apply what it has committed.
+    read_timeout: Duration,
 }
 
 impl RaftStateStore {
@@ -45,12 +47,18 @@ impl RaftStateStore {
         clock: Arc<dyn Clock>,
         published: Arc<PublishedState>,
         leadership: watch::Receiver<Leadership>,
+        disk: DiskSpace,
+        timing: RaftTiming,
     ) -> Self {
-        Self { raft, clock, published, leadership, in_flight: Semaphore::new(PROPOSALS_IN_FLIGHT_MAX) }
+        let (in_flight, read_timeout) = (Semaphore::new(PROPOSALS_IN_FLIGHT_MAX), timing.lease() * 2);
+        Self { raft, clock, published, leadership, in_flight, disk, read_timeout }
     }
 
     async fn write(&self, commands: Vec<Command>, term: Option<u64>) -> Result<Applied, ProposeError> {
         let _permit = self.in_flight.try_acquire().map_err(|_| ProposeError::Busy)?;
+        if self.disk.refuses(&commands) {
+            return Err(ProposeError::DiskFull);
+        }
         let entry = LogEntry { at: Timestamp::from_millis(self.clock.now_millis()), commands };
         let bytes: Bytes = codec::encode_entry(&entry).into();
         if bytes.len() > PROPOSAL_BYTES_MAX {
@@ -71,7 +79,7 @@ impl RaftStateStore {
 
     async fn read(&self) -> Result<View, ReadError> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match timeout(READ_TIMEOUT, confirmed).await {
+        match timeout(self.read_timeout, confirmed).await {
             Ok(Ok(_)) => Ok(self.published.view()),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
                 Err(ReadError::NotLeader)

@@ -105,6 +105,9 @@ flags! {
         /// Maximum number of connections to the API [default: 16384, at most a third of 'ulimit -Hn']
         #[arg(long, env = "PLATFORMD_MAX_CONNECTIONS", value_name = "NUMBER")]
         pub max_connections: Option<usize>,
+        /// Time without a heartbeat after which the leader is replaced; raise it for round trips above 200 ms [default: 1s]
+        #[arg(long, env = "PLATFORMD_ELECTION_TIMEOUT", value_name = "DURATION")]
+        pub election_timeout: Option<String>,
         /// Time without a message after which an agent is unreachable [default: 10s]
         #[arg(long, env = "PLATFORMD_AGENT_TIMEOUT", value_name = "DURATION")]
         pub agent_timeout: Option<String>,

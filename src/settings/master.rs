@@ -12,6 +12,7 @@ use super::{
 };
 use crate::domain::{DatacenterName, Strategy};
 use crate::frameworks::FrameworkLimits;
+use crate::raft::RaftTiming;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {
@@ -43,6 +44,7 @@ pub struct MasterSettings {
     pub backups: Option<BackupSettings>,
     /// Unchecked, since the limit of open files is raised later; see [`Self::checked_max_connections`].
     max_connections: Option<usize>,
+    pub timing: RaftTiming,
     /// Time without a message after which an agent is unreachable.
     pub agent_timeout: Duration,
     /// Time that an agent may take to reconnect after its connection was closed.
@@ -62,6 +64,8 @@ pub struct MasterSettings {
 /// With fewer, a single browser would use all connections.
 const CONNECTIONS_MIN: usize = 16;
 const DAY: Duration = Duration::from_secs(86_400);
+/// From three heartbeats of the leader to half the time that a change may take.
+const ELECTION_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));
 /// Three heartbeats of an agent.
 const AGENT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -131,6 +135,14 @@ impl MasterSettings {
             acme: acme::acme(flags.acme_email, flags.acme_directory, flags.acme_ca_file)?,
             backups: backup::backups(flags.backup_dir, flags.backup_every, flags.backup_keep)?,
             max_connections: flags.max_connections,
+            timing: RaftTiming {
+                election_timeout: values::duration(
+                    "--election-timeout",
+                    flags.election_timeout,
+                    RaftTiming::default().election_timeout,
+                    ELECTION_TIMEOUTS,
+                )?,
+            },
             agent_timeout: values::duration(
                 "--agent-timeout",
                 flags.agent_timeout,

@@ -175,8 +175,7 @@ async fn single_master_leads_immediately_after_every_start() {
     let dir = TempDir::new().unwrap();
     // A master that waits for an election timeout misses the deadline.
     let slow_elections = |settings: &mut RaftSettings| {
-        settings.timing.election_min_ms = 60_000;
-        settings.timing.election_max_ms = 120_000;
+        settings.timing.election_timeout = Duration::from_secs(60);
     };
     for run in 0..3 {
         let listener = listen().await;
@@ -240,8 +239,7 @@ async fn restarted_leader_needs_new_election() {
     let data_dirs = DataDirs::new();
     // The restart has to be faster than an election.
     let slow_elections = |settings: &mut RaftSettings| {
-        settings.timing.election_min_ms = 1_500;
-        settings.timing.election_max_ms = 2_000;
+        settings.timing.election_timeout = Duration::from_millis(1_500);
     };
     let mut masters = data_dirs.start_with(slow_elections).await;
     write(&masters, "before").await;
@@ -486,5 +484,20 @@ async fn restores_state_from_snapshot_and_purged_log() {
     expect_same_state(&masters, 50).await;
     write(&masters, "after").await;
     expect_same_state(&masters, 51).await;
+    stop_all(masters).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_of_the_leader_starts_an_election_without_a_timeout() {
+    let data_dirs = DataDirs::new();
+    let patient = |settings: &mut RaftSettings| settings.timing.election_timeout = DEADLINE * 2;
+    let mut masters = data_dirs.start_with(patient).await;
+    write(&masters, "before").await;
+    expect_same_state(&masters, 1).await;
+    let at = leader(&masters).await;
+    // Heartbeats have their own connections, which follow the first entries.
+    masters[at].raft.store().consistent_snapshot().await.unwrap();
+    masters.remove(at).stop().await;
+    write(&masters, "after").await;
     stop_all(masters).await;
 }

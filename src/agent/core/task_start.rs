@@ -68,6 +68,12 @@ impl Task {
                 self.may_exist |= !had_no_effect;
                 self.on_runtime_unavailable(&format!("{driver_name} does not answer: {reason}"), batch);
             }
+            Err(DriverError::Stalled(reason)) if self.may_exist || self.record.stop.is_some() => {
+                self.on_runtime_unavailable(&reason, batch);
+            }
+            Err(DriverError::Stalled(reason)) => {
+                self.finish(TaskState::Dropped, &format!("could not be started: {reason}"), None, batch);
+            }
             Err(_) if self.record.stop.is_some() => self.finish_killed(None, batch),
             Err(error) => self.finish(TaskState::Failed, &error.to_string(), None, batch),
         }

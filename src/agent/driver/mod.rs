@@ -320,6 +320,9 @@ pub enum DriverError {
         /// still have created the task.
         had_no_effect: bool,
     },
+    /// The disk or the engine hangs, and this call has started nothing. The task should move to another agent.
+    #[error("{0}")]
+    Stalled(String),
     /// The task, or its output, does not exist.
     #[error("task does not exist")]
     Missing,
@@ -336,7 +339,7 @@ impl DriverError {
     pub fn is_runtime_fault(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Missing => false,
-            Self::Unavailable { .. } | Self::Interrupted(_) | Self::Failed(_) => true,
+            Self::Unavailable { .. } | Self::Stalled(_) | Self::Interrupted(_) | Self::Failed(_) => true,
         }
     }
 }

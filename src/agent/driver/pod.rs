@@ -152,7 +152,7 @@ fn with_container_name(error: DriverError, name: &str, may_exist: bool) -> Drive
     match error {
         DriverError::Refused(text) => DriverError::Refused(describe(text)),
         DriverError::Failed(text) => DriverError::Failed(describe(text)),
-        DriverError::Missing | DriverError::Interrupted(_) => error,
+        DriverError::Missing | DriverError::Interrupted(_) | DriverError::Stalled(_) => error,
         DriverError::Unavailable { driver_name, reason, had_no_effect } => {
             DriverError::Unavailable { driver_name, reason, had_no_effect: had_no_effect && !may_exist }
         }

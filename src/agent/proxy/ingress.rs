@@ -1,6 +1,4 @@
 //! The certificates and challenges that the leader has sent for the proxy.
-//!
-//! The keys of certificates stay in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,6 +51,15 @@ impl IngressState {
             let ids: BTreeSet<String> = ids.into_iter().collect();
             self.certificates.retain(|id, _| ids.contains(id));
             (self.certificate_ids, self.has_unsent_ids) = (Some(ids), true);
+        }
+    }
+
+    /// Everything but the challenges, which are valid only for minutes.
+    pub(super) fn copy(&self) -> IngressChanges {
+        IngressChanges {
+            cluster_hosts: self.cluster_hosts.clone(),
+            certificates: self.certificates.values().cloned().collect(),
+            ..IngressChanges::default()
         }
     }
 

@@ -378,6 +378,7 @@ impl ProxyClient {
                     Ok(Some(report)) => {
                         response_deadline = None;
                         self.update(|table| table.on_applied(report.routes));
+                        self.use_stored_routes();
                         self.traffic().record(report.traffic, Instant::now());
                     }
                     Ok(None) => return io::ErrorKind::UnexpectedEof.into(),
@@ -387,6 +388,19 @@ impl ProxyClient {
                     return io::ErrorKind::TimedOut.into();
                 }
             }
+        }
+    }
+
+    fn use_stored_routes(&self) {
+        let mut table = self.table();
+        let Some(routes) = table.take_stored() else { return };
+        tracing::info!(
+            services = routes.services.len(),
+            "serving the stored routes until a leader sends others"
+        );
+        table.merge(routes);
+        if let Some((firewall, hosts)) = self.firewall.as_ref().zip(table.cluster_hosts()) {
+            firewall.set_hosts(hosts);
         }
     }
 
@@ -420,6 +434,19 @@ impl HostProxy for ProxyClient {
         {
             firewall.set_hosts(hosts);
         }
+        self.changed.notify_one();
+    }
+
+    fn copy_routes(&self) -> Option<Routes> {
+        self.table().copy()
+    }
+
+    fn set_stored_routes(&self, routes: Routes) {
+        self.table().set_stored(routes);
+    }
+
+    fn remove_endpoints(&self, is_removed: &dyn Fn(&TaskId) -> bool) {
+        self.table().remove_endpoints(is_removed);
         self.changed.notify_one();
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ingress::IngressState;
 use crate::IngressSettings;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{AgentId, AppId, PortRanges, is_in_ingress_group};
+use platformd_core::domain::{AgentId, AppId, PortRanges, TaskId, is_in_ingress_group};
 use platformd_core::protocol::{ClosedPort, Fence, IngressReport, Routes, RoutesApplied, ServiceRoutes};
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
@@ -16,6 +16,8 @@ pub(super) struct RouteTable {
     /// Fence of the latest table or change. `None` until a leader has sent a full table.
     fence: Option<Fence>,
     services: BTreeMap<u16, ServiceRoutes>,
+    /// The table of an earlier run, until it is used or a leader sends one. The proxy may have a newer one.
+    stored: Option<Routes>,
     /// Host ports of the tasks of each agent on this host. The proxy does not listen on them.
     task_ports: BTreeMap<AgentId, PortRanges>,
     settings: IngressSettings,
@@ -68,6 +70,7 @@ impl RouteTable {
         if self.fence.as_ref().is_some_and(|current| !routes.fence.is_at_least(current)) {
             return;
         }
+        self.stored = None;
         self.ingress.merge(routes.ingress);
         if self.fence.is_none() && !routes.full {
             return;
@@ -90,6 +93,31 @@ impl RouteTable {
             self.unsent.add([port]);
         }
         self.unsent.add([]);
+    }
+
+    pub(super) fn set_stored(&mut self, routes: Routes) {
+        self.stored = Some(routes);
+    }
+
+    /// The stored table, once the proxy has reported that it has no newer one.
+    pub(super) fn take_stored(&mut self) -> Option<Routes> {
+        let applied = self.applied.fence.as_ref();
+        self.stored.take_if(|stored| applied.is_none_or(|applied| stored.fence.is_at_least(applied)))
+    }
+
+    pub(super) fn copy(&self) -> Option<Routes> {
+        let Some(fence) = self.fence.clone() else { return self.stored.clone() };
+        let services = self.services.values().cloned().collect();
+        Some(Routes { fence, full: true, services, removed: Vec::new(), ingress: self.ingress.copy() })
+    }
+
+    pub(super) fn remove_endpoints(&mut self, is_removed: &dyn Fn(&TaskId) -> bool) {
+        let stored = self.stored.iter_mut().flat_map(|routes| &mut routes.services);
+        for service in self.services.values_mut().chain(stored) {
+            if service.endpoints.extract_if(.., |endpoint| is_removed(&endpoint.task)).count() > 0 {
+                self.unsent.add([service.service_port]);
+            }
+        }
     }
 
     /// `None` if the port belongs to groups of marathon-lb that this host does not serve.

@@ -92,11 +92,18 @@ impl Checkpoints {
     }
 
     /// Does not sync the directory. If a crash restores the record, the agent reports the end of the task again.
-    pub(crate) fn delete(&self, task: &TaskId) -> io::Result<()> {
+    pub(crate) fn delete(&self, task: &TaskId) {
         match fs::remove_file(self.record_path(task)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(%task, %error, "failed to delete task record");
+            }
+            _ => {}
         }
+    }
+
+    /// The condition of a disk that hangs.
+    pub(crate) fn stall_message(&self) -> String {
+        format!("disk pressure: writes to {} do not complete; check the disk", self.directory.display())
     }
 
     fn record_path(&self, task: &TaskId) -> PathBuf {
@@ -135,8 +142,8 @@ mod tests {
         assert!(records.is_empty());
         let (a, b) = (a_record("a"), a_record("b"));
         checkpoints.save(&[a.clone(), b.clone()]).unwrap();
-        checkpoints.delete(a.task()).unwrap();
-        checkpoints.delete(a.task()).unwrap();
+        checkpoints.delete(a.task());
+        checkpoints.delete(a.task());
         assert_eq!(Checkpoints::load(dir.path()).unwrap().1, [b]);
     }
 

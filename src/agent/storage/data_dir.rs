@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::checksummed_file;
+use super::saver::FenceWrite;
 use platformd_base::env::{self, Clock, fs};
 use platformd_core::domain::{AgentId, Incarnation, Timestamp};
 use platformd_core::protocol::{Fence, IdentityToken};
@@ -118,9 +119,11 @@ impl AgentDataDir {
         self.state.latest_fence.as_ref()
     }
 
-    pub(crate) fn save_fence(&mut self, fence: &Fence) -> io::Result<()> {
+    /// Returns the write that saves it.
+    pub(crate) fn set_fence(&mut self, fence: &Fence) -> FenceWrite {
         self.state.latest_fence = Some(fence.clone());
-        write(&self.path, &self.state)
+        let (path, state) = (self.path.clone(), self.state.clone());
+        std::sync::Arc::new(move || write(&path, &state))
     }
 }
 
@@ -188,7 +191,7 @@ mod tests {
         let mut data_dir = AgentDataDir::open(dir.path(), &clock).unwrap();
         let id = data_dir.agent_id().clone();
         let fence = Fence { cluster: ClusterId::new("c"), epoch: 1, term: 7, index: 3 };
-        data_dir.save_fence(&fence).unwrap();
+        data_dir.set_fence(&fence)().unwrap();
         assert_eq!(data_dir.incarnation("b").run, 1);
         drop(data_dir);
         let data_dir = AgentDataDir::open(dir.path(), &clock).unwrap();

@@ -1,7 +1,7 @@
 //! Finds the user or the token of a request.
 //!
-//! A token is a row of the state, so a master accepts it only while it knows that its copy is current: as the leader, or
-//! shortly after the leader has confirmed the copy. A master that is cut off would otherwise accept revoked tokens.
+//! A token is a row of the state, so a master accepts it only while it knows that its copy is current: shortly after
+//! a majority has confirmed it. A master that is cut off, even the leader, would otherwise accept revoked tokens.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -21,11 +21,11 @@ use platformd_core::domain::Level;
 use platformd_core::state::TokenRow;
 use platformd_master::service::{Caller, token_digest};
 
-/// How long a standby relies on a confirmation, and so the longest time for which it accepts a revoked token.
+/// How long a master relies on a confirmation, and so the longest time for which it accepts a revoked token.
 const CONFIRMATION_VALIDITY: Duration = Duration::from_millis(800);
 
-/// Longest wait for a confirmation. Enough for an election.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for a confirmation. Enough for an election between distant masters.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The last use of a token is recorded at most this often.
@@ -81,9 +81,6 @@ fn set_authorization(request: &mut Request, text: &str) {
 
 async fn find_token(context: &Context, digest: &str) -> Result<Arc<TokenRow>, Rejection> {
     let find = || context.store().snapshot().tokens.get(digest).cloned();
-    if is_leader(context) {
-        return find().ok_or(Rejection::Wrong);
-    }
     // An unknown token may be newer than this master's copy.
     if let Some(row) = is_confirmed(context).then(find).flatten() {
         return Ok(row);
@@ -135,13 +132,13 @@ pub(super) async fn confirm(context: &Context) -> Result<(), Rejection> {
     let asking = async {
         loop {
             let asked_at = Instant::now();
-            if is_leader(context) || leader_proxy::latest_view(context, None).await.is_ok() {
+            if leader_proxy::latest_view(context, None).await.is_ok() {
                 return asked_at;
             }
             sleep(RETRY_INTERVAL).await;
         }
     };
-    let reason = "This master has no contact with a leader. Use another master, or a password from --http-credentials.";
+    let reason = "This master has no contact with a leader. Use another master, or a password.";
     let late = |_| Rejection::Unverifiable(reason.to_owned());
     let asked_at = timeout(CONFIRMATION_TIMEOUT, asking).await.map_err(late)?;
     let mut confirmed_at =

@@ -20,7 +20,7 @@ use platformd_base::env;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often a standby checks that it is not cut off.
+/// How often a master checks that it is not cut off.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(1);
 
 fn watched(context: &Context) -> MutexGuard<'_, Watched> {

@@ -46,8 +46,8 @@ const WAIT_JITTER_DIVISOR: u32 = 16;
 /// How long a read waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// How long a blocking query waits for the next leader.
-const NEXT_LEADER_WAIT: Duration = Duration::from_millis(800);
+/// How long a blocking query waits for the next leader. Enough for an election.
+const NEXT_LEADER_WAIT: Duration = Duration::from_secs(3);
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");

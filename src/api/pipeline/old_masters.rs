@@ -50,6 +50,7 @@ mod tests {
             is_reachable: release.is_some(),
             entries_behind: None,
             release: release.map(|(version, level)| (version.to_owned(), Level(level))),
+            health: Default::default(),
         };
         let members =
             [member("a:1", Some(("0.2.0", 1))), member("b:1", Some(("0.1.0", 0))), member("c:1", None)];

@@ -118,10 +118,7 @@ async fn masters(context: &Context) -> Vec<Master> {
 
 /// A master on the host of an earlier one may take its place.
 fn check_room_for_master(voters: &[Master], hostname: &str) -> Result<(), ApiError> {
-    let is_on_host = |master: &Master| {
-        master.cluster.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == hostname)
-    };
-    if voters.len() < MASTERS_MAX || voters.iter().any(is_on_host) {
+    if voters.len() < MASTERS_MAX || voters.iter().any(|master| master.host() == hostname) {
         return Ok(());
     }
     let text =

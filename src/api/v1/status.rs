@@ -48,7 +48,7 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         closed_ports: context.closed_ports().unwrap_or_default(),
         ingresses: context.ingresses(state),
         request_errors: request_errors(context, state),
-        unreachable_masters: context.members.unreachable(),
+        masters: context.members.known(),
         clocks: context.members.clocks(),
         linked_datacenters: context.links.describe(&context.service, context.now()),
         backup_problem: context.backups.problem(),

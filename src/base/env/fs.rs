@@ -14,6 +14,10 @@ use std::path::Path;
 
 pub use std::os::unix::fs::FileExt;
 
+/// How long a sync of the log takes on all simulated hosts.
+#[cfg(feature = "sim")]
+pub static SIMULATED_SYNC_MILLIS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(2);
+
 pub fn exists(path: &Path) -> bool {
     #[cfg(not(feature = "sim"))]
     return path.exists();
@@ -87,6 +91,21 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     {
         let _ = path;
         Ok(u64::MAX)
+    }
+}
+
+/// Allocates the first `bytes` of a file without changing its size, so that they can be written on a full disk. Does nothing
+/// on file systems that cannot, and in the simulator.
+pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
+    #[cfg(not(feature = "sim"))]
+    return match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes) {
+        Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+        allocated => Ok(allocated?),
+    };
+    #[cfg(feature = "sim")]
+    {
+        let _ = (file, bytes);
+        Ok(())
     }
 }
 

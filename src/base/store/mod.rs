@@ -51,7 +51,7 @@ pub struct Leadership {
     /// Latest term seen.
     pub term: u64,
     /// Whether this master is the leader, has applied the first entry of its term, and has heard from a quorum
-    /// within the lease.
+    /// within the lease. Another one may be elected meanwhile; only [`StateStore::consistent_snapshot`] rules that out.
     pub is_leader: bool,
     pub leader: Option<Master>,
 }
@@ -72,10 +72,26 @@ impl Master {
         self.https.as_ref() != Some(&self.http)
     }
 
+    /// The host of its cluster address.
+    pub fn host(&self) -> &str {
+        self.cluster.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
+    }
+
     /// `http` with its scheme.
     pub fn url(&self) -> String {
         format!("{}://{}", if self.has_plain_http() { "http" } else { "https" }, self.http)
     }
+}
+
+/// What one master has measured or been told about another, or about itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MasterHealth {
+    pub round_trip: Option<Duration>,
+    /// The usual time of a recent sync of its log.
+    pub sync_time: Option<Duration>,
+    pub is_disk_full: bool,
+    /// Whether it has stayed behind the leader's log for some seconds. Only the leader knows.
+    pub is_lagging: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -96,6 +112,8 @@ pub enum ProposeError {
     TermEnded,
     #[error("too many proposals are pending")]
     Busy,
+    #[error("the leader's disk is full, and it accepts no keys or sessions until space is freed")]
+    DiskFull,
     /// The entry may still be committed. If the commands are proposed again, they may be applied twice.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),

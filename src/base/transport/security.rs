@@ -142,7 +142,15 @@ impl Security {
         // rustls requires a name, but it is neither sent nor checked.
         let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
         let rejected = if keys.own_key.is_some() { own_keys::unknown_master } else { handshake_rejected };
-        let stream = keys.connector.connect(name, stream).await.map_err(|error| rejected(&error))?;
+        let stream = keys.connector.connect(name, stream).await.map_err(|error| {
+            if is_tls_error(&error) {
+                return rejected(&error);
+            }
+            let text = format!(
+                "the master closed the connection ({error}); it is stopping, or has no cluster secret"
+            );
+            io::Error::new(error.kind(), text)
+        })?;
         Connection::send_preamble(stream, purpose).await
     }
 
@@ -229,9 +237,10 @@ impl Acceptor {
     ) -> io::Result<(Connection, Purpose)> {
         let stream = self.tls(own_keys)?.accept(stream).await;
         let stream = stream.map_err(|error| {
-            refused(format!(
-                "the peer has another cluster secret or the key of a removed agent, or left during the handshake: {error}"
-            ))
+            if !is_tls_error(&error) {
+                return io::Error::new(error.kind(), format!("the peer left during the handshake: {error}"));
+            }
+            refused(format!("the peer has another cluster secret, or the key of a removed agent: {error}"))
         })?;
         let peer_key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let peer_key = peer_key.ok_or_else(|| refused("the peer has no key"))?;
@@ -289,6 +298,11 @@ fn refused(why: impl Into<String>) -> io::Error {
 
 fn timed_out() -> io::Error {
     io::ErrorKind::TimedOut.into()
+}
+
+/// False if the connection was only closed or reset, which says nothing about keys.
+fn is_tls_error(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
 }
 
 fn handshake_rejected(error: &io::Error) -> io::Error {

@@ -25,7 +25,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the response to other requests. `members replace` copies the whole state to the new
 /// master; masters have shorter time limits of their own.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to retry a change while no leader is available.
+/// How long to retry a change while no leader is available, from the end of the first attempt.
 const CHANGE_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Largest response that is read: enough for ten thousand agents.
@@ -37,6 +37,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::MAX;
 /// Takes a POST request, but changes nothing.
 pub(crate) const PROGRESS_PATH: &str = "/v1/progress";
 
+const PASSWORD_ADVICE: &str = " On a master, 'status', 'ps', 'agents list' and 'logs' use its password if you run them with \
+                               sudo. Otherwise pass --http-credentials with /etc/platformd/credentials of a master.";
 const OLDER_MASTER_ADVICE: &str = "; the masters may be older than this command; upgrade them";
 
 pub struct Response {
@@ -72,7 +74,11 @@ impl Response {
                 Err(ExitError::new(exit_code::FAILED, error_message(&self.body)))
             }
             status => {
-                let advice = if self.lacks_route() { OLDER_MASTER_ADVICE } else { "" };
+                let advice = match self.code {
+                    ErrorCode::TokenUnverifiable => PASSWORD_ADVICE,
+                    _ if self.lacks_route() => OLDER_MASTER_ADVICE,
+                    _ => "",
+                };
                 let message = error_message(&self.body);
                 let text = format!("master {} responded with {status}: {message}{advice}", master.url);
                 Err(ExitError::new(exit_code::FAILED, text))
@@ -162,7 +168,7 @@ pub async fn send_change(
     body: Option<Json>,
 ) -> Result<Response, ExitError> {
     let key = random_uuid().hyphenated().to_string();
-    let until = Instant::now() + CHANGE_RETRY_TIMEOUT;
+    let mut until = None;
     let mut attempts = 0;
     loop {
         let is_retry = attempts > 0;
@@ -178,6 +184,7 @@ pub async fn send_change(
                 failure.may_have_changed && master.url.has_several()
             }
         };
+        let until = *until.get_or_insert_with(|| Instant::now() + CHANGE_RETRY_TIMEOUT);
         if !may_retry || (Instant::now() >= until && attempts >= master.url.all().len()) {
             return Ok(Response { is_retry, ..result? });
         }

@@ -40,6 +40,8 @@ pub struct MasterClient {
     pub(crate) datacenter: Option<DatacenterName>,
     /// Whether the master is known to do so.
     has_datacenters: Arc<AtomicBool>,
+    /// Whether requests ask for the master's own copy of the state.
+    pub(crate) reads_copy: bool,
     /// `None` unless the URLs start with `https://`.
     https: Option<HttpsConnector>,
 }
@@ -113,7 +115,16 @@ impl MasterClient {
         let https = url.is_https().then(connector).transpose();
         let https = https.map_err(|text| ExitError::new(exit_code::USAGE, text))?;
         let (source, has_datacenters) = (CredentialSource::Other, Arc::default());
-        Ok(Self { url, authorization, source, context: None, datacenter: None, has_datacenters, https })
+        Ok(Self {
+            url,
+            authorization,
+            source,
+            context: None,
+            datacenter: None,
+            has_datacenters,
+            reads_copy: false,
+            https,
+        })
     }
 
     /// A client for other URLs, with the same trust and without credentials.
@@ -123,6 +134,10 @@ impl MasterClient {
             return Self::with(url, None, Trust::System);
         }
         Ok(Self { url, authorization: None, context: None, datacenter: None, ..self.clone() })
+    }
+
+    pub(crate) fn has_token(&self) -> bool {
+        self.authorization.as_ref().is_some_and(|value| value.starts_with("Bearer "))
     }
 
     /// Prints the name of the context once. Call it before a change, or a question about one.
@@ -259,7 +274,13 @@ impl MasterClient {
         let late = |_| io::Error::other(format!("no connection within {} s", limit.as_secs()));
         let stream = timeout(limit, connecting).await.map_err(late)??;
         let (authorization, datacenter) = (self.authorization.clone(), self.datacenter.clone());
-        Ok(MasterConnection { stream, url: url.clone(), authorization, datacenter })
+        Ok(MasterConnection {
+            stream,
+            url: url.clone(),
+            authorization,
+            datacenter,
+            reads_copy: self.reads_copy,
+        })
     }
 }
 
@@ -269,6 +290,7 @@ pub(crate) struct MasterConnection {
     url: MasterUrl,
     authorization: Option<String>,
     datacenter: Option<DatacenterName>,
+    reads_copy: bool,
 }
 
 impl MasterConnection {
@@ -282,8 +304,17 @@ impl MasterConnection {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         let separator = if path.contains('?') { '&' } else { '?' };
-        let datacenter = self.datacenter.map(|name| format!("{separator}dc={name}")).unwrap_or_default();
-        let request = request.uri(format!("{}{path}{datacenter}", self.url.prefix));
+        // Every master answers these by itself, and they have no such parameter.
+        let is_local = path
+            .split('?')
+            .next()
+            .is_some_and(|it| it == "/v1/members" || it.starts_with("/v1/") && it.ends_with("/logs"));
+        let parameter = match self.datacenter {
+            Some(name) => format!("{separator}dc={name}"),
+            None if self.reads_copy && !is_local => format!("{separator}stale=true"),
+            None => String::new(),
+        };
+        let request = request.uri(format!("{}{path}{parameter}", self.url.prefix));
         let request = request.header(header::HOST, self.url.address.as_str()).body(body)?;
         Ok(send_http(self.stream, request, std::future::pending()).await?)
     }

@@ -3,6 +3,7 @@
 use super::drain;
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
+use crate::client::without_leader::{FindLocalMaster, look};
 use crate::output::lists::format_agents;
 use crate::output::screen::Screen;
 use crate::output::{now, print};
@@ -62,14 +63,16 @@ pub struct DrainFlags {
     pub wait: bool,
 }
 
-pub(crate) async fn run(command: AgentsCommand) -> Result<(), ExitError> {
+pub(crate) async fn run(command: AgentsCommand, local: FindLocalMaster) -> Result<(), ExitError> {
     match command {
         AgentsCommand::Drain { master, flags } => drain::drain(&master.connect()?, &flags).await,
         AgentsCommand::Activate { master, agents } => drain::activate(&master.connect()?, &agents).await,
         AgentsCommand::Remove { master, agents, force } => {
             drain::remove(&master.connect()?, &agents, force).await
         }
-        AgentsCommand::List { master, output } => list(&master.connect()?, output).await,
+        AgentsCommand::List { master, output } => {
+            look(&master, &local, async |it| list(it, output).await).await
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use crate::apps::{self, AppWithSummary, api_path, parse_name};
 use crate::client::http::{MasterClient, encode_segment, get, get_optional};
 use crate::client::json::Json;
 use crate::client::marathon::{App, OneApp, Task, Tasks};
+use crate::client::without_leader::{FindLocalMaster, look};
 use crate::definitions::changed_fields;
 use crate::documents::yaml;
 use crate::follow::describe_pause;
@@ -21,7 +22,7 @@ use crate::output::table::{age, count_of, format_table, join};
 use crate::output::terminal::escape_line;
 use crate::output::versions;
 use crate::output::{now, print};
-use crate::{ExitError, OutputFormat, exit_code};
+use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::definitions::DefinitionList;
 use platformd_core::api_types::deployments::{AppDeployment, Deployment, Upgrade};
@@ -59,7 +60,8 @@ struct RawCluster<'a> {
 }
 
 pub(crate) async fn status(
-    master: &MasterClient,
+    address: &MasterAddress,
+    local: &FindLocalMaster,
     name: Option<&str>,
     format: StatusFormat,
 ) -> Result<(), ExitError> {
@@ -67,10 +69,16 @@ pub(crate) async fn status(
         StatusFormat::Table => OutputFormat::Table,
         StatusFormat::Wide => OutputFormat::Wide,
         StatusFormat::Json => OutputFormat::Json,
-        StatusFormat::Yaml => return print_definition(master, name).await,
+        StatusFormat::Yaml => return look(address, local, async |it| print_definition(it, name).await).await,
     };
+    match name {
+        Some(name) => look(address, local, async |it| named(it, name, format).await).await,
+        None => cluster(look(address, local, fetch_cluster).await?, format).await,
+    }
+}
+
+async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Result<(), ExitError> {
     let screen = Screen::stdout();
-    let Some(name) = name else { return cluster(master, format).await };
     // An app takes precedence over an agent with the same name.
     if let Ok(id) = parse_name(name)
         && (name.starts_with('/') || get_optional::<Json>(master, &api_path(&id)).await?.is_some())
@@ -139,8 +147,28 @@ fn is_named(agent: &Agent, name: &str) -> bool {
         || (name.chars().count() >= AGENT_ID_CHARS && agent.id.starts_with(name))
 }
 
-async fn cluster(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
+/// The masters, and the status unless the master has no state.
+struct Fetched {
+    master: MasterClient,
+    masters: Json,
+    response: Result<Json, ExitError>,
+}
+
+async fn fetch_cluster(master: &MasterClient) -> Result<Fetched, ExitError> {
     let masters: Json = get(master, "/v1/members").await?;
+    let response = match masters.decode::<MemberList>(master)?.forming() {
+        Some(forming) => Err(ExitError::new(exit_code::FAILED, forming)),
+        None if master.reads_copy => get(master, "/v1/status").await,
+        None => Ok(get(master, "/v1/status").await?),
+    };
+    Ok(Fetched { master: master.clone(), masters, response })
+}
+
+async fn cluster(
+    Fetched { master, masters, response }: Fetched,
+    format: OutputFormat,
+) -> Result<(), ExitError> {
+    let master = &master;
     let list: MemberList = masters.decode(master)?;
     if let Some(forming) = list.forming() {
         if format == OutputFormat::Json {
@@ -149,7 +177,6 @@ async fn cluster(master: &MasterClient, format: OutputFormat) -> Result<(), Exit
         return Err(ExitError::new(exit_code::FAILED, forming));
     }
     let members = list.members;
-    let response = get::<Json>(master, "/v1/status").await;
     let cluster = response.as_ref().ok();
     if format == OutputFormat::Json {
         Json::of(&RawCluster { masters: &masters, cluster }).print()?;
@@ -165,7 +192,7 @@ async fn cluster(master: &MasterClient, format: OutputFormat) -> Result<(), Exit
     }
 }
 
-/// `status` is `None` if there is no leader.
+/// `status` is `None` if the master has no state.
 fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String {
     let unreachable = members.iter().filter(|member| !member.is_reachable);
     let mut problems: Vec<Problem> =

@@ -20,7 +20,7 @@ use crate::settings::{AgentSettings, Runtime};
 const FSYNC_SAMPLES: usize = 15;
 /// No further sample is taken after this time.
 const FSYNC_TIME_MAX: Duration = Duration::from_secs(3);
-/// A commit waits for one sync. Masters send heartbeats every 60 ms.
+/// A commit waits for one sync.
 const FSYNC_SLOW: Duration = Duration::from_millis(25);
 
 const FREE_MIB_MIN: u64 = 1_024;

@@ -8,11 +8,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::layout::{Layout, OwnSettings, PUBLIC, file_error, foreign, read_if_present, write_file};
 use super::{MachineFlags, SETTINGS_FILE};
+use crate::api::Credentials;
 use crate::cli::client::http::{MasterClient, get};
 use crate::cli::client::json::Json;
+use crate::cli::client::without_leader::LocalMaster;
 use crate::cli::output::print;
 use crate::cli::{ExitError, exit_code};
-use crate::settings::{AgentSettings, MasterSettings};
+use crate::settings::{AgentSettings, MasterSettings, SettingsFile};
 
 /// The path of the binary in the example units.
 const EXAMPLE_BINARY: &str = "/usr/local/bin/platformd";
@@ -173,6 +175,16 @@ pub(super) async fn wait_until_ready(
 /// The certificate of the cluster's authority, which a master writes once it has the state.
 pub(super) fn authority_file(master_dir: &Path) -> PathBuf {
     master_dir.join("ca.pem")
+}
+
+/// The master in `settings`, or else in the settings of the systemd units, with the first user of its credentials.
+pub(in crate::commands) fn find_local_master(settings: Option<&Path>) -> Option<LocalMaster> {
+    let file = SettingsFile::load(Some(settings.unwrap_or(Path::new(SETTINGS_FILE)))).ok()?;
+    let settings = MasterSettings::from_flags(file.master).ok()?;
+    let credentials = Credentials::load(settings.http_credentials.as_deref()?).ok()?;
+    let client = local_master(&settings, Some(credentials.authorization().to_owned())).ok()?;
+    let own = settings.http.iter().chain(settings.https.as_ref().map(|https| &https.address));
+    Some(LocalMaster { client, addresses: own.map(|it| it.advertise.clone()).collect() })
 }
 
 /// A client of the master on this machine. It uses HTTPS, so that no other process can receive `authorization`.

@@ -38,6 +38,15 @@ pub struct AppDifference {
     /// Those of `stops` that run although the state does not know them.
     #[serde(default)]
     pub unknown: usize,
+    /// Instances that take over a volume which the state does not know.
+    #[serde(default)]
+    pub adopted_volumes: usize,
+    /// Instances that start with empty volumes.
+    #[serde(default)]
+    pub empty_volumes: usize,
+    /// Whether an instance starts with an earlier volume than the one that is in use.
+    #[serde(default)]
+    pub has_newer_volume: bool,
 }
 
 impl BrakeStatus {
@@ -84,6 +93,17 @@ impl BrakeStatus {
 
 impl AppDifference {
     fn describe(&self) -> String {
+        let volumes = [
+            (self.adopted_volumes > 0)
+                .then(|| format!("; it takes over {}", count_of(self.adopted_volumes, "unclaimed volume"))),
+            (self.empty_volumes > 0)
+                .then(|| format!("; {} would have empty volumes", count_of(self.empty_volumes, "instance"))),
+            self.has_newer_volume.then(|| "; it would go back to an earlier volume".to_owned()),
+        ];
+        volumes.into_iter().flatten().fold(self.describe_tasks(), |all, part| all + &part)
+    }
+
+    fn describe_tasks(&self) -> String {
         let (stops, starts) = (count_of(self.stops, "task"), count_of(self.starts, "task"));
         match self {
             Self { is_known: false, .. } => {

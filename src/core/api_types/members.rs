@@ -27,6 +27,10 @@ pub struct Member {
     pub is_leader: bool,
     pub is_reachable: bool,
     pub entries_behind: Option<u64>,
+    /// From the master that responds.
+    pub round_trip_millis: Option<f64>,
+    /// The usual time of a recent sync of its log.
+    pub sync_millis: Option<f64>,
     pub version: Option<String>,
     pub level: Option<Level>,
 }

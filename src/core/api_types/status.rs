@@ -170,6 +170,9 @@ problem_codes! {
     /// The link to another datacenter is down, or was disconnected.
     DatacenterUnreachable = "datacenter_unreachable",
     MasterUnreachable = "master_unreachable",
+    /// A reachable master lacks log entries that are some seconds old.
+    MasterLagging = "master_lagging",
+    MasterDiskFull = "master_disk_full",
     ClockSkew = "clock_skew",
     /// The latest run of a job has failed.
     JobFailing = "job_failing",

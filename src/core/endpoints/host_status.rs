@@ -45,6 +45,8 @@ pub enum HostProblemCode {
     PortConflict,
     NoInstance,
     Shared,
+    /// The brake of a restored cluster is on, so the state does not say what the proxies serve.
+    Braked,
     /// Of a later release.
     #[serde(other)]
     Other,
@@ -120,6 +122,10 @@ impl Ingresses {
         let conflict = table.conflicts().find(|it| *it.app == service.app && it.service_port == port);
         let is_open = reports().any(|(_, report)| report.http.or(report.https).is_some());
         let (code, message) = match (conflict, closed) {
+            _ if state.is_braked_after_restore() => (
+                HostProblemCode::Braked,
+                "keeps the routes that the proxies had before the restore, if any, until the brake is released".to_owned(),
+            ),
             (_, None) if !is_open => (
                 HostProblemCode::NoIngress,
                 "does not answer, since no agent has an ingress; set --ingress-http or --ingress-https on one".to_owned(),

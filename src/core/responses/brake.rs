@@ -1,6 +1,7 @@
 //! Encodes the brake.
 
 use crate::api_types::brake::{AppDifference, BrakeStatus};
+use crate::planner::plan_restored_volumes;
 use crate::state::{AgentAvailability, BrakeCause, ClusterState};
 
 /// Maximum number of apps in [`BrakeStatus::Restored::differences`].
@@ -18,13 +19,16 @@ impl BrakeStatus {
                 Self::LostAgents { since, until: until.to_string(), agents_unreachable: unreachable.count() }
             }
             BrakeCause::Restored { state_at } => {
-                let all = state.changes_after_release();
+                let (all, volumes) = (state.changes_after_release(), plan_restored_volumes(state));
                 let listed = all.iter().take(DIFFERENCES_MAX).map(|(app, changes)| AppDifference {
                     app: app.to_string(),
                     is_known: state.version_to_launch(app).is_some(),
                     stops: changes.stops,
                     starts: changes.starts,
                     unknown: changes.unknown,
+                    adopted_volumes: volumes.get(app).map_or(0, |plan| plan.adoptions.len()),
+                    empty_volumes: volumes.get(app).map_or(0, |plan| plan.empty),
+                    has_newer_volume: volumes.get(app).is_some_and(|plan| plan.goes_back),
                 });
                 Self::Restored {
                     since,

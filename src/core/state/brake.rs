@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, InstanceRow, Table};
+use super::{ClusterState, InstanceRow, Table, TaskRow};
 use crate::domain::{AgentId, AppId, Goal, JobId, Level, Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +78,12 @@ impl ClusterState {
     /// Number of agents that have not listed their tasks since the restore. Omits drained ones.
     pub fn agents_not_reported(&self) -> usize {
         self.agents.iter().filter(|(id, _)| !self.unknown_tasks.contains(*id) && !self.is_drained(id)).count()
+    }
+
+    /// Whether only a restored state says that the task of this instance runs, since its agent has not listed its tasks.
+    pub fn is_unconfirmed(&self, row: &InstanceRow) -> bool {
+        let is_unlisted = |task: &TaskRow| task.is_live() && !self.unknown_tasks.contains(&task.agent);
+        self.is_braked_after_restore() && row.task.as_ref().is_some_and(is_unlisted)
     }
 
     /// The app of each task that runs although the restored state does not know it. Empty after the release.

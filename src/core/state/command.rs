@@ -78,6 +78,13 @@ pub enum Command {
     /// Turns the brake on for lost agents, or adds agents to it. Proposed by `controllers::agent_liveness`, from
     /// [`Level::RECOVERY`] on. Ignored while the brake of a restored cluster is on.
     EngageBrake { agents: Vec<AgentId>, until: Timestamp },
+    /// Turns on the brake of a restored cluster, because an agent has seen log entries that the only master has lost.
+    /// Proposed by `dispatcher`, from [`Level::V0_3`] on. Ignored unless it raises the epoch.
+    RecordLostLog {
+        epoch: u64,
+        /// Time of the latest entry before the loss.
+        state_at: Timestamp,
+    },
     /// Proposed by `controllers::agent_liveness` and `service`. Ignored unless the brake has been on since `since`.
     ReleaseBrake { since: Timestamp, reason: ReleaseReason },
     /// Records the live tasks of an agent that a restored state does not know. Proposed by `dispatcher`.
@@ -202,6 +209,9 @@ pub enum Command {
     /// Creates the instance after which an unclaimed volume is named. It takes the place of `replace`, or waits for a
     /// scale-up. Refused unless its app has persistent volumes.
     AttachVolume { agent: AgentId, volume: InstanceId, replace: Option<InstanceId> },
+    /// As `AttachVolume`, but the instance is desired, and a task that a restored state does not know may use the volume.
+    /// That task stops before the next one starts. Proposed by `service`, from [`Level::V0_3`] on.
+    AdoptVolume { agent: AgentId, volume: InstanceId, replace: Option<InstanceId> },
     /// Stops counting unreachable instances, so that replacements start. Proposed by
     /// `controllers::instances`. Ignores reachable instances.
     MarkInactive { instances: Vec<InstanceId> },
@@ -442,6 +452,7 @@ impl Command {
             Self::SetAgentConditions { .. } => "set_agent_conditions",
             Self::MarkAgentUnreachable { .. } => "mark_agent_unreachable",
             Self::EngageBrake { .. } => "engage_brake",
+            Self::RecordLostLog { .. } => "record_lost_log",
             Self::ReleaseBrake { .. } => "release_brake",
             Self::RecordUnknownTasks { .. } => "record_unknown_tasks",
             Self::DrainAgent { .. } => "drain_agent",
@@ -473,6 +484,7 @@ impl Command {
             Self::PurgeVolumes { .. } => "purge_volumes",
             Self::RenameVolume { .. } => "rename_volume",
             Self::AttachVolume { .. } => "attach_volume",
+            Self::AdoptVolume { .. } => "adopt_volume",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

@@ -31,7 +31,9 @@ impl From<ProposeError> for ControllerError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader | ProposeError::TermEnded => Self::TermEnded,
-            ProposeError::Busy | ProposeError::OutcomeUnknown(_) => Self::ProposalFailed(error),
+            ProposeError::Busy | ProposeError::DiskFull | ProposeError::OutcomeUnknown(_) => {
+                Self::ProposalFailed(error)
+            }
         }
     }
 }

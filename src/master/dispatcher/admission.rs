@@ -1,14 +1,13 @@
 //! Records the registration of an agent, and answers it.
 
 use std::io;
-use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::registration::{ContactTimes, RegistrationDecision, admit, key_error};
+use super::restored::lost_log;
 use super::sessions::SessionEntry;
-use super::{HEARTBEAT, Sessions, fence};
-use platformd_base::store::StateStore;
+use super::{Dispatcher, HEARTBEAT, fence};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AgentId, Level};
 use platformd_core::protocol::{FromMaster, Register, protocol_version};
@@ -21,8 +20,7 @@ pub(super) struct AdmittedSession {
 }
 
 pub(super) async fn admit_session(
-    store: &Arc<dyn StateStore>,
-    sessions: &Sessions,
+    Dispatcher { store, sessions, masters, state_at_start, .. }: &Dispatcher,
     connection: &mut Connection,
     register: &Register,
 ) -> io::Result<Option<AdmittedSession>> {
@@ -64,6 +62,13 @@ pub(super) async fn admit_session(
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
+    }
+    // Other masters would take the new epoch for that of a cluster which was restored without them.
+    if let Some(command) =
+        lost_log(&store.snapshot(), register, *state_at_start).filter(|_| masters().len() == 1)
+    {
+        tracing::warn!(%agent, "the end of the log is lost; turning the brake on, see 'platformd status'");
+        store.propose(vec![command], Some(leadership.term)).await.map_err(io::Error::other)?;
     }
     let view = store.snapshot();
     let Some(fence) = fence(&view, leadership.term) else {

@@ -41,6 +41,7 @@ use crate::measurements::Measurements;
 use platformd_base::env;
 use platformd_base::store::StateStore;
 use platformd_base::transport::Connection;
+use platformd_core::domain::Timestamp;
 use platformd_core::endpoints::SharedCatalog;
 use platformd_core::protocol::Fence;
 
@@ -63,6 +64,8 @@ pub struct Dispatcher {
     pulls: Arc<Pulls>,
     measurements: Arc<Measurements>,
     masters: MasterAddresses,
+    /// Time of the latest log entry that this master had at its start.
+    state_at_start: Timestamp,
     master_urls: OnceLock<Arc<MasterUrls>>,
     keyring: Keyring,
     catalog: Arc<SharedCatalog>,
@@ -83,6 +86,7 @@ impl Dispatcher {
     pub fn with_keyring(store: Arc<dyn StateStore>, masters: MasterAddresses, keyring: Keyring) -> Arc<Self> {
         let (recorder, recorder_task) = recorder::new();
         Arc::new(Self {
+            state_at_start: store.snapshot().now,
             store,
             sessions: Arc::default(),
             routes: Arc::new(watch::channel(PublishedRoutes::default()).0),
@@ -180,7 +184,7 @@ impl Dispatcher {
                 previous = current;
                 continue;
             }
-            if previous.is_braked_after_restore() && !current.is_braked_after_restore() {
+            if previous.is_braked_after_restore() != current.is_braked_after_restore() {
                 self.sessions.end_all();
             }
             for change in current.joins.keys().changes_since(previous.joins.keys()) {

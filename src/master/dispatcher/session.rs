@@ -50,7 +50,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
         tracing::debug!("closed connection without registration");
         return;
     };
-    match admit_session(store, sessions, &mut connection, &register).await {
+    match admit_session(dispatcher, &mut connection, &register).await {
         Ok(Some(AdmittedSession { entry, term, level })) => {
             let agent = register.agent.id.clone();
             let generation = entry.generation;
@@ -484,7 +484,7 @@ impl Session {
                 self.send(&FromMaster::Acknowledge { fence, updates }).await
             }
             // The agent sends unacknowledged updates again.
-            Err(ProposeError::Busy | ProposeError::OutcomeUnknown(_)) => Ok(()),
+            Err(ProposeError::Busy | ProposeError::DiskFull | ProposeError::OutcomeUnknown(_)) => Ok(()),
             Err(ProposeError::NotLeader | ProposeError::TermEnded) => Err(ClosedBy::Master),
         }
     }

@@ -24,8 +24,9 @@ use platformd_core::protocol::CatalogExport;
 /// How long a request waits for a change. Short, since each response shows that the link works.
 pub const FEED_WAIT: Duration = Duration::from_secs(1);
 
-/// Longest time, besides [`FEED_WAIT`], without any part of the response.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Longest time, besides [`FEED_WAIT`], without any part of the response. The other side first confirms the token with its
+/// own masters, which may be far apart.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// An instance takes about 250 bytes.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;

@@ -63,7 +63,8 @@ fn health<'a>(
     unknown_tasks: usize,
     now: Timestamp,
 ) -> AppHealth<'a> {
-    let instances: Vec<&InstanceRow> = state.app_instances(&row.id).filter(|it| !it.expunged).collect();
+    let (unconfirmed, instances): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
+        state.app_instances(&row.id).filter(|it| !it.expunged).partition(|it| state.is_unconfirmed(it));
     let tasks = || instances.iter().filter_map(|it| it.task.as_ref()).filter(|task| task.is_live());
     let running =
         tasks().filter(|it| it.unreachable_since.is_none() && it.status.state == TaskState::Running).count();
@@ -99,6 +100,8 @@ fn health<'a>(
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
+        // The brake names the number of agents that it waits for.
+        _ if !unconfirmed.is_empty() => (None, None),
         AppStatus::Failing => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
         _ if has(InstanceState::Unhealthy) => (Some(ProblemCode::AppUnhealthy), None),
         _ if pending_since.is_some() && (is_short || deploying_since.is_some()) => {

@@ -152,7 +152,8 @@ pub(super) fn plan(
             planner::resolve_secrets(state, app, source, &mut spec);
         }
         let warnings = requested_spec(edit).map(|_| super::missing_secrets(state, &spec)).unwrap_or_default();
-        planned.warnings.extend(warnings.into_iter().map(|warning| (app.clone(), warning)));
+        let warnings = warnings.into_iter().chain(super::volumes::unclaimed_warning(state, app, &spec));
+        planned.warnings.extend(warnings.map(|warning| (app.clone(), warning)));
         planner::fit_to_agents(state, &mut spec);
         let current = state.current(app);
         // A restart uses the current values of the app's keys, even if their deployment was rolled back.

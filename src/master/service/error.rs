@@ -60,7 +60,7 @@ impl From<ProposeError> for ServiceError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader | ProposeError::TermEnded => Self::NotLeader,
-            ProposeError::Busy => Self::Unavailable(error.to_string()),
+            ProposeError::Busy | ProposeError::DiskFull => Self::Unavailable(error.to_string()),
             ProposeError::OutcomeUnknown(why) => Self::OutcomeUnknown(why),
         }
     }

@@ -62,6 +62,12 @@ pub enum RestoreError {
         dir.display()
     )]
     Write { dir: PathBuf, source: io::Error },
+    #[error(
+        "cannot finish writing to '{}': {source}; the new state is staged, and takes effect when the master starts; \
+         first check the owner, mode and free space",
+        dir.display()
+    )]
+    Staged { dir: PathBuf, source: io::Error },
     #[error(transparent)]
     DataDir(StartError),
 }
@@ -115,7 +121,7 @@ pub(super) fn install(
     let kept = dir
         .stage_replacement(&meta, &state)
         .map_err(|source| RestoreError::Write { dir: dir.path.clone(), source })?;
-    dir.complete_replacement()?;
+    dir.complete_replacement().map_err(|source| RestoreError::Staged { dir: dir.path.clone(), source })?;
     Ok(Restored { epoch, index, kept })
 }
 

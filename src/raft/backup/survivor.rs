@@ -6,7 +6,7 @@ use super::restore::{self, RestoreError, Restored};
 use crate::data_dir::{self, LockedDir};
 use crate::records::{Content, LogIdRecord};
 use crate::state_machine::decode_entry;
-use crate::wal::recover::{LogError, recover};
+use crate::wal::recover::{LogError, recover_until_damage};
 use crate::{MasterNode, StartError, TooNew, snapshots};
 use platformd_core::domain::Timestamp;
 use platformd_core::state::{ClusterState, apply};
@@ -30,6 +30,8 @@ pub struct Contents {
     pub others: Vec<MasterNode>,
     /// Whether this master has met a cluster that was restored or recovered later.
     pub is_superseded: bool,
+    /// Where the log is corrupt. `state` lacks the entries from there on.
+    pub damage: Option<String>,
 }
 
 impl Survivor {
@@ -59,7 +61,8 @@ impl Contents {
                 Err(error) => unreadable(error.to_string()),
             })?
             .unwrap_or_default();
-        let log = recover(&dir.log()).map_err(|error| unreadable(without_advice(error)))?;
+        let (log, damage) =
+            recover_until_damage(&dir.log()).map_err(|error| unreadable(without_advice(error)))?;
         let (mut last, mut members) = (meta.last, meta.membership.membership);
         if log.header.purged.map(|id| id.index) > last.map(|id| id.index) {
             return Err(unreadable("the snapshot that its log continues is missing".to_owned()));
@@ -85,8 +88,9 @@ impl Contents {
             state.index = index;
             last = Some(LogIdRecord { term: entry.term, index });
         }
+        let damage = damage.map(without_advice);
         if state.cluster.is_none() {
-            return Err(RestoreError::NoState { dir: dir.path.clone() });
+            return Err(damage.map_or_else(|| RestoreError::NoState { dir: dir.path.clone() }, unreadable));
         }
         let own = dir.node();
         let others = members.nodes.into_iter().filter(|(node, _)| Some(*node) != own);
@@ -96,6 +100,7 @@ impl Contents {
             unconfirmed_entries,
             others: others.map(|(_, addresses)| addresses).collect(),
             is_superseded: data_dir::is_superseded(&dir.path),
+            damage,
         })
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{IDENTITY, Identity, IdentityFile, LOG, LockedDir, SNAPSHOTS, SUPERSEDED};
 use crate::records::SnapshotMetaRecord;
-use crate::{StartError, snapshots, wal};
+use crate::{snapshots, wal};
 use platformd_base::env::fs;
 use platformd_core::state::ClusterState;
 
@@ -60,12 +60,12 @@ impl LockedDir {
     }
 
     /// Does nothing unless a replacement is staged.
-    pub(crate) fn complete_replacement(&self) -> Result<(), StartError> {
+    pub(crate) fn complete_replacement(&self) -> io::Result<()> {
         let staged = self.snapshots().join(STAGED);
         if !fs::exists(&staged) {
             return Ok(());
         }
-        self.replace_by(&staged).map_err(|source| StartError::DataDir { dir: self.path.clone(), source })
+        self.replace_by(&staged)
     }
 
     fn replace_by(&self, staged: &Path) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Remembers the number of the last segment, so that the loss of segments at the end of the log is detected.
 //!
 //! The file is written once per segment, after the header of that segment is on disk. It may name an earlier segment, or be
-//! missing: after a crash, or because an older release, which ignores it, has written the log.
+//! missing: after a crash, on a full disk, or because an older release, which ignores it, has written the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,12 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
 }
 
 pub(crate) fn write(dir: &Path, number: u64) -> io::Result<()> {
-    fs::write_atomic(&path(dir), format!("{number:016x}\n").as_bytes())
+    match fs::write_atomic(&path(dir), format!("{number:016x}\n").as_bytes()) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            Ok(())
+        }
+        written => written,
+    }
 }
 
 pub(crate) fn read(dir: &Path) -> io::Result<Option<u64>> {

@@ -18,7 +18,8 @@ pub enum LogError {
     #[error("cannot use log '{}': {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "log segment '{}' is corrupt at byte {offset}: {reason}; {advice}",
+        "log segment '{}' is corrupt at byte {offset}: {reason}; {advice}; if it was the only master, \
+         'platformd recover' keeps what precedes the damage",
         path.display(),
         advice = REPLACE_MEMBER
     )]
@@ -54,22 +55,40 @@ pub(crate) struct Recovered {
 
 /// Reads all segments in `dir`, which must exist.
 pub(crate) fn recover(dir: &Path) -> Result<Recovered, LogError> {
-    let numbers = segment::list(dir).map_err(|source| LogError::Io { path: dir.into(), source })?;
     let mut recovered = Recovered::default();
+    read_segments(&mut recovered, dir)?;
+    check_for_gaps(dir, &recovered)?;
+    check_end(dir, &recovered)?;
+    Ok(recovered)
+}
+
+/// As [`recover`], but stops at a corrupt record, and also returns that error.
+pub(crate) fn recover_until_damage(dir: &Path) -> Result<(Recovered, Option<LogError>), LogError> {
+    let mut recovered = Recovered::default();
+    let damage = match read_segments(&mut recovered, dir).and_then(|()| check_end(dir, &recovered)) {
+        Ok(()) => None,
+        Err(damage @ LogError::Corrupt { .. }) => Some(damage),
+        Err(error) => return Err(error),
+    };
+    check_for_gaps(dir, &recovered)?;
+    Ok((recovered, damage))
+}
+
+/// After an error, `recovered` has the records before it.
+fn read_segments(recovered: &mut Recovered, dir: &Path) -> Result<(), LogError> {
+    let numbers = segment::list(dir).map_err(|source| LogError::Io { path: dir.into(), source })?;
     for (position, number) in numbers.iter().enumerate() {
         let expected = numbers.first().map_or(0, |first| first + position as u64);
         let path = segment::path(dir, expected);
         if *number != expected {
             return Err(LogError::Corrupt { path, offset: 0, reason: "segment is missing".into() });
         }
-        read_segment(&mut recovered, &path, position + 1 == numbers.len())?;
+        read_segment(recovered, &path, position + 1 == numbers.len())?;
         if let Some(last) = recovered.segments.last_mut() {
             last.0 = *number;
         }
     }
-    check_for_gaps(dir, &recovered)?;
-    check_end(dir, &recovered)?;
-    Ok(recovered)
+    Ok(())
 }
 
 /// A log without segments is left to [`LogError::Lost`].

@@ -1,4 +1,4 @@
-//! Creates and lists segment files. The next segment is preallocated in the background.
+//! Creates and lists segment files. The next segment exists in advance, which reserves its space.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,22 +11,20 @@ pub(crate) const MAGIC: &[u8; 8] = b"PDWAL001";
 /// Default size of a segment. A whole segment is read into memory at startup.
 pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// File name of the next segment while it is being preallocated.
+/// File name of the next segment. It contains only zeros.
+#[cfg(not(feature = "sim"))]
 const NEXT_SEGMENT: &str = "next.wal.tmp";
 
 pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.wal"))
 }
 
-/// Returns the numbers of all segments in order. Deletes a leftover preallocated file.
+/// Returns the numbers of all segments in order.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for item in fs::read_dir(dir)? {
         let name = item?.file_name();
         let name = name.to_string_lossy();
-        if name == NEXT_SEGMENT {
-            fs::remove_file(dir.join(NEXT_SEGMENT))?;
-        }
         let number = name.strip_suffix(".wal").and_then(|stem| u64::from_str_radix(stem, 16).ok());
         numbers.extend(number);
     }
@@ -43,37 +41,54 @@ pub(crate) fn create(dir: &Path, number: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Fills the next segment with zeros in the background. Appending is faster if the file does not grow.
+/// Prepares the next segment.
 #[derive(Default)]
 pub(crate) struct Preallocation {
     #[cfg(not(feature = "sim"))]
-    thread: Option<std::thread::JoinHandle<io::Result<File>>>,
+    thread: Option<std::thread::JoinHandle<io::Result<()>>>,
 }
 
 #[cfg(not(feature = "sim"))]
 impl Preallocation {
-    /// Does nothing if the preallocation has already started.
+    /// Allocates its space.
+    pub(crate) fn reserve(dir: &Path, bytes: u64) -> io::Result<()> {
+        fs::reserve(&open_next(dir)?, bytes)
+    }
+
+    /// Fills it with zeros in the background, since appending is faster if the file does not grow. Does nothing if that has
+    /// already started.
     pub(crate) fn start(&mut self, dir: &Path, bytes: u64) {
         if self.thread.is_none() {
-            let target = dir.join(NEXT_SEGMENT);
-            let thread = std::thread::Builder::new().name("wal-prealloc".into());
-            // If the thread cannot be started, `take` creates an empty segment.
-            self.thread = thread.spawn(move || write_zeros(&target, bytes)).ok();
+            let (dir, thread) = (dir.to_owned(), std::thread::Builder::new().name("wal-prealloc".into()));
+            self.thread = thread.spawn(move || write_zeros(&open_next(&dir)?, bytes)).ok();
         }
     }
 
-    /// Returns segment `number`: the preallocated file if there is one, otherwise an empty one.
+    /// Makes it segment `number`, however far its preparation has got.
     pub(crate) fn take(&mut self, dir: &Path, number: u64) -> io::Result<File> {
-        let Some(thread) = self.thread.take() else { return create(dir, number) };
-        let file = thread.join().map_err(|_| io::Error::other("preallocating a segment panicked"))??;
+        let _only_slower_without = self.thread.take().map(std::thread::JoinHandle::join);
+        let file = open_next(dir)?;
+        file.sync_all()?;
         fs::rename(dir.join(NEXT_SEGMENT), path(dir, number))?;
         fs::sync_dir(dir)?;
         Ok(file)
     }
 }
 
+/// A later writer of the same directory would use the file while the thread still fills it.
+#[cfg(not(feature = "sim"))]
+impl Drop for Preallocation {
+    fn drop(&mut self) {
+        let _only_slower_without = self.thread.take().map(std::thread::JoinHandle::join);
+    }
+}
+
 #[cfg(feature = "sim")]
 impl Preallocation {
+    pub(crate) fn reserve(_dir: &Path, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+
     pub(crate) fn start(&mut self, _dir: &Path, _bytes: u64) {}
 
     pub(crate) fn take(&mut self, dir: &Path, number: u64) -> io::Result<File> {
@@ -82,13 +97,16 @@ impl Preallocation {
 }
 
 #[cfg(not(feature = "sim"))]
-fn write_zeros(target: &Path, bytes: u64) -> io::Result<File> {
-    use std::io::{BufWriter, Read as _};
+fn open_next(dir: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).truncate(false).read(true).write(true).open(dir.join(NEXT_SEGMENT))
+}
+
+#[cfg(not(feature = "sim"))]
+fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
+    use std::io::{BufWriter, Read as _, Write as _};
     const STEP_BYTES: usize = 256 << 10;
-    let file = OpenOptions::new().create(true).truncate(true).read(true).write(true).open(target)?;
     let mut filled = BufWriter::with_capacity(STEP_BYTES, file);
     io::copy(&mut io::repeat(0).take(bytes), &mut filled)?;
-    let file = filled.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()?;
-    Ok(file)
+    filled.flush()?;
+    file.sync_all()
 }

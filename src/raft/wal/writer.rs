@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
@@ -29,9 +30,6 @@ const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum size of the `Record::Synced` before each group.
 const SYNCED_RECORD_BYTES: usize = 32;
-
-#[cfg(feature = "sim")]
-const SIMULATED_SYNC: std::time::Duration = std::time::Duration::from_millis(2);
 
 /// One or more records to append together.
 pub(crate) struct Append {
@@ -138,7 +136,15 @@ impl Writer {
         if last > 0 && last_segment::read(dir)? != Some(last) {
             last_segment::write(dir, last)?;
         }
+        writer.reserve();
         Ok(writer)
+    }
+
+    /// Allocates the current and the next segment, so that the master keeps working when the disk fills.
+    fn reserve(&self) {
+        let reserved = fs::reserve(&self.file, self.segment_bytes)
+            .and_then(|()| Preallocation::reserve(&self.dir, self.segment_bytes));
+        self.counters.is_reserve_low.store(reserved.is_err(), Ordering::Relaxed);
     }
 
     fn write_header(&mut self) -> io::Result<()> {
@@ -158,12 +164,14 @@ impl Writer {
         let size: usize = group.iter().map(|append| append.encoded.len()).sum();
         if self.offset + size as u64 > self.segment_bytes {
             self.rotate()?;
+        } else if self.counters.is_reserve_low.load(Ordering::Relaxed) {
+            self.reserve();
         }
         let mut bytes = Vec::with_capacity(size + SYNCED_RECORD_BYTES);
         frame::push(&mut bytes, &Record::Synced(self.synced));
         group.iter().for_each(|append| bytes.extend_from_slice(&append.encoded));
         self.write_bytes(&bytes)?;
-        if self.offset > self.segment_bytes / 2 {
+        if self.offset > self.segment_bytes / 2 && !self.counters.is_reserve_low.load(Ordering::Relaxed) {
             self.next_segment.start(&self.dir, self.segment_bytes);
         }
         for append in group {
@@ -186,7 +194,9 @@ impl Writer {
         self.write_header()?;
         self.file.sync_data()?;
         self.synced = self.offset;
-        last_segment::write(&self.dir, number)
+        last_segment::write(&self.dir, number)?;
+        self.reserve();
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -287,7 +297,9 @@ pub(crate) fn start(mut writer: Writer) -> io::Result<(Appender, oneshot::Receiv
             let group = collect_group(first, &mut pending);
             let mut outcome = writer.write(&group);
             if outcome.is_ok() {
-                tokio::time::sleep(SIMULATED_SYNC).await;
+                let millis = fs::SIMULATED_SYNC_MILLIS.load(Ordering::Relaxed);
+                let millis = if group.iter().any(|append| append.needs_sync) { millis } else { 2 };
+                tokio::time::sleep(std::time::Duration::from_millis(millis)).await;
                 outcome = writer.finish(&group);
             }
             notify_callers(group, &outcome);

@@ -18,6 +18,8 @@ const LOOKS = {
   app_errors: ['unhealthy', 'fails many requests'],
   app_unhealthy: ['unhealthy', 'fails its health check'],
   master_unreachable: ['unreachable', 'is unreachable'],
+  master_lagging: ['unhealthy', 'stays behind'],
+  master_disk_full: ['unhealthy', 'has a full disk'],
   agent_unavailable: ['unreachable', 'is not connected'],
   datacenter_unreachable: ['unreachable', 'is unreachable'],
   agent_failing_starts: ['unhealthy', 'fails to start tasks'],

@@ -164,7 +164,11 @@ async fn change_of_leader_ends_blocking_queries() {
     let started_at = Instant::now();
     let (response, ()) = tokio::join!(api.get("/v1/kv/a?index=1"), lose_leader);
     assert_eq!((response.status.as_u16(), response.text.as_str()), (500, "No cluster leader"));
-    assert!(started_at.elapsed() < Duration::from_secs(6));
+    assert_eq!(
+        started_at.elapsed().as_secs(),
+        5 + 3,
+        "waits for the next leader as long as an election may take"
+    );
     let stale = api.get("/v1/kv/a?stale").await.expect_status(200);
     assert_eq!(stale.header("x-consul-knownleader"), "false");
 }

@@ -36,3 +36,24 @@ async fn restart_of_instance_succeeds_if_lost_attempt_has_killed_it() {
     assert!(code == Some(1) && output.contains("is not running"), "{code:?} {output}");
     stop.cancel();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn change_is_repeated_after_a_slow_refusal() {
+    let is_first = Arc::new(AtomicBool::new(true));
+    let respond = async |is_first: bool| {
+        if is_first {
+            tokio::time::sleep(std::time::Duration::from_millis(10_100)).await;
+            return (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "message": "Nothing was changed." })));
+        }
+        (StatusCode::OK, Json(json!({ "tasks": [] })))
+    };
+    let kill = move || respond(is_first.swap(false, Ordering::SeqCst));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, stop) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
+    let master = Router::new().route("/v2/tasks/delete", post(kill));
+    platformd::env::spawn(platformd::api::serve(listener, master, 16, stop.clone()));
+    let mut command = platformd(&["restart", TASK, "--url", &address]);
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    stop.cancel();
+}

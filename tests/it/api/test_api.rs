@@ -139,6 +139,7 @@ impl Members for Fakes {
             is_voter: true,
             is_reachable: true,
             entries_behind: Some(0),
+            health: Default::default(),
             release: Some((env!("CARGO_PKG_VERSION").to_owned(), platformd::domain::Level::LATEST)),
         };
         std::future::ready(vec![member]).boxed()

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use platformd::api_types::brake::{AppDifference, BrakeStatus};
 use platformd::controllers::LivenessLimits;
-use platformd::domain::{AgentId, InstanceId, Level, TaskId, TaskState, TaskStatus};
+use platformd::domain::{AgentId, InstanceId, Level, StoredVolume, TaskId, TaskState, TaskStatus};
+use platformd::planner::plan_restored_volumes;
+use platformd::service::app_health;
 use platformd::state::{Command, codec};
 use platformd::testkit::{AppBuilder, TestCluster, an_app};
 
@@ -99,4 +101,56 @@ fn next_task_of_a_volume_starts_only_after_the_unknown_one_has_ended() {
     report_end(&mut cluster, &unknown);
     cluster.settle();
     assert!(cluster.state.task(&TaskId::of(&instance, 4)).unwrap().0.is_ready());
+}
+
+#[test]
+fn counts_no_instance_as_ready_until_its_agent_has_listed_its_tasks() {
+    let mut cluster = restored(&[an_app("/web").instances(2)]);
+    let ready = |cluster: &TestCluster| app_health(&cluster.state, None, cluster.now())[0].ready;
+    assert_eq!(ready(&cluster), 0);
+    report_unknown(&mut cluster, &[]);
+    assert_eq!(ready(&cluster), 2);
+}
+
+#[test]
+fn plans_which_volumes_the_instances_of_a_restored_app_get() {
+    // Instances with a volume in the backup, desired ones, unclaimed volumes in use and idle; adopted, empty, goes back.
+    let cases = [
+        ((0, 1, 1, 0), (1, 0, false)),
+        ((0, 1, 0, 1), (1, 0, false)),
+        ((0, 1, 1, 1), (1, 0, false)),
+        ((1, 3, 1, 0), (1, 1, false)),
+        ((0, 1, 0, 0), (0, 1, false)),
+        ((0, 1, 0, 2), (0, 1, false)),
+        ((0, 1, 2, 0), (0, 1, false)),
+        ((1, 1, 1, 0), (0, 0, true)),
+        ((1, 1, 0, 1), (0, 0, false)),
+    ];
+    for (case @ (before, desired, used, idle), expected) in cases {
+        let app = |instances| an_app("/db").volume(10.0).instances(instances);
+        let mut cluster = restored(&[app(before)]);
+        cluster.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
+        for missing in cluster.counted_instances("/db") {
+            cluster.report_state(&missing, TaskState::Killed);
+        }
+        cluster.deploy(&app(desired));
+        let volumes: Vec<StoredVolume> = (0..used + idle)
+            .map(|n| StoredVolume { has_task: n < used, ..StoredVolume::new(cluster.new_id(&app(0).id())) })
+            .collect();
+        let users: Vec<TaskId> = volumes.iter().take(used).map(|it| TaskId::of(&it.instance, 1)).collect();
+        report_unknown(&mut cluster, &users);
+        cluster.record(vec![Command::RecordVolumes { agent: AgentId::new("a1"), volumes: volumes.clone() }]);
+        let plan = plan_restored_volumes(&cluster.state).into_values().next().unwrap_or_default();
+        assert_eq!((plan.adoptions.len(), plan.empty, plan.goes_back), expected, "{case:?}");
+
+        cluster.record([plan.adoptions, release(&cluster.state)].concat());
+        if expected.0 == 1 && used == 1 {
+            assert!(cluster.state.task(&users[0]).unwrap().1.stop.is_some(), "{case:?}");
+            report_end(&mut cluster, &users[0]);
+        }
+        cluster.settle();
+        let instances = cluster.counted_instances("/db");
+        let adopted = volumes.iter().filter(|it| instances.contains(&it.instance)).count();
+        assert_eq!((instances.len(), adopted), (desired as usize, expected.0), "{case:?}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::disks::SmallDisk;
 use super::harness::{Cluster, Process, apply, eventually, get, http, put};
 
 #[test]
@@ -127,46 +128,6 @@ fn warns_quickly_about_unresponsive_master_address() {
     agent.wait_for_text("no leader found");
     // After the registration has timed out, that would be the last error.
     assert!(agent.text().contains(r#"last_error="no response""#), "{}", agent.text());
-}
-
-/// A small file system for the data directory of an agent. Kills the tasks in it before it is unmounted.
-struct SmallDisk(tempfile::TempDir);
-
-impl SmallDisk {
-    /// Returns `None` without the permission to mount, except on CI, where that is an error.
-    fn new() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let mut mount = std::process::Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=64m", "none"]).arg(dir.path());
-        if !mount.output().is_ok_and(|output| output.status.success()) {
-            platformd::testkit::not_run("full-disk tests", "cannot mount a file system");
-            return None;
-        }
-        Some(Self(dir))
-    }
-
-    fn free_bytes(&self) -> u64 {
-        let stat = rustix::fs::statvfs(self.0.path()).unwrap();
-        stat.f_bavail * stat.f_frsize
-    }
-
-    /// Creates a file that leaves this much space.
-    fn fill(&self, free_bytes: u64) -> std::path::PathBuf {
-        let path = self.0.path().join("filler");
-        let size = usize::try_from(self.free_bytes() - free_bytes).unwrap();
-        // The agent may use some of the space meanwhile.
-        if let Err(error) = std::fs::write(&path, vec![0; size]) {
-            assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
-        }
-        path
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        super::harness::kill_tasks_below(self.0.path());
-        let _ = std::process::Command::new("umount").arg("-l").arg(self.0.path()).status();
-    }
 }
 
 /// A cluster whose only agent has its data directory on `disk`.

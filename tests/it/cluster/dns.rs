@@ -13,7 +13,7 @@ use super::harness::{Cluster, apply, eventually, http};
 use crate::spawned::free_addresses;
 
 /// The code and the answers; `None` without a response.
-fn ask(server: &str, name: &str) -> Option<(ResponseCode, Vec<String>)> {
+pub(super) fn ask(server: &str, name: &str) -> Option<(ResponseCode, Vec<String>)> {
     let mut request = Message::query();
     request.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -48,8 +48,11 @@ fn agent_answers_while_all_masters_are_away() {
     });
     eventually("the name is gone", || (ask(&dns, name)?.0 == ResponseCode::NXDomain).then_some(()));
 
+    let copy = cluster.data_dir("agent0/traffic.copy");
+    eventually("the agent has stored a copy", || std::fs::metadata(&copy).ok());
     cluster.masters[0] = None;
     cluster.agents[0].as_mut().unwrap().kill();
+    std::fs::remove_file(copy).unwrap();
     cluster.start_agent(0);
     let unknown = eventually("the agent answers", || ask(&dns, name));
     assert_eq!(

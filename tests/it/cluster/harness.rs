@@ -33,6 +33,8 @@ pub struct Cluster {
     proxies: Vec<&'static str>,
     /// Docker socket for agents that are started later. `None` means the default.
     pub docker_socket: Option<std::path::PathBuf>,
+    /// A shell command that runs before each master and agent that is started later.
+    pub prelude: String,
 }
 
 impl Cluster {
@@ -64,6 +66,7 @@ impl Cluster {
             agent_flags: Vec::new(),
             proxies: vec!["off"; agents],
             docker_socket: None,
+            prelude: ":".to_owned(),
         };
         (0..masters).for_each(|n| cluster.start_master(n));
         (0..agents).for_each(|n| cluster.start_agent(n));
@@ -83,7 +86,7 @@ impl Cluster {
             "--masters",
             &self.cluster.join(","),
         ];
-        self.masters[n] = Some(Process::start(&[args.as_slice(), self.flags].concat()));
+        self.masters[n] = Some(Process::start_after(&self.prelude, &[args.as_slice(), self.flags].concat()));
     }
 
     /// Prepares a stopped master for a start with new addresses and an empty data directory. The returned
@@ -153,7 +156,8 @@ impl Cluster {
         ];
         args.extend(self.agent_flags.iter().map(String::as_str));
         args.extend(socket.iter().flat_map(|socket| ["--docker-socket", *socket]));
-        Process::start_with_file_limits(&args)
+        // Ignores SIGXFSZ, so that a write beyond `Process::limit_files` fails as on a full disk.
+        Process::start_after(&format!("trap '' XFSZ; {}", self.prelude), &args)
     }
 
     pub fn copy_data_dir(&self, from: &str, to: &str) {

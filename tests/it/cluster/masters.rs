@@ -152,6 +152,29 @@ fn logs_outage_of_master_once() {
 }
 
 #[test]
+fn agent_logs_that_its_master_has_stopped() {
+    let mut cluster = Cluster::start(1, 1, "process");
+    cluster.masters[0].take().unwrap().stop(Signal::TERM);
+    let agent = cluster.agents[0].as_ref().unwrap();
+    let text = eventually("the agent logs the end of the connection", || {
+        Some(agent.text()).filter(|it| it.contains("closed the connection") || it.contains("lost the leader"))
+    });
+    assert!(!text.contains("too many unsent"), "{text}");
+}
+
+#[tokio::test]
+async fn closed_connection_is_no_failed_authentication() {
+    use platformd::transport::{ClusterSecret, Purpose, Security};
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let security = Security::for_master(&ClusterSecret::parse(&"ab".repeat(16)).unwrap()).unwrap();
+    let close = async { drop(listener.accept().await) };
+    let error = tokio::join!(security.dial(&address, Purpose::Masters), close).0.err().unwrap();
+    assert_ne!(error.kind(), std::io::ErrorKind::PermissionDenied);
+    assert!(error.to_string().contains("closed the connection"), "{error}");
+}
+
+#[test]
 fn single_master_refuses_to_start_without_log() {
     let mut cluster = Cluster::start(1, 0, "process");
     cluster.leader();

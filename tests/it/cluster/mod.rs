@@ -2,6 +2,7 @@
 
 mod agents;
 mod attention;
+mod bad_days;
 mod brake;
 mod check_targets;
 mod cli;
@@ -9,6 +10,7 @@ mod container_settings;
 mod container_stops;
 mod datacenters;
 mod dev;
+mod disks;
 mod dns;
 mod docker;
 mod drain;

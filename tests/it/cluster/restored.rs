@@ -67,3 +67,43 @@ fn upgraded_app_is_not_failing_and_serves_until_it_is_replaced() {
         (greeting().starts_with("hello") && upgraded.iter().all(has_ended)).then_some(())
     });
 }
+
+#[test]
+fn database_that_the_backup_lacks_keeps_its_data() {
+    let mut cluster = Cluster::start(1, 0, "process");
+    cluster.proxy = "127.0.0.1";
+    cluster.agent_flags = vec!["--ingress-http".to_owned(), free_addresses(1).remove(0)];
+    cluster.add_agent();
+    let (api, backup) = (cluster.http[0].clone(), cluster.data_dir("backup"));
+    run(&api, &format!("backup save {backup}"), 0);
+    let mut app: serde_json::Value =
+        serde_json::from_str(include_str!("../../../examples/notes.json")).unwrap();
+    app["upgradeStrategy"] =
+        json!({"minimumHealthCapacity": 0, "maximumOverCapacity": 0, "minReadySeconds": 1});
+    app["portDefinitions"] = json!([{"port": super::host_names::free_port().parse::<u16>().unwrap()}]);
+    app["labels"] = json!({"PLATFORMD_0_HOST": "notes.example.com"});
+    let wait_for_start = |number: u32| {
+        let logs = || crate::spawned::platformd(&["logs", "--url", &api, "notes"]).output().unwrap().stdout;
+        eventually("the task counts its starts", || {
+            (logs() == format!("start number {number}\n").as_bytes()).then_some(())
+        });
+    };
+    apply(&api, "/notes", &app);
+    wait_for_start(1);
+
+    cluster.wipe_master(0);
+    run(&api, &format!("backup restore {backup} --data-dir {}", cluster.data_dir("master0")), 0);
+    cluster.agents[0] = None;
+    cluster.start_master(0);
+    cluster.leader();
+    apply(&api, "/notes", &app);
+    let refused = run(&api, "brake release", 1);
+    assert!(refused.contains("/notes would start 1 instance with empty volumes"), "{refused}");
+    cluster.start_agent(0);
+    let status = eventually("the agent has reported its volume", || {
+        Some(run(&api, "status", 0)).filter(|it| it.contains("takes over 1 unclaimed volume"))
+    });
+    assert!(status.contains("keeps the routes") && !status.contains("503"), "{status}");
+    run(&api, "brake release", 0);
+    wait_for_start(2);
+}

@@ -163,6 +163,7 @@ fn keeps_volume_that_an_older_copy_of_the_master_does_not_know() {
     assert!(
         run(&cluster, "status", 0).contains(&format!("unclaimed volumes: {} of /notes", &id[id.len() - 8..]))
     );
+    assert!(run(&cluster, "brake release", 0).contains("Released the brake"));
     assert!(run(&cluster, &format!("volumes restore {id}"), 1).contains("deploy it first"));
     app["instances"] = json!(0);
     apply(&cluster.http[0], "/notes", &app);

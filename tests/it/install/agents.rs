@@ -12,7 +12,11 @@ fn key_speaks_for_one_agent_until_it_is_removed() {
     let (one, other) = (Machine::new(), Machine::new());
     one.set_up(&["join", &token]).expect_success();
     other.set_up(&["join", &token]).expect_success();
-    assert!(first.run(&["status"]).expect_success().contains(&format!("agents remove {}", other.agent_id())));
+    // Only a machine without a master is expected to run an agent.
+    let idle = Machine::new();
+    idle.set_up(&["join", &token, "--address", "127.0.0.2"]).expect_success();
+    assert!(first.run(&["status"]).expect_success().contains(&format!("agents remove {}", idle.agent_id())));
+    first.run(&["agents", "remove", &idle.agent_id()]).expect_success();
 
     let shared = first.path("agent.secret");
     let derive = ["secret", "agent", "--cluster-secret-file"];

@@ -5,6 +5,7 @@ mod doctor;
 mod files;
 mod log;
 mod masters;
+mod without_quorum;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -94,7 +95,10 @@ impl Machine {
     /// Runs `init` or `join`.
     fn set_up(&self, args: &[&str]) -> Ended {
         let mut args = args.to_vec();
-        args.extend(["--root", self.root.path().to_str().unwrap(), "--address", "127.0.0.1"]);
+        args.extend(["--root", self.root.path().to_str().unwrap()]);
+        if !args.contains(&"--address") {
+            args.extend(["--address", "127.0.0.1"]);
+        }
         let flags = ["--https-port", "--http-port", "--cluster-port", "--agent-port"];
         for (flag, address) in flags.into_iter().zip([&self.https, &self.http, &self.cluster, &self.agent]) {
             args.extend([flag, address.rsplit(':').next().unwrap()]);

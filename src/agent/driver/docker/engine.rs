@@ -15,17 +15,19 @@ use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ExecConfig, SystemVersion,
 };
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, KillContainerOptionsBuilder, ListContainersOptionsBuilder,
-    LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder, StopContainerOptionsBuilder,
-    UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
+    CreateContainerOptions, CreateContainerOptionsBuilder, KillContainerOptionsBuilder,
+    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StatsOptionsBuilder,
+    StopContainerOptionsBuilder, UploadToContainerOptionsBuilder, WaitContainerOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, body_full};
+use futures_util::future::join;
 use futures_util::{Stream, StreamExt as _};
 use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
+use super::stall::Changes;
 use crate::driver::output_lines::read_lines;
 use crate::driver::{DriverError, OutputLine, OutputRange, OutputStream, Usage};
 use platformd_core::domain::Timestamp;
@@ -45,6 +47,8 @@ const STATE_RETRY_DELAY: Duration = Duration::from_millis(200);
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Messages from the engine or a task are shortened to this length.
 const TEXT_CHARS_MAX: usize = 300;
+const STALLED: &str =
+    "it accepts requests to create or start containers, but does not complete them; restart it";
 /// Header that carries registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
 
@@ -58,6 +62,7 @@ pub(super) struct Engine {
     docker: Arc<OnceLock<Docker>>,
     /// API version of requests. Each ping negotiates it, since the engine may have been upgraded.
     version: Arc<ArcSwapOption<String>>,
+    changes: Arc<Changes>,
 }
 
 #[derive(Debug)]
@@ -71,6 +76,8 @@ pub(super) enum CallError {
     NoResponse(String),
     /// The engine has not received the call.
     NotConnected(String),
+    /// The engine has not answered a create in time. The container may appear later, but nothing starts it.
+    Stalled,
 }
 
 #[derive(Debug)]
@@ -89,7 +96,7 @@ pub(super) enum ExecResult {
 }
 
 fn create_client(socket: &str, version: &Arc<ArcSwapOption<String>>) -> Result<Docker, CallError> {
-    let docker = Docker::connect_with_unix(socket, CHANGE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)?;
+    let docker = Docker::connect_with_unix(socket, CHANGE_TIMEOUT.as_secs() + 1, API_DEFAULT_VERSION)?;
     let version = Arc::clone(version);
     Ok(docker.with_request_modifier(move |request| {
         with_version(with_url_safe_credentials(request), version.load().as_deref().map(String::as_str))
@@ -133,7 +140,12 @@ impl Engine {
 
     /// Does not connect until [`Engine::ping`] is called. Other calls fail until one ping has succeeded.
     pub(super) fn disconnected(socket: &str) -> Self {
-        Self { socket: socket.to_owned(), docker: Arc::default(), version: Arc::default() }
+        Self {
+            socket: socket.to_owned(),
+            docker: Arc::default(),
+            version: Arc::default(),
+            changes: Arc::default(),
+        }
     }
 
     pub(super) async fn ping(&self) -> Result<(), CallError> {
@@ -149,6 +161,23 @@ impl Engine {
         Ok(())
     }
 
+    /// Fails while creates and starts get no response, although pings may.
+    pub(super) async fn check_progress(&self) -> Result<(), CallError> {
+        let stalled = || CallError::NoResponse(STALLED.to_owned());
+        if self.changes.is_overdue() {
+            return Err(stalled());
+        }
+        if self.changes.has_timed_out() {
+            // A working engine refuses an empty container at once. `info` waits for the locks of its networks.
+            let docker = self.docker()?;
+            let empty =
+                docker.create_container(None::<CreateContainerOptions>, ContainerCreateBody::default());
+            timeout(CONNECT_TIMEOUT, join(empty, docker.info())).await.map(drop).map_err(|_| stalled())?;
+            self.changes.forget_timeout();
+        }
+        Ok(())
+    }
+
     pub(super) fn docker(&self) -> Result<&Docker, CallError> {
         let unavailable = || CallError::NotConnected(format!("no response from {} yet", self.socket));
         self.docker.get().ok_or_else(unavailable)
@@ -156,7 +185,12 @@ impl Engine {
 
     pub(super) async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, CallError> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        match within(CHANGE_TIMEOUT, self.docker()?.create_container(Some(options), body)).await {
+        // Creates that have waited for their turn would each wait as long again.
+        if self.changes.has_timed_out() {
+            return Err(CallError::Stalled);
+        }
+        let created = self.changes.run(self.docker()?.create_container(Some(options), body)).await;
+        match created.ok_or(CallError::Stalled)? {
             // Podman has no status of its own for a name that is in use.
             Err(CallError::Refused(reason)) => match self.inspect(name).await {
                 Ok(_) => Err(CallError::Conflict(reason)),
@@ -169,7 +203,8 @@ impl Engine {
 
     /// Succeeds if the container already runs.
     pub(super) async fn start(&self, id: &str) -> Result<(), CallError> {
-        within(CHANGE_TIMEOUT, self.docker()?.start_container(id, None)).await
+        let started = self.changes.run(self.docker()?.start_container(id, None)).await;
+        started.unwrap_or_else(|| Err(CallError::NoResponse(STALLED.to_owned())))
     }
 
     pub(super) async fn pause(&self, id: &str) -> Result<(), CallError> {
@@ -476,6 +511,7 @@ impl CallError {
             }
             Self::NoResponse(reason) => unavailable(reason, false),
             Self::NotConnected(reason) => unavailable(reason, true),
+            Self::Stalled => DriverError::Stalled(format!("docker does not answer: {STALLED}")),
         }
     }
 

@@ -24,6 +24,7 @@ mod pull;
 mod pull_progress;
 mod pulled_images;
 pub mod socket;
+mod stall;
 mod start;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -432,7 +433,11 @@ impl TaskDriver for DockerDriver {
 
     fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
         async move {
-            self.engine.ping().await.map_err(|error| error.into_driver_error("cannot ping the Docker engine"))
+            self.engine
+                .ping()
+                .await
+                .map_err(|error| error.into_driver_error("cannot ping the Docker engine"))?;
+            self.engine.check_progress().await.map_err(|error| error.into_driver_error("the engine hangs"))
         }
         .boxed()
     }

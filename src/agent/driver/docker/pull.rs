@@ -276,6 +276,7 @@ fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_b
             (reason, true)
         }
         CallError::NoResponse(reason) | CallError::NotConnected(reason) => (reason, false),
+        CallError::Stalled => ("no response".to_owned(), false),
     };
     let mentions = |texts: &[&str]| texts.iter().any(|text| reason.to_lowercase().contains(text));
     let advice = if !is_permanent {

@@ -23,6 +23,14 @@ pub(super) fn engage(state: &mut ClusterState, lost: &[AgentId], until: Timestam
     }
 }
 
+pub(super) fn record_lost_log(state: &mut ClusterState, epoch: u64, state_at: Timestamp) {
+    if epoch > state.epoch {
+        state.epoch = epoch;
+        state.brake = Some(Arc::new(Brake { since: state.now, cause: BrakeCause::Restored { state_at } }));
+        state.engage_brake_after_restore(state.now);
+    }
+}
+
 pub(super) fn release(
     state: &mut ClusterState,
     since: Timestamp,

@@ -150,6 +150,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             });
         }
         Command::EngageBrake { agents, until } => brake::engage(state, agents, *until, record),
+        Command::RecordLostLog { epoch, state_at } => brake::record_lost_log(state, *epoch, *state_at),
         Command::ReleaseBrake { since, reason } => brake::release(state, *since, *reason, record),
         Command::RecordUnknownTasks { agent, tasks } => {
             brake::record_unknown_tasks(state, agent, tasks, record);
@@ -203,6 +204,9 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::RenameVolume { agent, volume, to } => volumes::rename(state, agent, volume, to, record),
         Command::AttachVolume { agent, volume, replace } => {
             volumes::attach(state, agent, volume, replace.as_ref(), record);
+        }
+        Command::AdoptVolume { agent, volume, replace } => {
+            volumes::adopt(state, agent, volume, replace.as_ref(), record);
         }
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),

@@ -7,6 +7,7 @@ use crate::domain::{
     AgentId, Goal, InstanceId, Reserved, Resources, Scalar, StoredVolume, TaskId, TaskState, TaskStatus,
     VolumeAction, VolumeStatus,
 };
+use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow, VolumeRow};
 
 pub(super) fn record_report(
@@ -112,17 +113,51 @@ pub(super) fn attach(
     let Some(row) = detached_instance(state, agent, id).filter(|_| is_new) else {
         return record.refuse(Refusal::VolumeChanged(id.clone()));
     };
-    update(state, agent, id, |row| (row.was_claimed, row.disk, row.request) = (true, Scalar::ZERO, None));
-    if let Some((agent, task)) = state.agents.get_mut(agent).zip(row.task.as_ref()) {
-        agent.occupy(task);
-    }
-    state.instances.insert(id.clone(), row);
-    state.update_role_usage(id);
+    insert(state, agent, row);
     let Some(replaced) = replace.and_then(|replaced| state.instances.get(replaced)).cloned() else { return };
     retire(state, &replaced.id, "replaced by an instance with a restored volume", record);
     if replaced.is_counted() {
         return_to_service(state, std::slice::from_ref(id), record);
     }
+}
+
+pub(super) fn adopt(
+    state: &mut ClusterState,
+    agent: &AgentId,
+    id: &InstanceId,
+    replace: Option<&InstanceId>,
+    record: &mut Recorder,
+) {
+    let is_new = !state.instances.contains(id)
+        && state.persistent_volume(agent, id).is_some_and(|it| it.status == VolumeStatus::Unclaimed);
+    let Some(mut row) = detached_instance(state, agent, id).filter(|_| is_new) else {
+        return record.refuse(Refusal::VolumeChanged(id.clone()));
+    };
+    let unknown = state.unknown_tasks.get(agent).map(|tasks| Vec::clone(tasks)).unwrap_or_default();
+    let has_user = unknown.iter().any(|task| task.parts().is_some_and(|(instance, _)| instance == *id));
+    (row.goal, row.expunged) = (Goal::Running, false);
+    if let Some(task) = row.task.as_mut().filter(|_| has_user) {
+        task.attempt = 0; // The unknown task becomes a later attempt.
+    }
+    record.instance_event(&row, InstanceChange::Created);
+    insert(state, agent, row);
+    if has_user {
+        super::brake::record_unknown_tasks(state, agent, &unknown, record);
+        state.update_role_usage(id);
+    }
+    if let Some(replaced) = replace {
+        retire(state, replaced, "replaced by an instance with a volume", record);
+    }
+}
+
+fn insert(state: &mut ClusterState, agent: &AgentId, row: InstanceRow) {
+    let id = row.id.clone();
+    update(state, agent, &id, |row| (row.was_claimed, row.disk, row.request) = (true, Scalar::ZERO, None));
+    if let Some((agent, task)) = state.agents.get_mut(agent).zip(row.task.as_ref()) {
+        agent.occupy(task);
+    }
+    state.instances.insert(id.clone(), row);
+    state.update_role_usage(&id);
 }
 
 /// An instance like one that a scale-down has left. `None` unless its app has persistent volumes.

@@ -6,6 +6,7 @@
 
 mod closed_ports;
 mod error_rates;
+mod masters;
 mod notices;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use self::closed_ports::closed_port_notes;
 pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames};
 pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_around_upgrade};
+pub use self::masters::KnownMaster;
 use super::{AppHealth, app_health};
 use platformd_base::store::View;
 use platformd_core::api_types::brake::BrakeStatus;
@@ -46,8 +48,7 @@ pub struct LeaderFacts {
     /// `None` on a standby.
     pub ingresses: Option<Ingresses>,
     pub request_errors: RequestErrors,
-    /// The addresses of their APIs.
-    pub unreachable_masters: Vec<String>,
+    pub masters: Vec<KnownMaster>,
     /// The address of the API and the current time of each master whose clock is known.
     pub clocks: Vec<(String, Timestamp)>,
     pub linked_datacenters: Vec<DatacenterInfo>,
@@ -92,7 +93,7 @@ fn status(
         ..ClusterStatus::default()
     };
     status.problems.extend(status.brake.iter().flat_map(BrakeStatus::problems));
-    status.problems.extend(facts.unreachable_masters.iter().cloned().map(Problem::unreachable_master));
+    status.problems.extend(facts.masters.iter().filter_map(KnownMaster::problem));
     let mut left_out = add_agents(&mut status, state, ineligible_agents);
     let mut apps = app_health(state, None, now);
     for app in &apps {
@@ -212,7 +213,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::wrong_clocks(facts.clocks.clone()));
     problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
     problems.extend(notices::unreachable_runs(state));
-    problems.extend(notices::unused_keys(state));
+    problems.extend(notices::unused_keys(state, &facts.masters));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
     let unreadable = notices::unreadable_secrets(&facts.whole_state, facts.is_keyring_locked);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::KnownMaster;
 use crate::keyring::KeyringError;
 use crate::service::{host_statuses, secret_storage, unregistered_agents};
 use platformd_core::api_types::datacenters::DatacenterInfo;
@@ -66,13 +67,19 @@ pub(super) fn unreachable_runs(state: &ClusterState) -> Vec<Problem> {
     notices.take(NOTICES_MAX).collect()
 }
 
-pub(super) fn unused_keys(state: &ClusterState) -> Vec<Problem> {
+/// The machine of a master gets a key even if it runs no agent.
+pub(super) fn unused_keys(state: &ClusterState, masters: &[KnownMaster]) -> Vec<Problem> {
     let notice = |(id, hostname): (_, &str)| {
         let message =
             format!("has joined but never registered; start it, or run 'platformd agents remove {id}'");
         Problem::new(ProblemCode::AgentUnregistered, Subject::Agent(hostname.to_owned()), message)
     };
-    unregistered_agents(state).take(NOTICES_MAX).map(notice).collect()
+    let is_master = |hostname: &str| masters.iter().any(|known| known.master.host() == hostname);
+    unregistered_agents(state)
+        .filter(|(_, hostname)| !is_master(hostname))
+        .take(NOTICES_MAX)
+        .map(notice)
+        .collect()
 }
 
 pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
@@ -200,7 +207,9 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
 pub(super) fn unserved_hosts(state: &ClusterState, ingresses: &Ingresses) -> Vec<(AppId, String)> {
     let problem = |app: &AppId| {
         ingresses.hosts_of(state, app).into_iter().filter(|host| host.is_from_label).find_map(|host| {
-            let problem = host.problem.filter(|problem| problem.code != HostProblemCode::NoInstance)?;
+            let problem = host.problem.filter(|problem| {
+                ![HostProblemCode::NoInstance, HostProblemCode::Braked].contains(&problem.code)
+            })?;
             Some((app.clone(), format!("host {}{} {}", host.host, host.path, problem.message)))
         })
     };

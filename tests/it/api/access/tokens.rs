@@ -163,6 +163,9 @@ async fn master_without_current_state_accepts_only_passwords() {
     let ann = Client::admin();
     let client = ann.shop_deployer().await;
     let events = open_stream(&client, "/v1/events").await;
+    *ann.api.store.quorum_is_lost.lock().unwrap() = true;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    expect_code(client.get("/v2/apps?stale=true").await, 503, "token_unverifiable");
     ann.api.store.leadership.send_replace(Leadership { term: 1, is_leader: false, leader: None });
     let message = expect_code(client.get("/v2/apps?stale=true").await, 503, "token_unverifiable");
     assert!(message.contains("no contact with a leader"), "{message}");

@@ -1,0 +1,54 @@
+//! Decides which data the apps of a restored cluster start with.
+//!
+//! The state lacks the instances that were created after the backup, but their volumes are still on the agents.
+
+use std::collections::BTreeMap;
+
+use crate::domain::{AppId, Level, VolumeStatus};
+use crate::state::{ClusterState, Command, InstanceRow, PersistentVolume};
+
+/// What the release of the brake does to the volumes of one app.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct VolumePlan {
+    /// Each gives an unclaimed volume of the app to an instance that has none.
+    pub adoptions: Vec<Command>,
+    /// Instances that start with empty volumes.
+    pub empty: usize,
+    /// Whether an instance starts with an earlier volume, while the one that a task uses now stays unclaimed.
+    pub goes_back: bool,
+}
+
+/// Omits apps whose instances all keep their volumes. Empty unless the brake of a restored cluster is on.
+pub fn plan_restored_volumes(state: &ClusterState) -> BTreeMap<&AppId, VolumePlan> {
+    let apps = state.apps.iter().map(|(app, _)| app).filter(|_| state.is_braked_after_restore());
+    let plans = apps.filter_map(|app| Some((app, plan(state, app)?)));
+    plans.filter(|(_, plan)| *plan != VolumePlan::default()).collect()
+}
+
+fn plan(state: &ClusterState, app: &AppId) -> Option<VolumePlan> {
+    let spec = &state.current(app).filter(|it| it.spec.is_resident() && it.spec.instances > 0)?.spec;
+    let has_data = |row: &&InstanceRow| row.has_volumes || (row.is_counted() && row.is_live());
+    let (holders, others): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
+        state.app_instances(app).partition(has_data);
+    let missing = usize::try_from(spec.instances).unwrap_or(usize::MAX).saturating_sub(holders.len());
+    let volumes = state.persistent_volumes(Some(app)).into_iter();
+    let (used, idle): (Vec<PersistentVolume>, Vec<PersistentVolume>) =
+        volumes.filter(|it| it.status == VolumeStatus::Unclaimed).partition(|it| it.has_task);
+    // If there are more volumes than instances, only the user can choose.
+    let adopted: Vec<&PersistentVolume> = match () {
+        () if state.level() < Level::V0_3 || used.len() > missing => Vec::new(),
+        () if used.len() + idle.len() > missing => used.iter().collect(),
+        () => used.iter().chain(&idle).collect(),
+    };
+    let mut replaced = others.into_iter().filter(|row| row.is_pending()).map(|row| row.id.clone());
+    let adopt = |volume: &&PersistentVolume| Command::AdoptVolume {
+        agent: volume.agent.clone(),
+        volume: volume.instance.clone(),
+        replace: replaced.next(),
+    };
+    Some(VolumePlan {
+        adoptions: adopted.iter().map(adopt).collect(),
+        empty: missing.saturating_sub(adopted.len()),
+        goes_back: used.len() > adopted.len() && holders.iter().any(|row| row.is_pending()),
+    })
+}
