@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::client::{ask_until, pause, random_master};
+use crate::delays::Delays;
 use crate::faults::{Faults, Step};
 use crate::oracle::Oracle;
 use crate::simulation::{self, Machine, SeededRng};
@@ -45,6 +46,7 @@ pub fn run(seed: u64, oracle: &Oracle) -> Result<usize, String> {
         simulation::add_master(&mut sim, seed, n, name, &masters, oracle, Arc::new(SystemClock));
         simulation::add_agent(&mut sim, seed, n, machine, &masters, Arc::new(SystemClock));
     }
+    Delays::of(seed).apply(&sim, &masters, &agents);
     let is_healed = Arc::new(AtomicBool::new(false));
     sim.client("operator", SeededRng::scope(seed, scale_app(masters.clone(), Arc::clone(&is_healed))));
     for (n, (id, role, cpus)) in (1..).zip([("limited", "team", 2), ("greedy", "*", 3)]) {

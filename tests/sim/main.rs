@@ -11,6 +11,7 @@
 //! Each seed runs in its own process, because the runtime has random state that is global to a process.
 
 mod client;
+mod delays;
 mod faults;
 mod frameworks;
 mod host_proxy;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::client::ask_until;
+use crate::delays::Delays;
 use crate::faults::Step;
 use crate::oracle::Oracle;
 use crate::simulation::{self, Machine, SeededRng};
@@ -98,6 +99,7 @@ impl<'a> Cluster<'a> {
         }
         let machine = Machine::new("agent");
         simulation::add_agent(&mut sim, seed, 0, &machine, &masters, new_clock());
+        Delays::of(seed).apply(&sim, &masters, &["agent".to_owned()]);
         let (sender, runs) = watch::channel(None);
         sim.client("client", SeededRng::scope(seed, create_and_watch_job(masters.clone(), sender)));
         let rng = StdRng::seed_from_u64(seed);

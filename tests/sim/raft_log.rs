@@ -16,6 +16,7 @@ use platformd::testkit::an_agent;
 use platformd::transport::Security;
 use turmoil::Sim;
 
+use crate::delays::Delays;
 use crate::simulation::{self, SeededRng};
 
 #[derive(Default)]
@@ -85,7 +86,8 @@ pub fn run(seed: u64) -> usize {
             SeededRng::scope(rng_seed, run_master(host, Arc::clone(&observed)))
         });
     }
-    run_for(&mut sim, 2500);
+    Delays::NONE.apply(&sim, &[], &[]);
+    run_for(&mut sim, 4000);
     for round in 0..6 {
         let victim = format!("m{}", (seed + round) % 3 + 1);
         sim.crash(victim.clone());

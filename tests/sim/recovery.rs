@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::client::{STEADY, ask_until, definition};
+use crate::delays::Delays;
 use crate::faults::Step;
 use crate::oracle::Oracle;
 use crate::simulation::{self, Machine, MasterDisk, SeededRng};
@@ -106,6 +107,7 @@ impl<'a> Cluster<'a> {
         for (n, machine) in machines.iter().enumerate() {
             simulation::add_agent(&mut sim, seed, n, machine, &masters, Arc::new(SystemClock));
         }
+        Delays::of(seed).apply(&sim, &masters, &agents);
         let ((requests, received), (answered, responses)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         sim.client("client", SeededRng::scope(seed, send_requests(masters.clone(), received, answered)));

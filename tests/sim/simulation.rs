@@ -23,6 +23,7 @@ use platformd::raft::RaftSettings;
 use platformd::transport::Security;
 
 use crate::client;
+use crate::delays::Delays;
 use crate::faults::{Faults, Step};
 use crate::frameworks;
 use crate::host_proxy::SimulatedProxy;
@@ -137,6 +138,8 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
     for (n, machine) in machines.iter().enumerate() {
         add_agent(&mut sim, seed, n, machine, &masters, Arc::new(SystemClock));
     }
+    let delays = Delays::of(seed);
+    delays.apply(&sim, &masters, &agents);
     let phase = Arc::new(Phase::default());
     add_client(&mut sim, seed, &masters, oracle, &phase, replaces_tasks);
     let histories = Arc::new(Histories::default());
@@ -193,7 +196,7 @@ fn run_with(seed: u64, oracle: &Oracle) -> Result<String, String> {
         (register, lock) => return Err(format!("key: {register:?}; lock: {lock:?}")),
     };
     Ok(format!(
-        "seed {seed}: {}, {} crashes, {} partitions; key: {register}; lock: {lock}",
+        "seed {seed} ({delays}): {}, {} crashes, {} partitions; key: {register}; lock: {lock}",
         oracle.summary(),
         faults.crashes,
         faults.partitions
