@@ -23,9 +23,9 @@ const FAULTS_MAX: usize = 2;
 /// When the leader is isolated, counted from the first fault.
 const ISOLATED_AT: std::ops::Range<Step> = 500..6_000;
 /// Much longer than agents wait for a silent leader.
-const ISOLATED_FOR: std::ops::Range<Step> = 8_000..12_000;
-/// About as long as agents wait for a silent leader.
-const AGENT_LOSES_LEADER_FOR: std::ops::Range<Step> = 4_000..5_000;
+const ISOLATED_FOR: std::ops::Range<Step> = 12_000..15_000;
+/// Longer than agents wait for a silent leader, and then for a connection to it.
+const AGENT_LOSES_LEADER_FOR: std::ops::Range<Step> = 6_000..8_000;
 /// Shorter than `--agent-timeout`.
 const AGENT_LOSES_OTHERS_FOR: std::ops::Range<Step> = 4_000..5_000;
 
