@@ -80,8 +80,7 @@ impl Setup {
                 agent: Some(agent),
             });
         };
-        let file = SettingsFile::load(Some(path))?;
-        let roles = SettingsFile::roles(&std::fs::read_to_string(path).unwrap_or_default());
+        let (file, roles) = SettingsFile::load_with_roles(path)?;
         Ok(Self {
             file: Some(path.to_owned()),
             master: roles.has_master.then(|| MasterSettings::from_flags(file.master)).transpose()?,

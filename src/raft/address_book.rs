@@ -47,6 +47,7 @@ struct KnownPeer {
     clock: Option<Timestamp>,
     last_seen: Instant,
     disk: DiskReport,
+    election_timeout: Option<Duration>,
     /// `None` until it has answered a query of this master.
     round_trip: Option<Duration>,
     /// `None` unless it was started with `--join`.
@@ -104,9 +105,19 @@ impl AddressBook {
             PeerInfo { is_ready: true, .. } => JoinProgress::Ready,
             _ => JoinProgress::Copying,
         });
-        let (addresses, disk) = (addresses.clone(), peer_info.disk);
-        let peer =
-            KnownPeer { addresses, members, release, clock, last_seen, disk, round_trip: None, joining };
+        let (addresses, disk, election_timeout) =
+            (addresses.clone(), peer_info.disk, peer_info.election_timeout);
+        let peer = KnownPeer {
+            addresses,
+            members,
+            release,
+            clock,
+            last_seen,
+            disk,
+            election_timeout,
+            round_trip: None,
+            joining,
+        };
         let mut peers = self.peers();
         if let Some(known) = peers.get_mut(node).filter(|known| known.addresses == peer.addresses) {
             *known = KnownPeer { round_trip: known.round_trip, ..peer };
@@ -128,11 +139,11 @@ impl AddressBook {
         }
     }
 
-    /// The round trip to a master and the state of its disk, if it has reported recently.
-    pub(crate) fn link_and_disk(&self, node: u64) -> Option<(Option<Duration>, DiskReport)> {
+    /// The round trip to a master, the state of its disk and its election timeout, if it has reported recently.
+    pub(crate) fn timing(&self, node: u64) -> Option<(Option<Duration>, DiskReport, Option<Duration>)> {
         let peers = self.peers();
         let peer = peers.get(&node).filter(|peer| peer.last_seen.elapsed() < PEER_EXPIRY)?;
-        Some((peer.round_trip, peer.disk))
+        Some((peer.round_trip, peer.disk, peer.election_timeout))
     }
 
     pub(crate) fn lagging(&self) -> MutexGuard<'_, BTreeSet<u64>> {

@@ -114,6 +114,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         is_joining: settings.is_joining,
         raft: raft.clone(),
         disk: disk.clone(),
+        election_timeout: settings.timing.election_timeout,
         published: Arc::clone(&published),
         membership_status,
         leadership: leadership.clone(),

@@ -14,13 +14,14 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 impl Membership {
     /// Asks nobody.
     pub fn health(&self, node: u64) -> MasterHealth {
-        let (round_trip, disk) = if node == self.local_node.node {
-            (None, self.local_node.disk.report())
+        let (round_trip, disk, election_timeout) = if node == self.local_node.node {
+            (None, self.local_node.disk.report(), Some(self.local_node.election_timeout))
         } else {
-            self.address_book.link_and_disk(node).unwrap_or_default()
+            self.address_book.timing(node).unwrap_or_default()
         };
         MasterHealth {
             round_trip,
+            election_timeout,
             sync_time: disk.sync_micros.map(Duration::from_micros),
             is_disk_full: disk.is_full,
             is_lagging: self.address_book.lagging().contains(&node),

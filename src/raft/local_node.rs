@@ -27,6 +27,7 @@ pub(crate) struct LocalNode {
     pub(crate) is_joining: bool,
     pub(crate) raft: Raft,
     pub(crate) disk: DiskSpace,
+    pub(crate) election_timeout: std::time::Duration,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) membership_status: watch::Receiver<MembershipStatus>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -49,6 +50,7 @@ impl LocalNode {
             leader: self.leader(),
             release: Release::own(),
             disk: self.disk.report(),
+            election_timeout: Some(self.election_timeout),
             epoch: view.cluster.clone().map(|cluster| (cluster, view.epoch)),
             is_ready: *self.membership_status.borrow() == MembershipStatus::Member,
         }

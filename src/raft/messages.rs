@@ -102,6 +102,8 @@ pub(crate) struct PeerInfo {
     pub(crate) epoch: Option<(ClusterId, u64)>,
     #[serde(default)]
     pub(crate) disk: DiskReport,
+    #[serde(default)]
+    pub(crate) election_timeout: Option<std::time::Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

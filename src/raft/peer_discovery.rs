@@ -125,16 +125,19 @@ impl PeerDiscovery {
         addresses.remove(&self.local_node.addresses.cluster_address);
         let queries = addresses.into_iter().map(|address| async move {
             let answer = timed_exchange(&self.security, &address, own).await;
+            // At once: its clock would seem to be behind after the wait for a master that hangs.
+            if let Some((peer, round_trip)) =
+                answer.as_ref().ok().filter(|(it, _)| it.node != self.local_node.node)
+            {
+                self.address_book.record(peer);
+                self.address_book.record_round_trip(peer.node, *round_trip);
+            }
             (address, answer)
         });
         let mut peers = BTreeMap::from([(self.local_node.addresses.cluster_address.clone(), own.clone())]);
         for (address, answer) in join_all(queries).await {
             match answer {
-                Ok((peer, round_trip)) => {
-                    if peer.node != self.local_node.node {
-                        self.address_book.record(&peer);
-                        self.address_book.record_round_trip(peer.node, round_trip);
-                    }
+                Ok((peer, _)) => {
                     peers.insert(address, peer);
                 }
                 // The cluster secrets differ. Retrying does not help.

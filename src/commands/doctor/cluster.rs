@@ -12,7 +12,6 @@ use crate::cli::ExitError;
 use crate::cli::client::http::{MasterClient, get, send};
 use crate::cli::commands::brake;
 use crate::domain::Address;
-use crate::raft::RaftTiming;
 
 const ADD_MASTER: &str = "with 'platformd token create --join master' and 'platformd join TOKEN --master'";
 
@@ -36,10 +35,7 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
         Ok(list) => {
             let forming = list.forming().map(|text| Check("masters").problem(text, "start them"));
             findings.extend([forming.unwrap_or_else(|| quorum(&list.members)), encryption(&list.members)]);
-            findings.extend(timing(
-                &list.members,
-                setup.configured_master().map(|it| it.timing).unwrap_or_default(),
-            ));
+            findings.extend(timing(&list.members));
         }
         Err(error) => {
             findings.push(unreachable("masters", &error));
@@ -113,14 +109,21 @@ fn quorum(members: &[Member]) -> Finding {
 }
 
 /// `None` for a single master, and for those of a release that measures nothing.
-fn timing(members: &[Member], timing: RaftTiming) -> Option<Finding> {
-    let slowest = |millis: fn(&Member) -> Option<f64>| {
-        let measured = members.iter().filter_map(|member| Some((millis(member)?, member.cluster.as_str())));
+fn timing(members: &[Member]) -> Option<Finding> {
+    let members = || members.iter().filter(|member| member.is_reachable);
+    let slowest_of = |millis: fn(&Member) -> Option<f64>| {
+        let measured = members().filter_map(|member| Some((millis(member)?, member.cluster.as_str())));
         measured.max_by(|a, b| a.0.total_cmp(&b.0))
     };
-    let (round_trip, farthest) = slowest(|member| member.round_trip_millis)?;
-    let (sync, slowest) = slowest(|member| member.sync_millis)?;
-    let timeout = timing.election_timeout.as_secs_f64() * 1000.0;
+    let (round_trip, farthest) = slowest_of(|member| member.round_trip_millis)?;
+    let (sync, slowest) = slowest_of(|member| member.sync_millis)?;
+    let (timeout, patient) = slowest_of(|member| member.election_timeout_millis)?;
+    let check = Check("timing");
+    if members().filter_map(|member| member.election_timeout_millis).any(|other| other < timeout) {
+        let message =
+            format!("the election timeout is {timeout} ms on {patient}, and lower on another master");
+        return Some(check.warning(message, "set the same election-timeout on all masters"));
+    }
     let message = format!(
         "round trips take up to {round_trip} ms (to {farthest}), and syncs up to {sync} ms (on {slowest}); the \
          election timeout is {timeout} ms"
@@ -130,7 +133,6 @@ fn timing(members: &[Member], timing: RaftTiming) -> Option<Finding> {
     let seconds = (needed / 1000.0).ceil();
     let fix =
         format!("set election-timeout = \"{seconds}s\" on all masters, or give them faster disks or links");
-    let check = Check("timing");
     Some(if needed <= timeout { check.ok(message) } else { check.warning(message, fix) })
 }
 

@@ -31,6 +31,7 @@ pub struct Member {
     pub round_trip_millis: Option<f64>,
     /// The usual time of a recent sync of its log.
     pub sync_millis: Option<f64>,
+    pub election_timeout_millis: Option<f64>,
     pub version: Option<String>,
     pub level: Option<Level>,
 }

@@ -24,8 +24,8 @@ impl ClusterService {
         let losses: Vec<String> = losses.take(NAMED_APPS_MAX).collect();
         if !losses.is_empty() && !force {
             return Err(ServiceError::Conflict(format!(
-                "The brake stays on: {}. Wait for the agents that have the data; or stop such an app, release the brake, \
-                 and use 'platformd volumes restore' or 'import'. To go on without the data, pass --force (force=true)",
+                "The brake stays on: {}. Wait for the agents that have the data; or run 'platformd stop APP --force', release the \
+                 brake, and use 'platformd volumes restore' or 'import'. To go on without the data, pass --force (force=true)",
                 losses.join("; ")
             )));
         }

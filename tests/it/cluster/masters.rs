@@ -223,3 +223,19 @@ fn find_log(dir: &std::path::Path) -> std::path::PathBuf {
     found.sort();
     found.first().expect("a log segment").clone()
 }
+
+#[test]
+fn hung_master_makes_no_other_clock_look_wrong() {
+    let cluster = Cluster::start_with(3, 0, "process", &["--election-timeout", "2s"]);
+    let leader = cluster.leader();
+    cluster.masters[(leader + 1) % 3].as_ref().unwrap().signal(Signal::STOP);
+    let until = Instant::now() + Duration::from_secs(8);
+    while Instant::now() < until {
+        let status = eventually("the leader answers", || get(&cluster.http[leader], "/v1/status")).body;
+        assert!(!status.contains("clock_skew"), "{status}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let members = get(&cluster.http[leader], "/v1/members").unwrap().json()["members"].take();
+    let timeouts = members.as_array().unwrap().iter().filter(|it| it["electionTimeoutMillis"] == 2000.0);
+    assert!(timeouts.count() >= 2, "{members}");
+}

@@ -83,3 +83,18 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
     fs::write(&file, settings + "colour = 1\n").unwrap();
     expect(&doctor(), 1, &[("PROBLEM settings", "colour"), ("not checked backups", "on a master")]);
 }
+
+#[test]
+fn join_and_doctor_read_settings_however_they_are_saved() {
+    let (_first, _master, token) = Machine::first();
+    let machine = Machine::new();
+    machine.set_up(&["join", &token]).expect_success();
+    let (file, text) = (machine.path(SETTINGS), machine.read(SETTINGS));
+    let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [format!("\u{feff}{text}").into_bytes(), utf16] {
+        fs::write(&file, bytes).unwrap();
+        machine.set_up(&["join", &format!("\u{feff}{token}")]).expect_success();
+        let found = findings(&machine.run(&["--config", file.to_str().unwrap(), "doctor"]));
+        assert!(found.iter().any(|it| it.starts_with("ok settings") && it.contains("an agent")), "{found:?}");
+    }
+}

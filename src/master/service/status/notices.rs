@@ -197,9 +197,11 @@ pub(super) fn volume_notes(state: &ClusterState, agent: &AgentId, has_disk_press
         (unclaimed.len() > NAMED_VOLUMES_MAX)
             .then(|| format!("{} more", unclaimed.len() - NAMED_VOLUMES_MAX)),
     );
-    problems.extend((!names.is_empty()).then(|| {
-        format!("has unclaimed volumes: {}; use 'platformd volumes restore' or 'purge'", names.join(", "))
-    }));
+    // Under the brake, these commands are refused, and its release may give the volumes to their apps.
+    let advice =
+        if state.is_braked_after_restore() { "" } else { "; use 'platformd volumes restore' or 'purge'" };
+    problems
+        .extend((!names.is_empty()).then(|| format!("has unclaimed volumes: {}{advice}", names.join(", "))));
     problems
 }
 
