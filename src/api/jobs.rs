@@ -157,12 +157,17 @@ impl JobRequest {
         in_background(&self.body, work).await
     }
 
-    /// Metronome's default is the network of the host, which only admins may use.
-    async fn decode_job(&self) -> Result<DecodedJob, JobApiError> {
-        if self.caller.access.role == AccessRole::Admin {
-            return self.decode(decode_job).await;
-        }
-        self.decode(|body, now| decode_job(&with_bridge_by_default(body.clone()), now)).await
+    /// A job without `networks` keeps those of `stored`. For a new one, Metronome's default is the network of the host, which
+    /// only admins may use.
+    async fn decode_job(&self, stored: Option<&JobRow>) -> Result<DecodedJob, JobApiError> {
+        let stored = stored.map(|row| &row.definition).filter(|it| it.spec.image().is_some());
+        let networks = match stored.and_then(|it| serde_json::from_str::<Value>(&it.document).ok()) {
+            Some(document) => document.pointer("/run/networks").cloned(),
+            None if self.caller.access.role == AccessRole::Admin => None,
+            None => Some(json!([{ "mode": "container/bridge" }])),
+        };
+        let Some(networks) = networks else { return self.decode(decode_job).await };
+        self.decode(move |body, now| decode_job(&with_default_networks(body.clone(), networks), now)).await
     }
 
     async fn list(self) -> JobResponse {
@@ -190,7 +195,7 @@ impl JobRequest {
     }
 
     async fn create(self) -> JobResponse {
-        let job = self.decode_job().await?;
+        let job = self.decode_job(None).await?;
         let row = self.context.service.create_job(&self.caller, &job.id, job.content).await?;
         Ok(self.defined(StatusCode::CREATED, &row, job.warnings))
     }
@@ -204,7 +209,9 @@ impl JobRequest {
     }
 
     async fn replace(&self, keeps_schedules: bool) -> JobResponse {
-        let (id, job) = (self.job()?, self.decode_job().await?);
+        let id = self.job()?;
+        let stored = self.context.store().snapshot().jobs.get(&id).cloned();
+        let job = self.decode_job(stored.as_deref()).await?;
         let schedules =
             if keeps_schedules { NewSchedules::Keep } else { NewSchedules::Set(job.content.schedules) };
         let row =
@@ -381,13 +388,13 @@ impl JobRequest {
     }
 }
 
-fn with_bridge_by_default(mut job: Value) -> Value {
+fn with_default_networks(mut job: Value, networks: Value) -> Value {
     let is_empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
     if let Some(run) = job.get_mut("run").and_then(Value::as_object_mut)
         && ["docker", "ucr"].iter().any(|image| run.get(*image).is_some_and(Value::is_object))
         && run.get("networks").is_none_or(is_empty)
     {
-        run.insert("networks".to_owned(), json!([{ "mode": "container/bridge" }]));
+        run.insert("networks".to_owned(), networks);
     }
     job
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hyper::Method;
 use serde::de::DeserializeOwned;
 
 use super::client::http::{self, MasterClient, encode_segment, get_optional};
@@ -10,6 +11,7 @@ use super::client::marathon::{App, Apps, OneApp, SHORT_ID_CHARS, Versions};
 use super::{ExitError, exit_code, old_masters};
 use platformd_core::api_types::apps::{AppSummaries, AppSummary};
 use platformd_core::api_types::deployments::Deployment;
+use platformd_core::api_types::error::ErrorCode;
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::domain::AppId;
 
@@ -52,6 +54,12 @@ pub(super) async fn get<T: DeserializeOwned>(
         Some(found) => Ok(found),
         None => Err(not_found(master, app).await),
     }
+}
+
+/// False for a name outside the caller's scope, too: it may be that of a framework, an agent or an instance.
+pub(super) async fn exists(master: &MasterClient, app: &AppId) -> Result<bool, ExitError> {
+    let response = http::send(master, Method::GET, &api_path(app), None).await?;
+    Ok(response.code != ErrorCode::OutsideScope && response.into_optional::<Json>(master)?.is_some())
 }
 
 pub(super) async fn explain(master: &MasterClient, app: &AppId) -> Result<Explanation, ExitError> {
@@ -134,7 +142,11 @@ pub(super) async fn no_app(master: &MasterClient, app: &AppId) -> Option<ExitErr
     let more = if members.len() > MEMBERS_SHOWN { ", ..." } else { "" };
     members.truncate(MEMBERS_SHOWN);
     let text = format!("{app} is a group; name one of its apps: {}{more}", members.join(", "));
-    (!members.is_empty()).then(|| ExitError::new(exit_code::FAILED, text))
+    if members.is_empty() {
+        // A refusal says more than that the app was not found.
+        return get_optional::<Json>(master, &api_path(app)).await.err();
+    }
+    Some(ExitError::new(exit_code::FAILED, text))
 }
 
 /// Whether `name` has the form in which `ps` shows instances.

@@ -14,7 +14,7 @@ use super::client::http::{error_message, explain_code};
 use super::client::json::Json;
 use super::output::terminal::escape_line;
 use super::{ExitError, exit_code};
-use platformd_base::env::text::{self, TextError};
+use platformd_base::env::text;
 use platformd_core::api_types::definitions::Warning;
 use platformd_core::api_types::error::{ErrorBody, InvalidField};
 
@@ -47,15 +47,6 @@ struct Origin {
     document: usize,
     /// `(3)` for an element of a list.
     path: String,
-}
-
-/// Reads a file as it is. `-` is the standard input.
-pub(super) fn read_bytes(file: &Path, bytes_max: u64) -> Result<Vec<u8>, TextError> {
-    if file == Path::new("-") {
-        text::read_bytes(std::io::stdin(), bytes_max)
-    } else {
-        text::read_bytes(std::fs::File::open(file)?, bytes_max)
-    }
 }
 
 impl Documents {
@@ -96,7 +87,7 @@ impl Documents {
 
     pub(super) fn read(&mut self, file: &Path, bytes_max: u64) -> Result<(), ExitError> {
         let name = name_of(file);
-        let bytes = read_bytes(file, bytes_max).map_err(|error| invalid(&name, &error.to_string()))?;
+        let bytes = text::read_file(file, bytes_max).map_err(|error| invalid(&name, &error.to_string()))?;
         // A failed export leaves an empty file.
         if bytes.trim_ascii().is_empty() {
             return Err(invalid(&name, "the file is empty"));

@@ -2,7 +2,7 @@
 
 pub mod secrets;
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::cli::output::table::{count_of, rounded};
 use crate::cli::output::{now, print};
 use crate::cli::{ExitError, MasterAddress, exit_code};
 use crate::domain::Timestamp;
+use crate::env::text::is_standard_stream;
 use crate::exit::IntoExit;
 use crate::raft::backup::{self, BACKUP_BYTES_MAX, Backup, FormatError, Restored, Survivor};
 use crate::state::ClusterState;
@@ -53,7 +54,7 @@ pub enum BackupCommand {
     Save {
         #[command(flatten)]
         master: MasterAddress,
-        /// File to write; an earlier backup in it is replaced
+        /// File to write, or '-' for the standard output; an earlier backup in it is replaced
         file: PathBuf,
         /// Save the copy of the master in --url, which works without a leader but may lack the latest changes
         #[arg(long)]
@@ -61,6 +62,7 @@ pub enum BackupCommand {
     },
     /// Check a backup and show what it holds
     Verify {
+        /// File with the backup, or '-' for the standard input
         file: PathBuf,
         #[command(flatten)]
         keys: KeyFiles,
@@ -69,6 +71,7 @@ pub enum BackupCommand {
     ///
     /// Keeps a copy of what the directory holds. The cluster starts with the brake on.
     Restore {
+        /// File with the backup, or '-' for the standard input
         file: PathBuf,
         #[command(flatten)]
         dir: DataDir,
@@ -118,8 +121,19 @@ impl DataDir {
 }
 
 async fn save(master: &MasterClient, file: &Path, stale: bool) -> Result<(), ExitError> {
+    let is_piped = is_standard_stream(file) || file == Path::new("/dev/stdout");
+    if is_piped && std::io::stdout().is_terminal() {
+        return Err(ExitError::new(exit_code::USAGE, "cannot write a backup to a terminal; name a file"));
+    }
     let bytes = download(master, stale).await?;
     backup::check(&bytes).map_err(|problem| not_saved(master, &format!("the response {problem}")))?;
+    if is_piped {
+        // A reader that ends early has no backup, so that is an error, too.
+        let mut output = std::io::stdout().lock();
+        let written = output.write_all(&bytes).and_then(|()| output.flush());
+        return written
+            .map_err(|error| not_saved(master, &format!("cannot write to the standard output: {error}")));
+    }
     backup::write(file, &bytes).map_err(IntoExit::into_exit)?;
     print(&format!("Saved {} to {}.\n{NO_VOLUMES}", count_of(bytes.len() as u64, "byte"), file.display()))
 }

@@ -1,5 +1,6 @@
 //! Opens the ports of a master's API, keeps the certificate of `--tls-cert` up to date, and sets up the client of ACME.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use crate::api::HttpsListener;
 use crate::cli::{ExitError, exit_code};
 use crate::domain::Timestamp;
 use crate::env::net::TcpListener;
-use crate::env::private_file::read_private;
-use crate::env::{self, Clock as _, SystemClock, text};
+use crate::env::{self, Clock as _, SystemClock, private_file};
 use crate::settings::{AcmeSettings, Address, CertificateFiles, HttpsSettings, ListenAddress};
-use crate::transport::{AcmeClient, HttpsAcceptor, HttpsConnector, ServerCertificate};
+use crate::transport::{
+    AcmeClient, HttpsAcceptor, HttpsConnector, ServerCertificate, decode_pem_file, read_pem_file,
+};
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -108,10 +110,12 @@ fn follow_files(files: CertificateFiles, acceptor: HttpsAcceptor) -> Result<(), 
 }
 
 fn read(CertificateFiles { chain, key }: &CertificateFiles) -> Contents {
+    let read_key =
+        || -> Result<String, Box<dyn Error>> { Ok(decode_pem_file(&private_file::read_bytes(key)?)?) };
     Ok((
-        text::read(chain, CHAIN_BYTES_MAX)
+        read_pem_file(chain, CHAIN_BYTES_MAX)
             .map_err(|error| format!("--tls-cert {}: {error}", chain.display()))?,
-        read_private(key).map_err(|error| format!("--tls-key {}: {error}", key.display()))?,
+        read_key().map_err(|error| format!("--tls-key {}: {error}", key.display()))?,
     ))
 }
 
@@ -132,9 +136,11 @@ fn has_expired(certificate: &ServerCertificate) -> bool {
 
 pub(super) fn serve(acceptor: &HttpsAcceptor, certificate: &ServerCertificate) -> Result<(), String> {
     acceptor.set_certificate(certificate).map_err(|error| format!("cannot use the certificate: {error}"))?;
-    let expires = expiry(certificate);
+    let (starts, expires) = (Timestamp::from_seconds(certificate.starts_at), expiry(certificate));
     if has_expired(certificate) {
         tracing::error!(%expires, "loaded an expired certificate; replace --tls-cert");
+    } else if starts.as_millis() > SystemClock.now_millis() {
+        tracing::warn!(%starts, "loaded a certificate that is not valid yet; check --tls-cert and the clock");
     } else {
         tracing::info!(%expires, "certificate loaded");
     }

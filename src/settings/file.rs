@@ -11,6 +11,9 @@ use crate::env::text;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// From which a known key is suggested for an unknown one.
+const SIMILARITY_MIN: f64 = 0.7;
+
 /// Unknown tables and keys are errors.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -36,10 +39,14 @@ impl SettingsFile {
 
     /// Loads `path`; without a path, returns empty settings.
     pub fn load(path: Option<&Path>) -> Result<Self, BadSetting> {
-        let Some(path) = path else { return Ok(Self::default()) };
+        path.map_or_else(|| Ok(Self::default()), |path| Ok(Self::load_with_roles(path)?.0))
+    }
+
+    pub fn load_with_roles(path: &Path) -> Result<(Self, Roles), BadSetting> {
         let text =
             text::read(path, FILE_BYTES_MAX).map_err(|error| invalid_file(path, &error.to_string()))?;
-        Self::parse(&text).map_err(|error| invalid_file(path, &describe(&error, &text)))
+        let file = Self::parse(&text).map_err(|error| invalid_file(path, &describe(&error, &text)))?;
+        Ok((file, Self::roles(&text)))
     }
 
     pub fn parse(text: &str) -> Result<Self, toml::de::Error> {
@@ -55,7 +62,46 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
     let has_cause = |it: &str| it.starts_with("```") || it.contains(text::is_invisible);
     let advice = text.lines().nth(line - 1).is_some_and(has_cause).then(|| text::syntax_advice(text, line));
+    let message =
+        advice.is_none().then(|| describe_setting(text, line, &message)).flatten().unwrap_or(message);
     format!("line {line}, column {column}: {message}{}", advice.unwrap_or_default())
+}
+
+/// A better message for a line that has an unknown key, or a value that must be in quotes.
+fn describe_setting(text: &str, line: usize, message: &str) -> Option<String> {
+    let (key, value) = text.lines().nth(line - 1)?.split_once('=')?;
+    let (key, value) = (key.trim(), value.trim());
+    let tables = [("master", MasterFlags::FIELDS), ("agent", AgentFlags::FIELDS), ("dev", DevFlags::FIELDS)];
+    let header = text.lines().take(line).filter_map(|it| it.trim().strip_prefix('[')?.split_once(']')).last();
+    let own = tables.iter().find(|(name, _)| Some(*name) == header.map(|(name, _)| name.trim()));
+    let keys = |fields: &'static [&str]| fields.iter().map(|field| field.replace('_', "-"));
+    if own.is_some_and(|(_, fields)| keys(fields).any(|it| it == key)) {
+        let form = match value.chars().next()? {
+            '[' => r#"one text with commas, such as "a:5050,b:5050""#,
+            '0'..='9' => r#"a text in quotes, and for a time its unit, such as "20s""#,
+            't' | 'f' => r#"a text in quotes, such as "off""#,
+            _ => return None,
+        };
+        return message.ends_with("expected a string").then(|| format!("{key} takes {form}"));
+    }
+    // Other text before `=` may be a part of a password.
+    if !key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        || !message.starts_with("unknown field")
+    {
+        return None;
+    }
+    let similarity = |known: &String| strsim::normalized_damerau_levenshtein(known, key);
+    let known = own.into_iter().flat_map(|(_, fields)| keys(fields));
+    let similar = known
+        .filter(|it| similarity(it) >= SIMILARITY_MIN)
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    let advice = match (tables.iter().find(|(_, fields)| keys(fields).any(|it| it == key)), similar) {
+        (Some((table, _)), _) => format!("it belongs below [{table}]"),
+        (None, Some(similar)) => format!("did you mean '{similar}'?"),
+        // The parser's message lists all keys.
+        (None, None) => return None,
+    };
+    Some(format!("unknown field `{key}`; {advice}"))
 }
 
 fn invalid_file(path: &Path, reason: &str) -> BadSetting {

@@ -17,6 +17,8 @@ macro_rules! flags {
         }
 
         impl $name {
+            pub(super) const FIELDS: &[&str] = &[$(stringify!($field)),*];
+
             /// Takes what is not set from `file`.
             #[must_use]
             pub fn or(self, file: Self) -> Self {

@@ -94,7 +94,11 @@ pub(super) fn duration(
     let parsed = if raw == "0" { Ok(Duration::ZERO) } else { parse_duration(&raw) };
     let value = parsed.map_err(|expected| BadSetting::new(flag, raw.as_str(), expected))?;
     if value < min || value > max {
-        let expected = format!("expected between {} s and {} s", min.as_secs_f64(), max.as_secs());
+        let min = match min.subsec_millis() {
+            0 => format!("{} s", min.as_secs()),
+            _ => format!("{} ms", min.as_millis()),
+        };
+        let expected = format!("expected between {min} and {} s", max.as_secs());
         return Err(BadSetting::new(flag, raw, expected));
     }
     Ok(value)

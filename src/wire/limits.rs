@@ -54,6 +54,11 @@ pub(super) fn entries_max(field: &str) -> usize {
     }
 }
 
+/// The limit that a user must meet after exceeding [`entries_max`].
+pub(super) fn stated_max(field: &str) -> usize {
+    if matches!(field, "env" | "environment") { validate::ENV_ENTRIES_MAX } else { entries_max(field) }
+}
+
 /// # Errors
 /// If `value` is a list or an object with more than [`LISTED_MAX`] entries.
 pub fn check_listed(value: &Value, path: &str) -> Result<(), Violation> {

@@ -255,6 +255,19 @@ impl<'v, 'p> Fields<'v, 'p> {
         Some(text)
     }
 
+    /// As [`Self::non_empty_text`], without control characters.
+    pub(super) fn one_line(&mut self, name: &'static str) -> Option<String> {
+        let text = self.non_empty_text(name);
+        self.refuse_controls(name, text.as_deref());
+        text
+    }
+
+    pub(super) fn refuse_controls(&self, name: &str, text: Option<&str>) {
+        if text.is_some_and(|text| text.contains(char::is_control)) {
+            self.violation(name, "must not contain a newline or another control character");
+        }
+    }
+
     pub(super) fn flag(&mut self, name: &'static str) -> Option<bool> {
         let value = self.value(name)?;
         if value.as_bool().is_none() {
@@ -315,7 +328,12 @@ impl<'v, 'p> Fields<'v, 'p> {
 
     fn has_few_entries(&self, name: &str, count: usize) -> bool {
         let max = limits::entries_max(name);
-        count <= max || self.problems.exceeds_limit(Violation::too_many(&self.path_of(name), count, max))
+        count <= max
+            || self.problems.exceeds_limit(Violation::too_many(
+                &self.path_of(name),
+                count,
+                limits::stated_max(name),
+            ))
     }
 
     /// Reports more items than [`limits::entries_max`].

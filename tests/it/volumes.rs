@@ -150,8 +150,11 @@ fn counts_instance_with_volumes_as_lost_with_its_agent() {
 /// Leaves the volume of an instance on the machine, without a task.
 async fn create_volume(machine: &Arc<FakeMachine>, id: &InstanceId) {
     let mut launch = TaskRecord::with_id_only(&TaskId::of(id, 1), "", Default::default()).launch;
-    launch.agent_volumes =
-        vec![LaunchVolume { container_path: "data".to_owned(), source: VolumeSource::Persistent }];
+    launch.agent_volumes = vec![LaunchVolume {
+        container_path: "data".to_owned(),
+        source: VolumeSource::Persistent,
+        file_mode: None,
+    }];
     machine.driver().start(&launch, CancellationToken::new()).await.unwrap();
     machine.reboot();
 }

@@ -70,7 +70,7 @@ def start_apps(pages, port):
     web = {"cmd": SAMPLE_APP, "instances": 2, "portDefinitions": [{"port": port}], "healthChecks": [check]}
     strategy = {"minReadySeconds": 0, "canary": {"share": 50}}
     pages.api("PUT", "/v2/apps/shop/web", {**SMALL, **web, "upgradeStrategy": strategy})
-    chatter = f'echo "{HOSTILE}"; for n in 1 2 3 4 5 6; do echo "line $n"; sleep 0.3; done; echo "ERROR gave up"; exec sleep 1000'
+    chatter = f'echo "{HOSTILE}"; for n in 1 2 3 4 5 6; do echo "line $n"; sleep 0.3; done; printf "ERROR \\033[1;32mgave\\033[0m up\\n"; exec sleep 1000'
     pages.api("PUT", "/v2/apps/shop/worker", {**SMALL, "cmd": chatter, "instances": 2, "upgradeStrategy": {"minReadySeconds": 1}})
     threading.Thread(target=send_requests, args=[port], daemon=True).start()
 
@@ -176,6 +176,7 @@ def read_logs(pages, downloads):
     instances = sorted({instance for _, instance, _ in lines})
     assert [len(it) for it in instances] == [8, 8], lines
     pages.wait("//main//*[@class='error'][span='ERROR gave up']")
+    pages.wait("//main//span[@class='ansi-green ansi-bold'][.='gave']")
     pages.call("POST", f"/element/{pages.wait('//main//input')}/value", {"text": "LINE 3"})
     pages.text("2 of 16 lines")
     assert [text for _, _, text in shown()] == ["line 3"] * 2

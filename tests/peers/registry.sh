@@ -159,6 +159,11 @@ runs_local_image() {
 }
 check "an image that was built locally runs by name" runs_local_image
 
+push back:live one
+run deploy "$(app back "$images/back:live" "$with_secret")" >/dev/null
+push back:live two
+run restart back >/dev/null
+
 kill "$registry_pid"
 wait "$registry_pid" || true
 restarts_from_cache() {
@@ -166,6 +171,12 @@ restarts_from_cache() {
     answers web 2 five
 }
 check "a restart uses the cached image while the registry is down" restarts_from_cache
+
+rolls_back_from_cache() {
+    run rollback back
+    answers back 1 one
+}
+check "a rollback to the earlier image of a tag needs no registry" rolls_back_from_cache
 
 hides_password() { ! grep -rF -e "${login#*:}" -e "$(printf %s "$login" | base64)" --exclude-dir tasks "$dir"/*.log "$dir/master" "$dir/agent"; }
 check "the password is in no log and not in the state" hides_password

@@ -25,7 +25,7 @@ const PULL_CONFIG: &str = "pull-config";
 /// Largest value of an environment variable.
 const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;
 
-/// Every user of a container can read a secret file, but on the host only the owner of its directory can open it.
+/// Without a `fileMode`, every user of a container can read a secret file, but on the host only the owner of its directory can open it.
 const FILE_MODE: u32 = 0o444;
 
 /// The part of a Docker configuration that a secret of the cluster may provide. A credential helper would give the app
@@ -96,7 +96,7 @@ fn read_secret(dir: Option<&PathBuf>, source: &str) -> Result<String, String> {
     let text = fs::read_to_string(&path)
         .map_err(|error| format!("cannot read secret {}: {error}", path.display()))?;
     // Editors and `echo` end files with a newline.
-    let value = text.strip_suffix('\n').unwrap_or(&text);
+    let value = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
     if value.len() > VARIABLE_BYTES_MAX || value.contains('\0') {
         return Err(format!(
             "secret {} cannot be an environment variable: it is larger than {VARIABLE_BYTES_MAX} bytes or contains NUL",
@@ -126,7 +126,8 @@ pub(super) fn provide_file(
         fs::create_dir_all(task_dir)?;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let path = dir.join(at.to_string());
-        io::copy(&mut content, &mut create(&path, FILE_MODE)?)?;
+        let mode = launch.agent_volumes.get(at).and_then(|volume| volume.file_mode);
+        io::copy(&mut content, &mut create(&path, mode.unwrap_or(FILE_MODE))?)?;
         Ok(path)
     };
     Ok(write())
@@ -138,13 +139,13 @@ pub(super) fn replace_files(launch: &TaskLaunch, task_dir: &Path) -> io::Result<
     for (at, volume) in launch.agent_volumes.iter().enumerate() {
         let VolumeSource::Secret(source) = &volume.source else { continue };
         let Some(value) = launch.secret_value(source).map_err(io::Error::other)? else { continue };
-        let path = dir.join(at.to_string());
+        let (path, mode) = (dir.join(at.to_string()), volume.file_mode.unwrap_or(FILE_MODE));
         if launch.container.is_some() {
-            overwrite(&path, value)?;
+            overwrite(&path, value, mode)?;
         } else {
             // The directory may belong to the task's user, so nothing in it is opened.
             let (new, owner) = (path.with_extension("new"), dir.metadata()?);
-            let mut file = create(&new, FILE_MODE)?;
+            let mut file = create(&new, mode)?;
             file.write_all(value)?;
             fchown(&file, Some(owner.uid()), None)?;
             fs::rename(new, path)?;
@@ -154,13 +155,13 @@ pub(super) fn replace_files(launch: &TaskLaunch, task_dir: &Path) -> io::Result<
 }
 
 /// Keeps the inode, which is mounted into a container.
-fn overwrite(path: &Path, value: &[u8]) -> io::Result<()> {
+fn overwrite(path: &Path, value: &[u8], mode: u32) -> io::Result<()> {
     if fs::read(path)? == value {
         return Ok(());
     }
-    fs::set_permissions(path, Permissions::from_mode(FILE_MODE | 0o200))?;
+    fs::set_permissions(path, Permissions::from_mode(mode | 0o200))?;
     let mut file = OpenOptions::new().write(true).open(path)?;
-    file.set_permissions(Permissions::from_mode(FILE_MODE))?;
+    file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(value)?;
     file.set_len(value.len() as u64)
 }

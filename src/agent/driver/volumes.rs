@@ -244,6 +244,7 @@ mod tests {
     fn launch(task: &str, volumes: &[(&str, VolumeSource)]) -> TaskLaunch {
         let mut launch = TaskRecord::with_id_only(&TaskId::new(task), "", Timestamp::default()).launch;
         let volume = |(path, source): &(&str, VolumeSource)| LaunchVolume {
+            file_mode: None,
             container_path: (*path).to_owned(),
             source: source.clone(),
         };

@@ -59,15 +59,18 @@ pub(super) fn logstash(lines: &[LogLine], agent: &str) -> String {
 }
 
 /// Loki drops a line that has the time and the text of the previous one.
-pub(super) fn loki(lines: &[LogLine], agent: &str) -> String {
+pub(super) fn loki(lines: &[LogLine], agent: &str, labels_instance: bool) -> String {
     let mut streams: BTreeMap<_, Vec<Value>> = BTreeMap::new();
     for line in lines {
+        let (app, instance) = (&line.source.app, &line.source.instance);
         let nanoseconds = format!("{}{:06}", line.at.as_millis(), line.nanos);
-        streams.entry((&line.source, stream(line))).or_default().push(json!([nanoseconds, message(line)]));
+        let metadata = (!labels_instance).then(|| json!({ "instance": instance }));
+        let value = [json!(nanoseconds), json!(message(line))].into_iter().chain(metadata).collect();
+        streams.entry((app, labels_instance.then_some(instance), stream(line))).or_default().push(value);
     }
-    let streams = streams.into_iter().map(|((source, stream), values)| {
-        let labels =
-            json!({ "app": source.app, "instance": source.instance, "agent": agent, "stream": stream });
+    let streams = streams.into_iter().map(|((app, instance, stream), values)| {
+        let mut labels = BTreeMap::from([("app", app.as_str()), ("agent", agent), ("stream", stream)]);
+        labels.extend(instance.map(|instance| ("instance", instance.as_str())));
         json!({ "stream": labels, "values": values })
     });
     json!({ "streams": streams.collect::<Vec<_>>() }).to_string()
@@ -149,7 +152,7 @@ mod tests {
             json!({"@timestamp": "1970-01-01T00:00:00.001Z", "message": "one \"quoted\"", "app": "/team/web",
                 "instance": "i-1", "agent": "h1", "host": {"name": "h1"}, "stream": "stdout"})
         );
-        let pushed: Value = serde_json::from_str(&loki(&lines(), "h1")).unwrap();
+        let pushed: Value = serde_json::from_str(&loki(&lines(), "h1", true)).unwrap();
         let errors = &pushed["streams"][0];
         assert_eq!(errors["stream"]["stream"], "stderr");
         assert_eq!(errors["values"], json!([["2000007", "two"]]));

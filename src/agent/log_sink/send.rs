@@ -27,6 +27,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// First delay after a failure. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// After this many, the batch is given up, so that one refused stream does not hold up all others.
+const LIMITED_RETRIES_MAX: u32 = 3;
 /// Largest response that is read.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Longest part of a response in an error message.
@@ -37,6 +39,8 @@ const TENANT: &str = "x-scope-orgid";
 enum SendError {
     /// A retry may succeed.
     Unavailable(String),
+    /// Loki has reached its limit of bytes per second, which passes, or of streams, which may last for half an hour.
+    Limited(String),
     /// The server has refused these lines, and stored the others. Sorted by position.
     Refused(Vec<RefusedLine>),
     /// The server rejected the batch, which is not sent again. Loki stores the valid lines of such a batch.
@@ -83,7 +87,7 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
     let mut is_available = true;
     loop {
         let mut lines = buffer.take(BATCH_BYTES).await;
-        let mut delay = RETRY_DELAY;
+        let (mut delay, mut limited) = (RETRY_DELAY, 0);
         loop {
             let sent = timeout(SEND_TIMEOUT, send(target, agent, &lines)).await;
             let timed_out = |_| Err(SendError::Unavailable(format!("no response within {SEND_TIMEOUT:?}")));
@@ -93,7 +97,11 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
                     None
                 }
                 Err(SendError::Refused(refused)) => keep_lines_to_retry(target, buffer, &mut lines, refused),
-                Err(SendError::RejectedBatch(reason)) => {
+                Err(SendError::Limited(reason)) if limited < LIMITED_RETRIES_MAX => {
+                    limited += 1;
+                    Some(reason)
+                }
+                Err(SendError::RejectedBatch(reason) | SendError::Limited(reason)) => {
                     tracing::warn!(?target, up_to = lines.len(), reason, "log sink rejected lines");
                     buffer.record_delivery(0, lines.len());
                     None
@@ -142,8 +150,8 @@ async fn send(target: &LogTarget, agent: &str, lines: &[LogLine]) -> Result<(), 
             let response = post(target, &path, "application/x-ndjson", text).await?;
             check_bulk_response(&response, lines.len())
         }
-        Kind::Loki { .. } => {
-            let text = encode::loki(lines, agent);
+        Kind::Loki { labels_instance, .. } => {
+            let text = encode::loki(lines, agent, *labels_instance);
             post(target, "/loki/api/v1/push", "application/json", text).await.map(drop)
         }
         Kind::Logstash => {
@@ -201,7 +209,7 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
         if let Some(authorization) = &target.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        if let Kind::Loki { tenant: Some(tenant) } = &target.kind {
+        if let Kind::Loki { tenant: Some(tenant), .. } = &target.kind {
             request = request.header(TENANT, tenant);
         }
         let request = request.header(header::CONTENT_TYPE, kind).body(Full::new(Bytes::from(body)))?;
@@ -213,11 +221,14 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
     let (status, body) = exchange.await.map_err(|error| SendError::Unavailable(error.to_string()))?;
     let reason = || format!("{status}: {}", shorten(&String::from_utf8_lossy(&body)));
     match status {
+        StatusCode::TOO_MANY_REQUESTS if matches!(target.kind, Kind::Loki { .. }) => {
+            Err(SendError::Limited(reason()))
+        }
         status if status.is_success() => Ok(body),
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
             Err(SendError::RejectedBatch(reason()))
         }
-        StatusCode::UNAUTHORIZED if target.kind == (Kind::Loki { tenant: None }) => {
+        StatusCode::UNAUTHORIZED if matches!(target.kind, Kind::Loki { tenant: None, .. }) => {
             let advice = "if Loki has tenants, use --log-sink loki://HOST:PORT/TENANT";
             Err(SendError::Unavailable(format!("{}; {advice}", reason())))
         }

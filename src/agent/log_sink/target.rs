@@ -37,19 +37,13 @@ impl Eq for Tls {}
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// With `is_ecs`, documents have no field that the Elastic Common Schema defines differently.
-    Elasticsearch {
-        index: String,
-        is_ecs: bool,
-    },
-    Loki {
-        tenant: Option<String>,
-    },
+    Elasticsearch { index: String, is_ecs: bool },
+    /// Without `labels_instance`, the instance is structured metadata, and makes no stream of its own.
+    Loki { tenant: Option<String>, labels_instance: bool },
     /// A JSON document per line, over TCP.
     Logstash,
     /// A line whose message would be longer than `message_bytes_max` is sent as several messages.
-    Syslog {
-        message_bytes_max: usize,
-    },
+    Syslog { message_bytes_max: usize },
 }
 
 /// Does not contain the password.
@@ -97,9 +91,9 @@ impl LogTarget {
         };
         let kind = match kind {
             "elasticsearch" => elasticsearch(path, option)?,
-            "loki" if option.is_none() => loki(path)?,
+            "loki" if matches!(option, None | Some("instance=metadata")) => loki(path, option.is_none())?,
             "logstash" if option.is_none() && path.is_empty() && user.is_none() => Kind::Logstash,
-            "loki" => return Err("unknown option; expected ca-file=FILE"),
+            "loki" => return Err("unknown option; expected ca-file=FILE or instance=metadata"),
             "syslog" if path.is_empty() && user.is_none() => syslog(option)?,
             _ => return Err(EXPECTED),
         };
@@ -147,13 +141,13 @@ fn elasticsearch(index: &str, option: Option<&str>) -> Result<Kind, &'static str
     }
 }
 
-fn loki(tenant: &str) -> Result<Kind, &'static str> {
+fn loki(tenant: &str, labels_instance: bool) -> Result<Kind, &'static str> {
     if tenant.len() > TENANT_BYTES_MAX || !has_only(tenant, b"!-_.*'()") || matches!(tenant, "." | "..") {
         return Err(
             "invalid tenant; expected loki://HOST:PORT/TENANT with at most 150 letters, digits and !-_.*'()",
         );
     }
-    Ok(Kind::Loki { tenant: (!tenant.is_empty()).then(|| tenant.to_owned()) })
+    Ok(Kind::Loki { tenant: (!tenant.is_empty()).then(|| tenant.to_owned()), labels_instance })
 }
 
 fn syslog(option: Option<&str>) -> Result<Kind, &'static str> {
@@ -178,7 +172,7 @@ mod tests {
         assert_eq!(found.kind, Kind::Elasticsearch { index: "logs-apps".to_owned(), is_ecs: false });
         assert_eq!((found.address.as_str(), found.authorization.is_some()), ("es.example:9200", true));
         assert!(!format!("{found:?}").contains("cret"));
-        assert_eq!(parse("loki://[::1]:3100/").kind, Kind::Loki { tenant: None });
+        assert_eq!(parse("loki://[::1]:3100/").kind, Kind::Loki { tenant: None, labels_instance: true });
         assert_eq!(parse("loki+https://[::1]:3100?ca-file=../../tests/it/localhost.pem").host(), "::1");
         assert_eq!(parse("syslog://10.0.0.1:514").kind, Kind::Syslog { message_bytes_max: 200_000 });
     }

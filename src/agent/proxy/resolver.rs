@@ -99,9 +99,9 @@ impl ResolverClient {
         self.state().catalog.is_some()
     }
 
-    /// The networks whose containers the resolver serves.
+    /// The bridges whose containers the resolver serves.
     pub(super) fn networks(&self) -> BTreeSet<ContainerNetwork> {
-        self.state().networks.served.clone()
+        self.state().networks.served.iter().copied().filter(|network| !network.is_loopback()).collect()
     }
 
     pub fn notify_catalog_changed(&self) {

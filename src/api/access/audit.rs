@@ -78,6 +78,7 @@ impl AuditEntry {
         entry.status = Some(response.status());
         entry.result = match response.status() {
             _ if response.extensions().get::<Refused>().is_some() => Outcome::Denied,
+            _ if entry.caller.notes.is_denied() => Outcome::Denied,
             status if status.is_server_error() => Outcome::Unknown,
             status if status.is_client_error() || status.is_redirection() => Outcome::Failed,
             _ => Outcome::Ok,
@@ -104,7 +105,7 @@ impl Drop for AuditEntry {
             result: self.result,
             status: self.status.map(|status| status.as_u16()),
         };
-        log.write(&serde_json::to_string(&line).unwrap_or_default());
+        log.write(&without_controls(&serde_json::to_string(&line).unwrap_or_default()));
     }
 }
 
@@ -114,4 +115,15 @@ fn without_token(object: &str) -> String {
         Some((start, _)) => format!("{start}{TOKEN_PREFIX}..."),
         None => object.to_owned(),
     }
+}
+
+/// JSON escapes only the controls of ASCII. Others, and changes of direction, also act on a terminal.
+fn without_controls(json: &str) -> String {
+    let escape = |character: char| match character {
+        '\u{7f}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            format!("\\u{:04x}", u32::from(character))
+        }
+        _ => character.to_string(),
+    };
+    json.chars().map(escape).collect()
 }

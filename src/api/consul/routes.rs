@@ -33,7 +33,7 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Handler)
             .query("recurse cas")
             .ok("Succeeded"),
-        route("PUT /v1/txn", Deploy, kv::transaction, "Change several keys together")
+        route("PUT /v1/txn", View, kv::transaction, "Read or change several keys together")
             .scoped(Handler)
             .body("Transaction")
             .ok("ConsulJson"),

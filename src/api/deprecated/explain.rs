@@ -11,7 +11,7 @@ use platformd_core::api_types;
 use platformd_core::domain::AgentInfo;
 use platformd_core::domain::Sorting as _;
 use platformd_core::scheduler::{
-    Explanation, IneligibleReason, InfeasibleAgent, UnmetRequirement, tie_breaker,
+    Explanation, IneligibleReason, InfeasibleAgent, Remedy, Suggestion, UnmetRequirement, tie_breaker,
 };
 use platformd_core::state::ClusterState;
 
@@ -79,9 +79,33 @@ fn renamed_fields(current: &Value, explanation: &Explanation) -> Value {
         "suitable": explanation.eligible,
         "obstacles": obstacles_json(&explanation.ineligible),
         "held": [],
-        "changes": [],
+        "changes": explanation.suggestions.iter().map(|it| change_json(it, current)).collect::<Value>(),
         "contradiction": null,
     })
+}
+
+fn change_json(Suggestion { text, agents, remedy }: &Suggestion, current: &Value) -> Value {
+    let lower =
+        |what: &str, from: f64, to: f64| json!({ "change": "lower", "what": what, "from": from, "to": to });
+    let mut change = match remedy {
+        Remedy::LowerResource { kind, from, to } => lower(kind.as_str(), from.to_f64(), to.to_f64()),
+        Remedy::LowerHealthCapacity { from, to } => {
+            lower("upgradeStrategy.minimumHealthCapacity", from.to_f64(), to.to_f64())
+        }
+        Remedy::DropConstraint(at) => {
+            json!({ "change": "drop", "what": format!("constraints({at})"), "positions": [at] })
+        }
+        Remedy::AnyPorts(fixed) => json!({ "change": "any", "what": "ports", "fixed": fixed }),
+        Remedy::RestoreAgents => json!({ "change": "return", "what": "agent" }),
+        Remedy::RaiseQuota => json!({ "change": "raise", "what": "quota" }),
+        Remedy::UseImage => json!({ "change": "add", "what": "image" }),
+        Remedy::AddAgent(facts) => {
+            let needs = current.get("requested");
+            return json!({ "change": "add", "what": "agent", "needs": needs, "facts": facts, "sentence": text });
+        }
+    };
+    extend(&mut change, json!({ "agents": agents, "sentence": text }));
+    change
 }
 
 /// Groups agents by all of their unmet requirements, the largest group first.

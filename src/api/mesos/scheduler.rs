@@ -109,6 +109,7 @@ async fn subscribe(
         Ok(subscribed) => subscribed,
         // As in Mesos, a refusal is a stream with one event.
         Err(CallError::Refused(message)) => {
+            caller.notes.deny();
             tracing::warn!(
                 framework = id.as_str().escape_default().to_string(),
                 message,
@@ -160,7 +161,8 @@ async fn carry_out(
         call.framework_id.as_ref().ok_or_else(|| calls::invalid("Expecting 'framework_id' to be present"))?;
     let (framework, principal) = (FrameworkId::new(id.value.as_str()), principal(parts, caller));
     let stream = parts.headers.get(STREAM_ID).map(|value| value.to_str().unwrap_or_default());
-    let origin = CallOrigin { framework: &framework, stream, access: &caller.access, principal };
+    let origin =
+        CallOrigin { framework: &framework, stream, access: &caller.access, principal, notes: &caller.notes };
     let (frameworks, state) = (&context.frameworks, context.store().snapshot());
     caller.note_object(format!("framework {framework}: {}", kind.name()));
     if kind == CallType::UpdateFramework {
@@ -171,7 +173,12 @@ async fn carry_out(
         frameworks.call(origin, FrameworkCall::Nothing).await?;
         calls::check_unchanged(&state, &framework, &update)?;
         let registration = calls::registration(&state, framework.clone(), *update, caller, principal);
-        Box::pin(frameworks.update(origin, registration.map_err(MesosError::bad_request)?)).await?;
+        let updated =
+            Box::pin(frameworks.update(origin, registration.map_err(MesosError::bad_request)?)).await;
+        if matches!(updated, Err(CallError::Refused(_))) {
+            caller.notes.deny();
+        }
+        updated?;
         return Ok(StatusCode::OK.into_response());
     }
     let call = calls::decode(kind, call, state.frameworks.active(&framework))?;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::images::awaited_pulls;
 use super::invalid;
+use crate::access::Admitted;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::JsonBytes;
@@ -23,7 +24,7 @@ use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use platformd_core::domain::{AppId, DeploymentId, Timestamp};
+use platformd_core::domain::{AppId, DeploymentId, Object, Permission, Timestamp};
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
@@ -38,10 +39,12 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn wait(
     State(context): State<Context>,
+    Admitted(caller): Admitted,
     JsonBytes(bytes): JsonBytes,
 ) -> Result<Json<Progress>, ApiError> {
     let ProgressRequest { changes, after, wait_millis } =
         decode_json(&bytes, |body| validate(serde_json::from_value(body).map_err(invalid)?)).await?;
+    changes.iter().try_for_each(|change| caller.authorize(Permission::View, Object::App(&change.app)))?;
     let deadline = Instant::now() + Duration::from_millis(wait_millis.unwrap_or(WAIT_MILLIS_MAX));
     let pause = if changes.len() > DETAILED_MAX { PAUSE_FOR_MANY } else { PAUSE };
     let (changes, mut applied) = (Arc::new(changes), context.store().applied_index());

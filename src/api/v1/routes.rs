@@ -259,6 +259,10 @@ pub(crate) fn all() -> Vec<Route> {
             .query("stale")
             .ok("SecretList")
             .scoped(Handler),
+        route("POST /v1/secrets", Deploy, secrets::put_several, "Create or change several secrets together")
+            .body("NewSecrets")
+            .ok("SecretResults")
+            .scoped(Handler),
         route("PUT /v1/secrets/{secret}", Deploy, secrets::put, "Create or change a secret")
             .body(BYTES)
             .ok("SecretResult")

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use crate::access::Admitted;
 use crate::context::Context;
@@ -13,9 +14,10 @@ use crate::route::{Resource, Route, Selection, Unmatched, Wildcard};
 use crate::server::write_request::WriteRequest;
 use platformd_base::env::blocking;
 use platformd_core::api_types::secrets::{
-    NewRecoveryKey, SecretInfo, SecretList, SecretResult, SecretResultKind, SecretStorage,
+    NEW_SECRETS_MAX, NewRecoveryKey, NewSecret, NewSecrets, SecretInfo, SecretList, SecretResult,
+    SecretResultKind, SecretResults, SecretStorage,
 };
-use platformd_core::domain::{Object, secret_name};
+use platformd_core::domain::{AccessRole, Object, parse_secret_name, secret_name};
 use platformd_core::state::ClusterState;
 use platformd_master::keyring::{KeyringError, Plaintext};
 use platformd_master::service::{Caller, Replace, SecretOutcome, SecretUser, secret_storage, secret_users};
@@ -42,7 +44,7 @@ pub(crate) async fn list(
     let work = move || {
         let secrets = describe(&view, &caller, is_locked);
         let mut warnings = Vec::from_iter(is_locked.then(|| KeyringError::Locked.to_string()));
-        warnings.extend(storage_warning(&view, secrets.iter().map(|secret| secret.storage)));
+        warnings.extend(storage_warning(&view, &caller, secrets.iter().map(|secret| secret.storage)));
         SecretList { secrets, warnings }
     };
     Ok(Json(blocking(work).await).into_response())
@@ -61,6 +63,7 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
             changed_by: row.changed_by.as_deref().map(str::to_owned),
             apps: Vec::new(),
             apps_with_earlier_value: Vec::new(),
+            apps_with_volumes: Vec::new(),
             jobs: Vec::new(),
             users_omitted: users.len().saturating_sub(USERS_MAX),
         };
@@ -70,6 +73,8 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
                     let is_earlier =
                         state.current(app).is_some_and(|it| state.keeps_earlier_secret(it, name));
                     info.apps_with_earlier_value.extend(is_earlier.then(|| app.to_string()));
+                    let has_volumes = state.current(app).is_some_and(|it| it.spec.is_resident());
+                    info.apps_with_volumes.extend(has_volumes.then(|| app.to_string()));
                     info.apps.push(app.to_string());
                 }
                 SecretUser::Job(job) => info.jobs.push(job.to_string()),
@@ -82,6 +87,7 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
 
 fn storage_warning(
     state: &ClusterState,
+    caller: &Caller,
     storages: impl IntoIterator<Item = SecretStorage>,
 ) -> Option<String> {
     let warning = storages.into_iter().find_map(|storage| match storage {
@@ -89,7 +95,7 @@ fn storage_warning(
             "secrets are stored in the clear in the masters' data directories and in backups; start the masters \
              with --cluster-secret-file to encrypt them",
         ),
-        SecretStorage::Encrypted if !state.has_recovery_key() => Some(
+        SecretStorage::Encrypted if !state.has_recovery_key() && caller.access.role == AccessRole::Admin => Some(
             "the secrets in a backup can only be restored with today's cluster secret; an admin creates a key for \
              that with 'platformd secret recovery-key'",
         ),
@@ -105,20 +111,67 @@ pub(crate) async fn put(
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
     let value = Plaintext::new(request.any_bytes().to_vec());
-    let (status, result) = match context.service.set_secret(&request.caller, &resource.id, &value).await? {
-        SecretOutcome::Created => (StatusCode::CREATED, SecretResultKind::Created),
-        SecretOutcome::Changed => (StatusCode::OK, SecretResultKind::Changed),
-        SecretOutcome::Unchanged => (StatusCode::OK, SecretResultKind::Unchanged),
-    };
-    let (name, state) = (secret_name(&resource.id), context.store().snapshot());
-    let mut warnings = Vec::from_iter(storage_warning(&state, [secret_storage(&state, &name, false)]));
-    // Files of several lines, such as keys in PEM, are expected to end with one.
-    if value.expose().strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n')) {
-        warnings.push(
-            "the value ends with a newline, which tasks get, too; to omit it, use printf %s".to_owned(),
+    let result = set(&context, &request.caller, &[(resource.id, value)]).await?.pop();
+    let is_created = result.as_ref().is_some_and(|it| it.result == SecretResultKind::Created);
+    Ok((if is_created { StatusCode::CREATED } else { StatusCode::OK }, Json(result)).into_response())
+}
+
+/// `POST /v1/secrets`
+pub(crate) async fn put_several(
+    State(context): State<Context>,
+    request: WriteRequest,
+) -> Result<Json<SecretResults>, ApiError> {
+    // The message of a decoder could repeat a value.
+    let invalid = || {
+        let expected = format!(
+            "Expected 'secrets' with 1 to {NEW_SECRETS_MAX} objects, each with 'name' and a 'value' in Base64."
         );
+        ApiError::new(StatusCode::BAD_REQUEST, expected)
+    };
+    let NewSecrets { secrets } = serde_json::from_slice(request.any_bytes()).map_err(|_| invalid())?;
+    let decode = |it: NewSecret| Some((it.name, Plaintext::new(BASE64_STANDARD.decode(it.value).ok()?)));
+    let secrets: Option<Vec<_>> = secrets.into_iter().map(decode).collect();
+    let secrets = secrets.filter(|it| (1..=NEW_SECRETS_MAX).contains(&it.len())).ok_or_else(invalid)?;
+    request.caller.note_objects(secrets.iter().filter_map(|(name, _)| parse_secret_name(name).ok()));
+    Ok(Json(SecretResults { results: set(&context, &request.caller, &secrets).await? }))
+}
+
+async fn set(
+    context: &Context,
+    caller: &Caller,
+    secrets: &[(String, Plaintext)],
+) -> Result<Vec<SecretResult>, ApiError> {
+    let outcomes = context.service.set_secrets(caller, secrets).await?;
+    let state = context.store().snapshot();
+    let describe = |((name, value), outcome): (&(String, Plaintext), SecretOutcome)| {
+        let result = match outcome {
+            SecretOutcome::Created => SecretResultKind::Created,
+            SecretOutcome::Changed => SecretResultKind::Changed,
+            SecretOutcome::Unchanged => SecretResultKind::Unchanged,
+        };
+        let name = secret_name(name);
+        let storage = storage_warning(&state, caller, [secret_storage(&state, &name, false)]);
+        let warnings = storage.into_iter().chain(value_warning(value.expose()).map(str::to_owned)).collect();
+        SecretResult { name, result, warnings }
+    };
+    Ok(secrets.iter().zip(outcomes).map(describe).collect())
+}
+
+/// Nobody can read the value later to find these.
+fn value_warning(value: &[u8]) -> Option<&'static str> {
+    match value {
+        [0xef, 0xbb, 0xbf, ..] => Some(
+            "the value starts with a byte order mark, which tasks get, too; save it as UTF-8 without one",
+        ),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => {
+            Some("the value looks like UTF-16, which cannot be a variable; save it as UTF-8")
+        }
+        // Files of several lines, such as keys in PEM, are expected to end with one.
+        [line @ .., b'\n'] if !line.contains(&b'\n') => {
+            Some("the value ends with a newline, which tasks get, too; to omit it, use printf %s")
+        }
+        _ => None,
     }
-    Ok((status, Json(SecretResult { name, result, warnings })).into_response())
 }
 
 /// `DELETE /v1/secrets/NAME`

@@ -11,6 +11,9 @@ use super::text;
 /// Maximum number of users per file. Larger organizations need a proxy with a user directory.
 const USERS_MAX: usize = 100;
 
+/// What `htpasswd`, `openssl passwd` and `mkpasswd` write.
+const HASH_PREFIXES: [&str; 9] = ["$apr1$", "$1$", "$2a$", "$2b$", "$2y$", "$5$", "$6$", "$y$", "{SHA}"];
+
 /// Why a credentials file is invalid. The message is printed after the flag and the file's path.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
@@ -56,6 +59,9 @@ impl CredentialsFile {
                 warnings.push(format!(
                     "line {number}: '#' and what follows are part of the password; give a comment its own line"
                 ));
+            }
+            if HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix)) {
+                warnings.push(format!("line {number}: this looks like a hash, but counts as the password; write the password itself"));
             }
             users.push([line, as_written.get(number - 1).copied().unwrap_or(line)].map(str::to_owned));
         }

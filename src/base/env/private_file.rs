@@ -27,7 +27,10 @@ pub fn read_private_verbatim(path: &Path) -> Result<String, PrivateFileError> {
     Ok(text::utf8(&read_bytes(path)?)?.to_owned())
 }
 
-fn read_bytes(path: &Path) -> Result<Vec<u8>, PrivateFileError> {
+pub fn read_bytes(path: &Path) -> Result<Vec<u8>, PrivateFileError> {
+    if text::is_standard_stream(path) {
+        return Ok(text::read_file(path, FILE_BYTES_MAX)?);
+    }
     let file = std::fs::File::open(path).map_err(TextError::Io)?;
     let mode = file.metadata().map_err(TextError::Io)?.permissions().mode() & 0o777;
     if mode & 0o007 != 0 {

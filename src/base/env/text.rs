@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::io::Read;
 use std::path::Path;
+use std::sync::OnceLock;
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -27,9 +28,26 @@ fn size(bytes: u64) -> String {
     if bytes >= 1 << 20 { format!("{} MiB", bytes >> 20) } else { format!("{} KiB", bytes >> 10) }
 }
 
+/// Whether `path` stands for the standard input or output.
+pub fn is_standard_stream(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
 /// Reads a file as [`clean`] text.
 pub fn read(path: &Path, bytes_max: u64) -> Result<String, TextError> {
-    clean(&read_bytes(std::fs::File::open(path)?, bytes_max)?)
+    clean(&read_file(path, bytes_max)?)
+}
+
+/// Reads a file as it is. `-` is the standard input, and has the same content each time that it is named.
+pub fn read_file(path: &Path, bytes_max: u64) -> Result<Vec<u8>, TextError> {
+    static INPUT: OnceLock<Vec<u8>> = OnceLock::new();
+    if !is_standard_stream(path) {
+        return read_bytes(std::fs::File::open(path)?, bytes_max);
+    }
+    if INPUT.get().is_none() {
+        let _read_by_another_thread = INPUT.set(read_bytes(std::io::stdin(), bytes_max)?);
+    }
+    read_bytes(INPUT.get().map_or(&[][..], Vec::as_slice), bytes_max)
 }
 
 /// Reads values that must stay as they are.
@@ -109,8 +127,18 @@ pub fn syntax_advice(text: &str, line: usize) -> String {
         (Some(it), _) if it.trim_start_matches(' ').starts_with('\t') => {
             "; indent with plain spaces".to_owned()
         }
+        (Some(it), _) if needs_quotes(it) => "; put the value in quotes".to_owned(),
         _ => String::new(),
     }
+}
+
+/// Whether YAML takes the value in this line for an alias or a mapping.
+fn needs_quotes(line: &str) -> bool {
+    let value =
+        line.split_once(": ").or_else(|| line.split_once("- ")).map_or("", |(_, value)| value.trim_start());
+    value.starts_with('*')
+        || value.starts_with("{{")
+        || (value.contains(": ") && !value.starts_with(['"', '\'', '{', '[']))
 }
 
 /// Describes a syntax error of `serde_json` in `text`. Adds the cause if it is a usual one.

@@ -87,6 +87,7 @@ impl Master {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MasterHealth {
     pub round_trip: Option<Duration>,
+    pub election_timeout: Option<Duration>,
     /// The usual time of a recent sync of its log.
     pub sync_time: Option<Duration>,
     pub is_disk_full: bool,

@@ -2,9 +2,12 @@
 
 use std::io;
 
-use tracing::Metadata;
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// Filters and log lines name a module as `platformd::MODULE`, whichever crate has it. These are the prefixes of modules
 /// in the crates: `platformd_core::state`, or `platformd_raft` for a crate that is one module.
@@ -82,6 +85,11 @@ impl io::Write for EventWriter {
     }
 }
 
+/// Below `info`, libraries print whole requests and log entries, with the secrets in them. No filter turns that on.
+fn is_safe(metadata: &Metadata<'_>) -> bool {
+    *metadata.level() <= Level::INFO || metadata.target().starts_with("platformd")
+}
+
 /// Starts logging. A second call has no effect. Lines pass through `escape`, since errors quote the text of users.
 pub fn start_tracing(filter: &str, format: LogFormat, escape: fn(&str) -> String) -> Result<(), String> {
     let filter = EnvFilter::try_new(filter_for_crates(filter)).map_err(|error| error.to_string())?;
@@ -91,8 +99,8 @@ pub fn start_tracing(filter: &str, format: LogFormat, escape: fn(&str) -> String
         // Otherwise, a closed standard error would cause a panic.
         .log_internal_errors(false);
     let started = match format {
-        LogFormat::Text => builder.with_ansi(false).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => builder.with_ansi(false).finish().with(filter_fn(is_safe)).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(is_safe)).try_init(),
     };
     // Fails if logging has started already, as in tests.
     drop(started);

@@ -15,6 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::crypto_provider;
+use super::pem::{self, PemError};
 
 /// Certificates are valid this long before they are issued, for clients whose clocks are behind.
 const BACKDATING: Duration = Duration::from_secs(86_400);
@@ -24,10 +25,16 @@ const TIME_MAX: u64 = 221_845_392_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
+    #[error("in the chain, {0}")]
+    Chain(PemError),
+    #[error("in the key, {0}")]
+    Key(PemError),
     #[error("no valid certificate found; expected PEM with BEGIN CERTIFICATE")]
     NoCertificate,
-    #[error("no usable private key found; expected PEM with an unencrypted RSA, ECDSA or Ed25519 key")]
-    NoKey,
+    #[error(
+        "this kind of key is not supported; use RSA with 2,048 to 4,096 bits, ECDSA on P-256 or P-384, or Ed25519"
+    )]
+    UnsupportedKey,
     #[error(
         "the key does not belong to the first certificate; use the key that the certificate was requested with, and in a \
          chain put the server's certificate first"
@@ -121,13 +128,14 @@ fn subject(name: &str) -> DistinguishedName {
 pub struct ServerCertificate {
     pub(super) key: Arc<CertifiedKey>,
     /// Seconds since the Unix epoch.
+    pub starts_at: i64,
     pub expires_at: i64,
 }
 
 impl ServerCertificate {
     pub fn from_pem(chain: &str, key: &str) -> Result<Self, CertificateError> {
-        let chain = parse_pem(chain).ok_or(CertificateError::NoCertificate)?;
-        Self::new(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| CertificateError::NoKey)?)
+        let chain = pem::chain(chain).map_err(CertificateError::Chain)?;
+        Self::new(chain, pem::private_key(key).map_err(CertificateError::Key)?)
     }
 
     fn new(
@@ -135,20 +143,15 @@ impl ServerCertificate {
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, CertificateError> {
         let first = chain.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
-        let expires_at = first.ok_or(CertificateError::NoCertificate)?.1.validity().not_after.timestamp();
+        let validity = first.ok_or(CertificateError::NoCertificate)?.1.validity().clone();
+        let (starts_at, expires_at) = (validity.not_before.timestamp(), validity.not_after.timestamp());
         let key = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => CertificateError::Mismatch,
             rustls::Error::InvalidCertificate(_) => CertificateError::NoCertificate,
-            _ => CertificateError::NoKey,
+            _ => CertificateError::UnsupportedKey,
         })?;
-        Ok(Self { key: Arc::new(key), expires_at })
+        Ok(Self { key: Arc::new(key), starts_at, expires_at })
     }
-}
-
-/// `None` if a certificate is damaged or incomplete.
-pub(super) fn parse_pem(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
-    let pem = crate::env::text::lines(pem).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
-    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().ok()
 }
 
 pub(super) fn to_pem(certificate: &CertificateDer<'_>) -> String {
@@ -170,7 +173,7 @@ pub struct Fingerprint(pub [u8; 32]);
 impl Fingerprint {
     /// Of the first certificate.
     pub fn of_pem(pem: &str) -> Option<Self> {
-        digest(&SHA256, parse_pem(pem)?.first()?).as_ref().try_into().ok().map(Self)
+        digest(&SHA256, pem::certificates(pem).ok()?.first()?).as_ref().try_into().ok().map(Self)
     }
 }
 

@@ -11,10 +11,11 @@ use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::certificate::{ServerCertificate, parse_pem, to_pem};
+use super::certificate::{ServerCertificate, to_pem};
+use super::pem::{self, read_pem_file};
+use super::trusted_leaf::TrustedLeaf;
 use super::{Io, TLS_HANDSHAKE, connect_unverified, crypto_provider};
 use crate::env::net::TcpStream;
-use crate::env::text;
 
 /// The certificates of a system have about 200 KiB.
 pub const CA_FILE_BYTES_MAX: u64 = 16 << 20;
@@ -29,25 +30,26 @@ impl HttpsConnector {
     /// If there are none.
     pub fn new(ca_file: Option<&Path>) -> io::Result<Self> {
         match ca_file {
-            Some(file) => Self::trusting(&text::read(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?),
+            Some(file) => Self::trusting(&read_pem_file(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?),
             None => Self::with_roots(rustls_native_certs::load_native_certs().certs),
         }
     }
 
     /// Trusts only the certificates in `pem`.
     pub fn trusting(pem: &str) -> io::Result<Self> {
-        Self::with_roots(parse_pem(pem).ok_or_else(|| io::Error::other("a certificate is damaged"))?)
+        Self::with_roots(pem::certificates(pem).map_err(io::Error::other)?)
     }
 
     fn with_roots(certificates: Vec<CertificateDer<'static>>) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
-        if roots.add_parsable_certificates(certificates).0 == 0 {
+        if roots.add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no certificate found"));
         }
         let config = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(TrustedLeaf::new(roots, certificates)?))
             .with_no_client_auth();
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
 use x509_parser::extensions::GeneralName;
 
-use super::certificate::{Authority, CertificateError, ServerCertificate, encode_pem, parse_pem, to_pem};
-use crate::env::text;
+use super::certificate::{Authority, CertificateError, ServerCertificate, encode_pem, to_pem};
+use super::pem;
 
 pub struct PemCertificate {
     /// Nothing but certificates, leaf first.
@@ -27,12 +26,11 @@ impl PemCertificate {
     /// # Errors
     /// If a part is missing or damaged, or the key does not belong to the first certificate.
     pub fn parse(chain: &str, key: &str) -> Result<Self, CertificateError> {
-        let certificates = parse_pem(chain).unwrap_or_default();
+        let certificates = pem::chain(chain).map_err(CertificateError::Chain)?;
         let parsed = certificates.iter().map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1));
         let parsed: Vec<_> = parsed.collect::<Option<_>>().unwrap_or_default();
         let leaf = parsed.first().ok_or(CertificateError::NoCertificate)?;
-        let key = text::lines(key).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| CertificateError::NoKey)?;
+        let key = pem::private_key(key).map_err(CertificateError::Key)?;
         let label = match key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",

@@ -13,6 +13,7 @@ use crate::output::print_note;
 use crate::{ExitError, exit_code};
 use platformd_base::env::credentials_file::CredentialsFile;
 use platformd_core::domain::DatacenterName;
+use platformd_core::domain::access::TOKEN_PREFIX;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 
@@ -104,7 +105,13 @@ impl MasterAddress {
 
 /// The `Authorization` header for a token, or for `NAME:PASSWORD`. Errors name `origin`, and never show the value.
 pub(crate) fn authorization(token: &str, origin: &str) -> Result<String, ExitError> {
-    let token = token.trim();
+    let token = token.trim_start_matches('\u{feff}').trim();
+    if token.contains(TOKEN_PREFIX) && !token.starts_with(TOKEN_PREFIX) && !token.contains(':') {
+        let text = format!(
+            "{origin} has other text around the token; a token starts with {TOKEN_PREFIX}, and has no quotes"
+        );
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
     let is_line = (1..=TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(char::is_control);
     if is_line && token.contains(':') {
         return Ok(format!("Basic {}", BASE64_STANDARD.encode(token)));

@@ -11,7 +11,7 @@ use crate::output::table::{Column, Width, column, format_table, rounded};
 use crate::output::terminal::escape_line;
 use crate::output::{now, print, print_note};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
-use platformd_base::env;
+use platformd_base::transport::read_pem_file;
 use platformd_core::api_types::certificates::{
     CertificateList, CertificateRequest, CertificateResult, CertificateSourceKind, HostCertificateInfo,
     OwnCertificateInfo,
@@ -96,12 +96,8 @@ pub async fn run(command: CertCommand) -> Result<(), ExitError> {
 }
 
 fn read(path: &Path) -> Result<String, ExitError> {
-    env::text::read(path, FILE_BYTES_MAX).map_err(|error| {
-        ExitError::new(
-            exit_code::USAGE,
-            format!("cannot read {}: {error}; expected a PEM file", path.display()),
-        )
-    })
+    read_pem_file(path, FILE_BYTES_MAX)
+        .map_err(|error| ExitError::new(exit_code::USAGE, format!("cannot use {}: {error}", path.display())))
 }
 
 async fn add(master: &MasterClient, files: &CertificateRequest) -> Result<(), ExitError> {

@@ -13,8 +13,8 @@ use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, column, format_table, rounded};
 use crate::output::{now, print, print_note};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
-use platformd_base::env::text;
 use platformd_base::transport::CA_FILE_BYTES_MAX;
+use platformd_base::transport::read_pem_file;
 use platformd_core::api_types::datacenters::{
     DATACENTERS_PATH, DatacenterInfo, DatacenterList, DatacenterStatus, LinkRequest, RemovedLink,
 };
@@ -112,7 +112,7 @@ pub async fn run(command: DatacentersCommand) -> Result<(), ExitError> {
 }
 
 fn read_certificates(file: &Path) -> Result<String, ExitError> {
-    text::read(file, CA_FILE_BYTES_MAX).map_err(|error| {
+    read_pem_file(file, CA_FILE_BYTES_MAX).map_err(|error| {
         ExitError::new(exit_code::USAGE, format!("cannot use --ca-file {}: {error}", file.display()))
     })
 }

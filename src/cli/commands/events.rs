@@ -77,7 +77,8 @@ async fn follow(
     let mut retry_until = Instant::now();
     loop {
         match print_events(master, &format!("/v1/events?since={last}{filter}"), &mut last, output).await {
-            Ok(()) => retry_until = Instant::now() + RECONNECT_TIMEOUT,
+            Ok(End::Lost) => retry_until = Instant::now() + RECONNECT_TIMEOUT,
+            Ok(End::Refused(error)) => return Err(error),
             Err(error) if Instant::now() >= retry_until || error.code != exit_code::FAILED => {
                 return Err(error);
             }
@@ -87,14 +88,23 @@ async fn follow(
     }
 }
 
+enum End {
+    Lost,
+    /// Another attempt cannot succeed.
+    Refused(ExitError),
+}
+
 /// Prints the events of one connection. Sets `last` to the id of the latest event.
 async fn print_events(
     master: &MasterClient,
     path: &str,
     last: &mut String,
     output: OutputFormat,
-) -> Result<(), ExitError> {
+) -> Result<End, ExitError> {
     let mut stream = get_events(master, path).await?;
+    if stream.status == hyper::StatusCode::UNAUTHORIZED {
+        return Ok(End::Refused(master.refusal(&error_message(&stream.read(master).await?.body))));
+    }
     if !stream.status.is_success() {
         let body = stream.read(master).await?.body;
         let text = format!("master {} cannot send events: {}", master.url, error_message(&body));
@@ -116,7 +126,7 @@ async fn print_events(
         }
         print(&text)?;
     }
-    Ok(())
+    Ok(End::Lost)
 }
 
 /// One line: time, subject and what happened.

@@ -3,8 +3,8 @@
 use clap::Subcommand;
 use hyper::Method;
 
-use crate::apps::{api_path, parse_name};
-use crate::client::http::{MasterClient, encode_segment, get, get_optional, send_request};
+use crate::apps::parse_name;
+use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::client::json::Json;
 use crate::output::screen::{Screen, confirm};
 use crate::output::table::{Column, Width, age, column, count_of, format_table, join, rounded};
@@ -262,7 +262,7 @@ pub(crate) async fn find_unless_app(
     name: &str,
 ) -> Result<Option<FrameworkDetails>, ExitError> {
     if let Ok(app) = parse_name(name)
-        && get_optional::<Json>(master, &api_path(&app)).await?.is_some()
+        && crate::apps::exists(master, &app).await?
     {
         return Ok(None);
     }

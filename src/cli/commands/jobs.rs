@@ -186,6 +186,9 @@ pub struct TaskFlags {
     /// Image of the container; without it the command runs as a plain process
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
+    /// Network of the container: 'bridge', 'host', or the name of one of Docker [default: host for admins, else bridge]
+    #[arg(long, value_name = "NETWORK")]
+    pub network: Option<String>,
     /// Environment variable
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub env: Vec<String>,

@@ -17,7 +17,7 @@ use self::import::ImportedEntry;
 use crate::client::http::{self, MasterClient, RawResponse, encode_segment, send_bytes};
 use crate::client::json::Json;
 use crate::client::marathon::Apps;
-use crate::documents::{Documents, invalid, print_warnings, read_bytes};
+use crate::documents::{Documents, invalid, print_warnings};
 use crate::output::terminal::escape_line;
 use crate::output::{print, print_bytes, print_note};
 use crate::{ExitError, MasterAddress, exit_code};
@@ -190,7 +190,10 @@ pub(crate) async fn request(
     body: impl Into<Bytes>,
     limit: Duration,
 ) -> Result<RawResponse, ExitError> {
-    let response = send_bytes(master, method, path, body.into(), limit).await?;
+    checked(master, send_bytes(master, method, path, body.into(), limit).await?)
+}
+
+fn checked(master: &MasterClient, response: RawResponse) -> Result<RawResponse, ExitError> {
     if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
         return Ok(response);
     }
@@ -307,9 +310,11 @@ async fn watch(master: &MasterClient, key: &str) -> Result<(), ExitError> {
     loop {
         let path = format!("{}?index={index}&wait={WATCH_SECONDS}s{recurse}", key_path(key));
         let limit = Duration::from_secs(WATCH_SECONDS) + TIMEOUT;
-        let response = match request(master, Method::GET, &path, Bytes::new(), limit).await {
+        let response = send_bytes(master, Method::GET, &path, Bytes::new(), limit).await;
+        let is_refused = response.as_ref().is_ok_and(|it| it.status == StatusCode::FORBIDDEN);
+        let response = match response.and_then(|response| checked(master, response)) {
             Ok(response) => response,
-            Err(error) if is_first => return Err(error),
+            Err(error) if is_first || is_refused => return Err(error),
             Err(_) => {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
@@ -391,7 +396,8 @@ fn batches(entries: &[ImportedEntry]) -> Vec<&[ImportedEntry]> {
 
 /// Reads a value as it is; `-` is the standard input.
 fn read(file: &Path) -> Result<Vec<u8>, ExitError> {
-    read_bytes(file, FILE_BYTES_MAX).map_err(|error| invalid(&file.display().to_string(), &error.to_string()))
+    platformd_base::env::text::read_file(file, FILE_BYTES_MAX)
+        .map_err(|error| invalid(&file.display().to_string(), &error.to_string()))
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! `platformd logs`: output of an app's instances.
 
-use crate::apps::{api_path, is_short_id, not_found, parse_name};
-use crate::client::http::{MasterClient, ResponseStream, encode_segment, get, get_optional, get_stream};
-use crate::client::json::Json;
+use crate::apps::{is_short_id, not_found, parse_name};
+use crate::client::http::{MasterClient, ResponseStream, encode_segment, get, get_stream};
 use crate::client::marathon::{Tasks, short_id};
 use crate::output::{now, print_bytes, print_note};
 use crate::{ExitError, LogFlags, LogRange, exit_code};
@@ -32,7 +31,7 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
     }
     let app = parse_name(name);
     if let Ok(app) = &app
-        && get_optional::<Json>(master, &api_path(app)).await?.is_some()
+        && crate::apps::exists(master, app).await?
     {
         return Ok(Source::App(app.clone()));
     }

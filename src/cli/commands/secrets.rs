@@ -1,12 +1,13 @@
 //! `platformd secret`: the secrets of apps, and the recovery key.
 
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+mod set;
+
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -16,12 +17,8 @@ use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, format_table};
 use crate::output::{now, print, print_note};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
-use platformd_base::env::text::{self, TextError};
-use platformd_base::transport::random_text;
-use platformd_core::api_types::secrets::{
-    NewRecoveryKey, SecretInfo, SecretList, SecretResult, SecretResultKind, SecretStorage,
-};
-use platformd_core::domain::{SECRET_BYTES_MAX, parse_secret_name};
+use platformd_core::api_types::secrets::{NewRecoveryKey, SecretInfo, SecretList, SecretStorage};
+use platformd_core::domain::parse_secret_name;
 
 /// What to print together with a new recovery key.
 pub const RECOVERY_KEY_ADVICE: &str = "Keep the recovery key apart from the masters and the backups. It opens the \
@@ -32,11 +29,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request is repeated while the masters elect a leader, or the leader creates the data key.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-const GENERATED_CHARS: usize = 32;
-
-/// A terminal cuts lines of this length.
-const TERMINAL_LINE_BYTES_MAX: usize = 4095;
 
 const COLUMNS: &[Column<SecretInfo>] = &[
     column("NAME", Width::Full, |secret, _| secret.name.clone()),
@@ -69,10 +61,17 @@ pub enum AppSecretCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// Path of the secret, such as /shop/db-password
-        name: String,
+        #[arg(required_unless_present = "from_file")]
+        name: Option<String>,
         /// Store 32 random letters and digits instead, unless the secret exists
         #[arg(long)]
         generate: bool,
+        /// Store a file instead; repeat it for values that belong together, such as a certificate and its key
+        #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["name", "generate"])]
+        from_file: Vec<String>,
+        /// Do not ask before apps with volumes are upgraded
+        #[arg(short, long)]
+        yes: bool,
         /// Catches a value on the command line, so that no error repeats it.
         #[arg(hide = true)]
         unexpected: Vec<String>,
@@ -116,12 +115,17 @@ pub async fn run(command: AppSecretCommand) -> Result<(), ExitError> {
             "the value is read from standard input, since other users can see arguments: platformd secret set NAME \
              < FILE",
         )),
-        AppSecretCommand::Set { master, name, generate: true, .. } => {
-            generate(&master.connect()?, &parse_name(&name)?).await
+        AppSecretCommand::Set { master, name: Some(name), generate: true, .. } => {
+            set::generate(&master.connect()?, &parse_name(&name)?).await
         }
-        AppSecretCommand::Set { master, name, .. } => {
+        AppSecretCommand::Set { master, name: Some(name), yes, .. } => {
             let (master, name) = (master.connect()?, parse_name(&name)?);
-            set(&master, &name, read_value(&name)?.into()).await
+            let value = set::read_value(&name)?;
+            set::set(&master, vec![(name, value)], yes).await
+        }
+        AppSecretCommand::Set { master, from_file, yes, .. } => {
+            let values = from_file.iter().map(|flag| set::read_file(flag)).collect::<Result<_, _>>()?;
+            set::set(&master.connect()?, values, yes).await
         }
         AppSecretCommand::List { master, output } => list(&master.connect()?, output).await,
         AppSecretCommand::Delete { master, name, force } => {
@@ -143,74 +147,6 @@ fn usage(text: impl Into<String>) -> ExitError {
 
 fn parse_name(text: &str) -> Result<String, ExitError> {
     parse_secret_name(text).map_err(usage)
-}
-
-async fn generate(master: &MasterClient, name: &str) -> Result<(), ExitError> {
-    let list: SecretList =
-        decode(master, send_patiently(master, Method::GET, "/v1/secrets", Bytes::new()).await?)?;
-    if list.secrets.iter().any(|secret| secret.name == name) {
-        return print(&format!("{name}: unchanged\n"));
-    }
-    let random =
-        random_text::<96>().map_err(|error| ExitError::new(exit_code::FAILED, format!("secret {error}")))?;
-    // Other characters would need quoting in URLs and in settings.
-    set(master, name, random.bytes().filter(u8::is_ascii_alphanumeric).take(GENERATED_CHARS).collect()).await
-}
-
-async fn set(master: &MasterClient, name: &str, value: Bytes) -> Result<(), ExitError> {
-    // Setting the same value twice changes nothing, so the request can be repeated.
-    let response = send_patiently(master, Method::PUT, &format!("/v1/secrets{name}"), value).await?;
-    let SecretResult { result, warnings, .. } = decode(master, response)?;
-    let text = match result {
-        SecretResultKind::Created => "created",
-        SecretResultKind::Changed => "changed; the apps that use it are upgraded",
-        SecretResultKind::Unchanged | SecretResultKind::Deleted => "unchanged",
-    };
-    print(&format!("{name}: {text}\n"))?;
-    print_warnings(&warnings);
-    Ok(())
-}
-
-fn read_value(name: &str) -> Result<Vec<u8>, ExitError> {
-    let stdin = std::io::stdin();
-    let read =
-        if stdin.is_terminal() { ask(name) } else { text::read_bytes(stdin.lock(), SECRET_BYTES_MAX as u64) };
-    match read {
-        Ok(value) if value.is_empty() => Err(usage(format!(
-            "standard input is empty; pass the value there: platformd secret set {name} < FILE"
-        ))),
-        Ok(value) => Ok(value),
-        Err(TextError::TooLarge(max)) => {
-            Err(usage(format!("the value is larger than {max} bytes; nothing was set")))
-        }
-        Err(TextError::Io(error)) => Err(usage(format!("standard input: {error}"))),
-        Err(error) => Err(usage(format!("standard input: {error}"))),
-    }
-}
-
-/// Reads one line without showing it.
-fn ask(name: &str) -> Result<Vec<u8>, TextError> {
-    let stdin = std::io::stdin();
-    let before = tcgetattr(&stdin).map_err(std::io::Error::from)?;
-    let interrupt = before.special_codes[SpecialCodeIndex::VINTR];
-    // Ctrl-C ends the line instead of the process, which could then not turn the echo on again.
-    let mut hidden = before.clone();
-    hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
-    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
-    tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(std::io::Error::from)?;
-    let _ = write!(std::io::stderr(), "Value of {name}: ");
-    // One read of a terminal returns one line.
-    let line = stdin.lock().fill_buf().map(<[u8]>::to_vec);
-    let has_more = rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
-    let _ = tcsetattr(&stdin, OptionalActions::Flush, &before);
-    let _ = writeln!(std::io::stderr());
-    match line?.strip_suffix(b"\n") {
-        Some(value) if !has_more && value.len() < TERMINAL_LINE_BYTES_MAX => Ok(value.to_vec()),
-        Some(_) => {
-            Err(std::io::Error::other("the value is long or has several lines; pass it with < FILE").into())
-        }
-        None => Err(std::io::Error::other("cancelled; nothing was set").into()),
-    }
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {

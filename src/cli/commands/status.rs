@@ -81,7 +81,7 @@ async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Resul
     let screen = Screen::stdout();
     // An app takes precedence over an agent with the same name.
     if let Ok(id) = parse_name(name)
-        && (name.starts_with('/') || get_optional::<Json>(master, &api_path(&id)).await?.is_some())
+        && (name.starts_with('/') || apps::exists(master, &id).await?)
     {
         app(master, &id, format, &screen).await?;
         if format == OutputFormat::Json {
@@ -217,7 +217,7 @@ fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String 
         problems.iter().chain(&status.problems).map(ToString::to_string).collect();
     problems.extend((status.problems_left_out > 0).then(|| format!("and {} more", status.problems_left_out)));
     lines.extend((!problems.is_empty()).then(|| "\nNeeds attention:".to_owned()));
-    lines.extend(problems.into_iter().map(|problem| format!("  {problem}")));
+    lines.extend(problems.into_iter().map(|problem| format!("  {}", escape_line(&problem))));
     lines.join("\n") + "\n"
 }
 
@@ -295,7 +295,8 @@ fn format_app(
 ) -> String {
     let AppWithSummary { app, summary } = found;
     let title = if app.image().is_some() { "Image:        " } else { "Command:      " };
-    let mut lines = vec![format!("App:          {}", app.id), format!("{title}{}", app.image_or_command())];
+    let mut lines =
+        vec![format!("App:          {}", app.id), format!("{title}{}", escape_line(&app.image_or_command()))];
     lines.extend(images.describe_digests(&app.version).iter().map(|it| format!("Digest:       {it}")));
     lines.extend([
         format!("Status:       {}", screen.color_status(summary.status.as_str())),
@@ -304,7 +305,8 @@ fn format_app(
     lines.extend((!app.ports.is_empty()).then(|| format!("Ports:        {}", join(found.ports(), ", "))));
     lines.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}", deployments.join(", "))));
     let versions = versions.iter().enumerate().map(|(at, (version, definition))| {
-        let command = truncate(&definition.decode_or_default::<App>().image_or_command(), COMMAND_WIDTH);
+        let command =
+            truncate(&escape_line(&definition.decode_or_default::<App>().image_or_command()), COMMAND_WIDTH);
         let changes = versions.get(at + 1).map(|(_, earlier)| changed_fields(earlier, definition));
         let changes = changes
             .filter(|names| !names.is_empty())
@@ -322,7 +324,7 @@ fn format_app(
         .into_iter()
         .flat_map(|it| std::iter::once(it.message).chain(it.suggestions));
     let notes = notes.chain(explanation.notes.iter().cloned()).chain(describe_pull(&images.0.pulls, true));
-    lines.extend(notes.map(|note| format!("Note:         {note}")));
+    lines.extend(notes.map(|note| format!("Note:         {}", escape_line(&note))));
     format!("{}\n\n{}", lines.join("\n"), format_instances(found, now, format, screen))
 }
 

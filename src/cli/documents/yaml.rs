@@ -17,8 +17,20 @@ const TEXT_BYTES_MAX: usize = 32 << 20;
 const DEPTH_MAX: usize = 32;
 
 /// Fields that contain only strings. In them, `8080`, `1.10` and `true` are the text as it is written.
-const TEXT_FIELDS: [&str; 11] =
-    ["args", "argv", "cmd", "constraints", "env", "environment", "id", "labels", "shell", "user", "value"];
+const TEXT_FIELDS: [&str; 12] = [
+    "args",
+    "argv",
+    "cmd",
+    "constraints",
+    "env",
+    "environment",
+    "fileMode",
+    "id",
+    "labels",
+    "shell",
+    "user",
+    "value",
+];
 
 pub(super) type Located = Spanned<Node>;
 

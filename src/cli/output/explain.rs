@@ -61,7 +61,8 @@ fn details(it: &Explanation) -> Vec<String> {
         lines.extend(items.iter().map(|item| format!("  {item}")));
     }
     lines.extend(it.next_agent.as_ref().map(|next| format!("Next agent:    {}", score(next))));
-    lines
+    // Messages quote definitions. The output of tasks may be indented with tabs.
+    lines.iter().map(|line| line.replace('\n', "\\n")).collect()
 }
 
 /// `3 desired, 2 running, 1 pending since 2026-12-01T12:47:15.213Z`

@@ -98,10 +98,24 @@ pub fn confirm(question: &str) -> Result<(), ExitError> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return Ok(());
     }
+    ask(question, std::io::stdin().lock())
+}
+
+/// As [`confirm`], for commands that read data from their standard input.
+///
+/// # Errors
+/// If the answer is no.
+pub(crate) fn confirm_despite_pipe(question: &str) -> Result<(), ExitError> {
+    let is_watched = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
+    let terminal = is_watched.then(|| std::fs::File::open("/dev/tty").ok()).flatten();
+    terminal.map_or(Ok(()), |terminal| ask(question, std::io::BufReader::new(terminal)))
+}
+
+fn ask(question: &str, mut input: impl std::io::BufRead) -> Result<(), ExitError> {
     // The question goes to standard error, so that it is visible if the output goes to a file.
     let _ = write!(std::io::stderr(), "{} [y/N] ", escape_line(question));
     let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
+    let read = input.read_line(&mut answer);
     if read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
         return Ok(());
     }

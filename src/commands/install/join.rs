@@ -2,7 +2,7 @@
 //!
 //! The agent's key is on disk before the token is used, so a master can tell a repeated join from that of another machine.
 
-use std::io::Read as _;
+use std::path::Path;
 
 use hyper::Method;
 
@@ -19,6 +19,7 @@ use crate::cli::output::print;
 use crate::cli::{ExitError, exit_code};
 use crate::domain::AgentId;
 use crate::env::SystemClock;
+use crate::env::text;
 use crate::exit::IntoExit;
 use crate::state::joins::JoinRole;
 use crate::transport::{AgentKeyFile, Fingerprint, Purpose, SecretError, Security};
@@ -95,12 +96,12 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
 
 fn read_token(argument: &SecretArgument, as_master: bool) -> Result<JoinToken, ExitError> {
     let usage = |text: &str| ExitError::new(exit_code::USAGE, text);
-    let mut text = argument.0.clone();
-    if text == "-" {
-        text.clear();
-        let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(|error| usage(&format!("cannot read the join token from the standard input: {error}")))?;
-    }
+    let text = match argument.0.as_str() {
+        "-" => text::read(Path::new("-"), TOKEN_BYTES_MAX).map_err(|error| {
+            usage(&format!("cannot read the join token from the standard input: {error}"))
+        })?,
+        given => given.trim_start_matches('\u{feff}').to_owned(),
+    };
     let token = JoinToken::parse(&text).map_err(usage)?;
     match (token.role, as_master) {
         (JoinRole::Agent, true) => {

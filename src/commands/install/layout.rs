@@ -168,8 +168,10 @@ pub(super) fn foreign(path: &Path) -> ExitError {
 }
 
 pub(super) fn read_if_present(path: &Path) -> Result<Option<String>, ExitError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match fs::read(path) {
+        Ok(bytes) => crate::env::text::clean(&bytes)
+            .map(Some)
+            .map_err(|error| ExitError::new(exit_code::DATA, format!("{}: {error}", path.display()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(file_error("read", path, &error)),
     }

@@ -1,4 +1,4 @@
-//! Bodies of `/v1/secrets` and `/v1/recovery-key`. None has the value of a secret, or anything derived from it.
+//! Bodies of `/v1/secrets` and `/v1/recovery-key`. No response has the value of a secret, or anything derived from it.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub struct SecretInfo {
     pub apps: Vec<String>,
     /// Those of `apps` that were rolled back to an earlier value.
     pub apps_with_earlier_value: Vec<String>,
+    /// Those of `apps` that have persistent volumes, in which an earlier value may be stored.
+    #[serde(default)]
+    pub apps_with_volumes: Vec<String>,
     pub jobs: Vec<String>,
     /// Apps and jobs that use the secret and are not listed.
     pub users_omitted: usize,
@@ -55,4 +58,25 @@ pub enum SecretResultKind {
 pub struct NewRecoveryKey {
     /// `None` if the cluster has one already.
     pub recovery_key: Option<String>,
+}
+
+/// Maximum number of secrets in a [`NewSecrets`].
+pub const NEW_SECRETS_MAX: usize = 32;
+
+/// Has no `Debug`, so that the values cannot be logged.
+#[derive(Deserialize, Serialize)]
+pub struct NewSecrets {
+    pub secrets: Vec<NewSecret>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub struct NewSecret {
+    pub name: String,
+    /// In Base64.
+    pub value: String,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct SecretResults {
+    pub results: Vec<SecretResult>,
 }

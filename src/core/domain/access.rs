@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{AppId, Violation};
 
+/// What every token starts with, so that it can be told from a password, and found by scanners for leaked secrets.
+pub const TOKEN_PREFIX: &str = "pdt_";
+
 /// What a request needs. Each permission includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {

@@ -82,7 +82,15 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
     }
     // A relative path names a directory in the sandbox, and the agent keeps it there.
     for (at, volume) in volumes.iter().enumerate() {
-        let Volume { host_path, container_path: _, read_only: _, persistent: _, secret: _, kv: _ } = volume;
+        let Volume {
+            host_path,
+            container_path: _,
+            read_only: _,
+            persistent: _,
+            secret: _,
+            kv: _,
+            file_mode: _,
+        } = volume;
         if volume.is_host() && host_path.starts_with('/') {
             add(format!("/container/volumes({at})/hostPath"), HOST_VOLUME);
         }

@@ -60,6 +60,9 @@ pub struct Volume {
     /// If set, the volume is a file that contains the value of this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kv: Option<FileKey>,
+    /// Mode of a secret's file, which then belongs to the task's user. Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_mode: Option<u32>,
 }
 
 /// A key of the key/value store whose value a task gets as a file.

@@ -180,6 +180,9 @@ pub struct LaunchVolume {
     /// Relative paths are relative to the sandbox.
     pub container_path: String,
     pub source: VolumeSource,
+    /// See [`Volume::file_mode`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_mode: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

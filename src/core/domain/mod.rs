@@ -38,6 +38,7 @@ pub mod pod;
 pub mod policy;
 pub mod port;
 pub mod preferences;
+pub mod proxy_tags;
 pub mod quota;
 pub mod readiness_check;
 pub mod residency;

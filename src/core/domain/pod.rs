@@ -43,6 +43,9 @@ pub struct VolumeMount {
 pub struct PodVolume {
     pub name: String,
     pub source: PodVolumeSource,
+    /// See [`Volume::file_mode`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_mode: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +67,15 @@ impl PodVolume {
             PodVolumeSource::Secret(secret) => (String::new(), Some(secret.clone())),
         };
         let (container_path, read_only) = (mount.path.clone(), mount.read_only);
-        Volume { container_path, host_path, read_only, persistent: None, secret, kv: None }
+        Volume {
+            container_path,
+            host_path,
+            read_only,
+            persistent: None,
+            secret,
+            kv: None,
+            file_mode: self.file_mode,
+        }
     }
 }
 
@@ -200,7 +211,8 @@ mod tests {
         });
         own.mounts =
             vec![VolumeMount { volume: "tmp".to_owned(), path: "data".to_owned(), read_only: false }];
-        let volumes = vec![PodVolume { name: "tmp".to_owned(), source: PodVolumeSource::Ephemeral }];
+        let volumes =
+            vec![PodVolume { name: "tmp".to_owned(), source: PodVolumeSource::Ephemeral, file_mode: None }];
         let shared = RunSpec {
             env: map(&[("A", "1")]),
             env_secrets: map(&[("TOKEN", "token"), ("KEY", "key")]),

@@ -124,6 +124,19 @@ pub fn changed_keys(state: &ClusterState, current: &AppVersion) -> Vec<(u64, Res
     later.chain(changed_secrets(state, current).into_values().map(|(index, _)| (index, Ok(())))).collect()
 }
 
+/// Gives a resolved definition the current value of each key and secret that has a usable one. An upgrade must not keep what
+/// a rollback has restored: values may belong together, such as a certificate and its key.
+pub fn take_current_values(state: &ClusterState, spec: &mut RunSpec) {
+    for source in spec.env_keys.values_mut() {
+        source.value = value_of(state, &source.key).ok().or(source.value.take());
+    }
+    for (_, file) in spec.file_keys_mut() {
+        file.index = file_index(state, &file.key, file.index).ok().or(file.index);
+    }
+    let secrets = state.current_secrets(spec);
+    spec.secret_revisions.extend(secrets);
+}
+
 /// The deployment that gives an app the values of its changed keys and secrets. `None` if there is nothing to change.
 pub fn update_keys(
     state: &ClusterState,
@@ -133,17 +146,7 @@ pub fn update_keys(
 ) -> Option<StartDeployment> {
     let current = state.current(app)?;
     let mut spec = current.spec.clone();
-    // A change of one key must not redeploy the rolled-back value of another key.
-    let is_changed =
-        |key: &str| state.kv.entries.get(key).is_some_and(|entry| entry.modified > current.keys_index);
-    for source in spec.env_keys.values_mut().filter(|source| is_changed(&source.key)) {
-        source.value = value_of(state, &source.key).ok().or(source.value.take());
-    }
-    for (_, file) in spec.file_keys_mut().filter(|(_, file)| is_changed(&file.key)) {
-        file.index = file_index(state, &file.key, file.index).ok().or(file.index);
-    }
-    let secrets = changed_secrets(state, current).into_iter();
-    spec.secret_revisions.extend(secrets.map(|(name, (_, revision))| (name, revision)));
+    take_current_values(state, &mut spec);
     // Instances that use files of their agents may run on agents that know no secrets of the cluster.
     let has_same_sources = spec.secret_revisions.len() == current.spec.secret_revisions.len();
     let version = next_version(state, now);
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn rolled_back_value_stays_when_another_key_changes() {
+    fn change_of_another_key_brings_all_current_values() {
         let mut cluster = TestCluster::with_agents(1);
         put(&mut cluster, "db", "good");
         put(&mut cluster, "conf", "one");
@@ -342,7 +345,7 @@ mod tests {
 
         put(&mut cluster, "conf", "two");
         let next = updated(&cluster);
-        assert_eq!(value(&next), Some("good"));
+        assert_eq!(value(&next), Some("bad"));
         assert_eq!(next.file_keys().next().unwrap().1.index, Some(cluster.state.index));
     }
 

@@ -7,13 +7,17 @@ use crate::domain::{AppId, AppVersion, RunSpec, SpecChange, SpecVersion};
 use crate::state::ClusterState;
 
 /// Sets the revisions of a submitted definition. A value that a rollback has restored stays until its secret changes again,
-/// or the app is restarted. The previous value also stays if its secret was deleted.
+/// or the app is restarted. If a secret was deleted, its previous value stays, or that of the version to go back to.
 pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, spec: &mut RunSpec) {
     let current = state.current(app);
     let restored = match source {
         SpecSource::Restored(_) => return,
         SpecSource::PutBack(version) => current.and_then(|it| same_but_for_values(state, it, version)),
         SpecSource::Edited | SpecSource::Restarted => None,
+    };
+    let put_back = match source {
+        SpecSource::PutBack(version) => state.versions.get(&(app.clone(), version)),
+        _ => None,
     };
     spec.secret_revisions.clear();
     for name in spec.secret_names() {
@@ -24,7 +28,7 @@ pub fn resolve_secrets(state: &ClusterState, app: &AppId, source: SpecSource, sp
         let revision = match (restored, state.secrets.get(&name)) {
             (Some(restored), _) => revision_in(restored),
             (None, Some(row)) if !has_seen(row.index) => Some(row.revision),
-            (None, _) => user.and_then(revision_in),
+            (None, _) => user.and_then(revision_in).or_else(|| revision_in(put_back?)),
         };
         spec.secret_revisions.extend(revision.map(|revision| (name, revision)));
     }

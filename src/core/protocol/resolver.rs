@@ -19,7 +19,7 @@ pub fn resolver_socket(proxy_socket: &Path) -> PathBuf {
     proxy_socket.with_extension("dns")
 }
 
-/// A bridge network of containers on this host.
+/// A bridge network of containers on this host, or its loopback network for containers that share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ContainerNetwork {
     /// The host's address in the network.
@@ -28,6 +28,10 @@ pub struct ContainerNetwork {
 }
 
 impl ContainerNetwork {
+    pub fn is_loopback(&self) -> bool {
+        self.gateway.is_loopback()
+    }
+
     pub fn contains(&self, address: IpAddr) -> bool {
         let IpAddr::V4(address) = address.to_canonical() else { return false };
         (address.to_bits() ^ self.gateway.to_bits()).leading_zeros() >= u32::from(self.prefix_length)

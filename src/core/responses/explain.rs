@@ -47,7 +47,7 @@ impl Explanation {
             eligible: it.eligible,
             reasons: it.reasons.iter().map(reason).collect(),
             closest_agent: it.closest.as_ref().map(ineligible_agent),
-            suggestions: it.suggestions.clone(),
+            suggestions: it.suggestions.iter().map(|suggestion| suggestion.text.clone()).collect(),
             notes: it.notes.clone(),
             brake: it.brake.clone(),
             placed: it.placed.iter().map(placed).collect(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 pub use self::instances::{FailingChecks, InstanceCounts, brake_note};
 pub use self::placement::{AgentScore, PlacedTask};
+pub use self::suggestions::{Remedy, Suggestion};
 pub use self::unmet_requirement::UnmetRequirement;
 
 use self::unmet_requirement::AgentCheck;
@@ -49,7 +50,7 @@ pub struct Explanation {
     pub closest: Option<InfeasibleAgent>,
     /// Changes that would make an agent eligible, the most effective first. Empty unless instances are pending
     /// and no agent is eligible.
-    pub suggestions: Vec<String>,
+    pub suggestions: Vec<Suggestion>,
     /// Other reasons why the app is delayed or instances do not serve.
     pub notes: Vec<String>,
     /// The one of `notes` that says that the app waits for the brake.

@@ -30,7 +30,7 @@ pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, r
 pub use every_agent::every_agent_targets;
 pub use explain::{
     AgentScore, Explanation, FailingChecks, InfeasibleAgent, InstanceCounts, PLACED_MAX, PlacedTask,
-    ReasonSummary, UnmetRequirement, brake_note, explain,
+    ReasonSummary, Remedy, Suggestion, UnmetRequirement, brake_note, explain,
 };
 pub use index::PlacementIndex;
 pub use launch_queue::{PendingCounts, PendingGroup, count_pending, pending};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::AppEventKind;
 use super::{Event, Table};
-use crate::domain::{AgentId, AppId, TaskId, Timestamp};
+use crate::domain::{AgentId, AppId, JobId, TaskId, Timestamp};
 
 /// Limit for changes by users, deployments and problems. This many events take a few MiB.
 pub const NOTABLE_EVENTS_MAX: usize = 10_000;
@@ -70,6 +70,9 @@ pub struct History {
     /// Log index of the latest events, or of the snapshot that contained this history.
     #[serde(skip)]
     latest_index: u64,
+    /// Set in the copy for a scope, which answers only questions about one app, task or job.
+    #[serde(skip)]
+    hides_lists: bool,
 }
 
 /// Ignores routine events, which differ between masters that started from different snapshots.
@@ -141,8 +144,16 @@ impl History {
         self.latest_index = index;
     }
 
+    pub(super) fn without_lists(&self) -> Self {
+        Self { hides_lists: true, ..self.clone() }
+    }
+
     /// Events after a cursor, oldest first.
     pub fn after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
+        self.merged(cursor).take_while(|_| !self.hides_lists)
+    }
+
+    fn merged(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
         Merged {
             notable: self.notable.after(cursor).peekable(),
             routine: self.routine.after(cursor).peekable(),
@@ -153,7 +164,7 @@ impl History {
     /// the latest end, with one task per instance, latest first. Ignores a deleted app of the same name.
     pub fn last_ended_tasks(&self, app: &AppId) -> Vec<&TaskId> {
         let (mut ended, mut has_changed) = (Vec::new(), false);
-        for past in self.after(EventId::default()) {
+        for past in self.merged(EventId::default()) {
             match past.event {
                 Event::App(event) if event.app == *app => {
                     has_changed = true;
@@ -176,7 +187,7 @@ impl History {
 
     /// The agent on which a task was placed.
     pub fn agent_of_task(&self, task: &TaskId) -> Option<&AgentId> {
-        self.after(EventId::default()).find_map(|past| match past.event {
+        self.merged(EventId::default()).find_map(|past| match past.event {
             Event::Instance(event) => event.task.as_ref().filter(|it| it.id == *task).map(|it| &it.agent),
             _ => None,
         })
@@ -184,7 +195,15 @@ impl History {
 
     /// Like [`History::after`], without routine events.
     pub fn notable_after(&self, cursor: EventId) -> impl Iterator<Item = PastEvent<'_>> {
-        self.notable.after(cursor)
+        self.notable.after(cursor).take_while(|_| !self.hides_lists)
+    }
+
+    /// The notable events of a job, and the corrections of the time between them.
+    pub fn of_job<'a>(&'a self, job: &'a JobId) -> impl Iterator<Item = &'a Event> {
+        self.notable.after(EventId::default()).map(|past| past.event).filter(move |event| match event {
+            Event::Job(event) => event.job == *job,
+            event => matches!(event, Event::TimeCorrected { .. }),
+        })
     }
 
     /// Log index of the latest events. Readers need not look for new events until this index changes.

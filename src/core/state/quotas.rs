@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::{AgentAvailability, ClusterState, InstanceRow, Table, TaskRow};
 use crate::domain::{
-    AgentId, InstanceId, Owner, Quota, ResourceKind, Resources, Scalar, group_role, role_and_parents,
+    AgentId, InstanceId, Limit, Owner, Quota, ResourceKind, Resources, RunSpec, Scalar, Violation,
+    group_role, role_and_parents,
 };
 
 /// Derived from `instances` and `agents`. Amounts have no ports.
@@ -150,6 +151,32 @@ impl ClusterState {
                 Some(RoleLimit { role, kind, limit: quota.limit(kind)?, used: used.amount(kind) })
             })
         })
+    }
+
+    /// A quota counts what tasks request. These are the places in `spec` that let a task of `role` use more memory than that.
+    pub fn memory_beyond_quota(&self, role: &str, spec: &RunSpec) -> Vec<Violation> {
+        let Some(RoleLimit { role, .. }) = self.role_limits(role).find(|it| it.kind == ResourceKind::Mem)
+        else {
+            return Vec::new();
+        };
+        let check = |spec: &RunSpec| {
+            let (path, expected) = match spec.limits.mem {
+                Some(Limit::Amount(limit)) if limit <= spec.mem && limit > Scalar::ZERO => return None,
+                None if spec.mem > Scalar::ZERO => return None,
+                Some(_) => ("/resourceLimits/mem", "must not be above mem"),
+                None => ("/mem", "must be above 0"),
+            };
+            Some(Violation::new(path, format!("{expected}, since role {role} has a quota of memory")))
+        };
+        match &spec.pod {
+            None => Vec::from_iter(check(spec)),
+            Some(pod) => {
+                let containers = pod.containers.iter().enumerate();
+                containers
+                    .filter_map(|(at, it)| Some(check(&it.spec)?.below(&format!("/containers({at})"))))
+                    .collect()
+            }
+        }
     }
 
     /// The part of `offered` that the limits of a role allow. Ports have no limit.

@@ -1,7 +1,7 @@
 //! The state as a token with a scope sees it.
 //!
-//! The copy starts empty, so a table that this file does not name is hidden. It has no history: readers of events use
-//! [`Event::within`].
+//! The copy starts empty, so a table that this file does not name is hidden. Its history lists no events: their readers
+//! use [`Event::within`].
 
 use std::sync::Arc;
 
@@ -55,6 +55,7 @@ fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
     view.datacenters = new.datacenters.clone();
     (view.quotas, view.roles) = (new.quotas.clone(), new.roles.clone());
     view.kv = new.kv.clone();
+    view.history = new.history.without_lists();
 }
 
 fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: &ClusterState) {

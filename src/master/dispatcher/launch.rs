@@ -107,7 +107,11 @@ fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolum
     let provided = volumes.filter(|volume| !volume.is_host());
     provided
         .map(|volume| {
-            Some(LaunchVolume { container_path: volume.container_path.clone(), source: source(volume)? })
+            Some(LaunchVolume {
+                container_path: volume.container_path.clone(),
+                source: source(volume)?,
+                file_mode: volume.file_mode,
+            })
         })
         .collect()
 }

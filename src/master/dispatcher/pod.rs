@@ -51,6 +51,7 @@ fn share_volumes(launch: &mut TaskLaunch) {
     launch.agent_volumes.extend(shared.into_iter().map(|volume| LaunchVolume {
         container_path: volume.container_path,
         source: VolumeSource::Pod(volume.host_path),
+        file_mode: None,
     }));
 }
 

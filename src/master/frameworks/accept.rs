@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::CallOrigin;
 use super::manager::Manager;
 use super::proposals::{ENTRY_BYTES_MAX, Recorded, task_bytes};
 use super::{FrameworkOffer, TaskRequest, UpdateEvent};
@@ -11,9 +12,10 @@ use platformd_base::env::ordered_uuid;
 use platformd_core::domain::framework::{FrameworkTaskState, TaskUpdate, UpdateReason};
 use platformd_core::domain::violation::truncated;
 use platformd_core::domain::{
-    Access, AgentId, AppVersion, InstanceId, OfferId, ResourceKind, Resources, RunSpec, Scalar, Timestamp,
-    Violation, confinement, validate,
+    Access, AccessRole, AgentId, AppVersion, InstanceId, OfferId, ResourceKind, Resources, RunSpec, Scalar,
+    Timestamp, Violation, confinement, validate,
 };
+use platformd_core::state::ClusterState;
 use platformd_core::state::Refusal;
 use platformd_core::state::frameworks::{
     FrameworkCommand, FrameworkRefusal, FrameworkRow, LaunchFrameworkTasks, LaunchRefusal, NewTask,
@@ -45,7 +47,30 @@ pub(super) fn check_tasks(requests: &mut [TaskRequest], access: &Access) {
     }
 }
 
+/// Refuses the tasks of a deployer that could use more memory than the quota of their role counts.
+pub(super) fn check_quotas(requests: &mut [TaskRequest], origin: CallOrigin<'_>, state: &ClusterState) {
+    let row = state.frameworks.active(origin.framework);
+    let Some(row) = row.filter(|_| origin.access.role != AccessRole::Admin && !state.quotas.is_empty())
+    else {
+        return;
+    };
+    for request in requests {
+        let roles = if request.roles.is_empty() { &row.info.roles } else { &request.roles };
+        let evasion = |spec| roles.iter().find_map(|role| state.memory_beyond_quota(role, spec).pop());
+        if let Some(violation) = request.spec().and_then(evasion) {
+            let message = format!(
+                "Not authorized to launch a custom executor, or a task with unlimited memory: {violation}"
+            );
+            request.definitions = Err((UpdateReason::TaskUnauthorized, message));
+        }
+    }
+}
+
 impl TaskRequest {
+    pub(super) fn is_unauthorized(&self) -> bool {
+        matches!(self.definitions, Err((UpdateReason::TaskUnauthorized, _)))
+    }
+
     /// A task of an executor runs whatever that runs.
     fn spec(&self) -> Option<&RunSpec> {
         let (task, executor) = &**self.definitions.as_ref().ok()?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::manager::{Manager, REMOVED};
 use super::proposals::Recorded;
 use super::{CallError, FrameworkCall};
-use crate::service::ServiceError;
+use crate::service::{AuditNotes, ServiceError};
 use platformd_core::domain::framework::FrameworkInfo;
 use platformd_core::domain::{Access, FrameworkId, Goal, Level, Timestamp, quota_role_error};
 use platformd_core::state::frameworks::{FrameworkCommand, FrameworkRefusal, FrameworkRow, RemovalCause};
@@ -35,6 +35,7 @@ pub struct CallOrigin<'a> {
     pub access: &'a Access,
     /// `None` if the request has no credentials.
     pub principal: Option<&'a str>,
+    pub notes: &'a AuditNotes,
 }
 
 impl Registration {

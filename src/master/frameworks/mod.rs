@@ -164,6 +164,10 @@ impl Frameworks {
     pub async fn call(&self, origin: CallOrigin<'_>, mut call: FrameworkCall) -> Result<(), CallError> {
         if let FrameworkCall::Accept { tasks, .. } = &mut call {
             accept::check_tasks(tasks, origin.access);
+            accept::check_quotas(tasks, origin, &self.store.snapshot());
+            if tasks.iter().any(TaskRequest::is_unauthorized) {
+                origin.notes.deny();
+            }
         }
         let recorded = self.with_manager(|manager, now| {
             manager.check_origin(origin)?;

@@ -27,7 +27,9 @@ impl RecoveryKey {
     }
 
     pub fn parse(text: &str) -> Result<Self, RecoveryKeyError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(RecoveryKeyError::OtherContent)?;
+        // The key may have been saved with the text that was printed around it.
+        let encoded = text.split_whitespace().find_map(|word| word.strip_prefix(PREFIX));
+        let encoded = encoded.ok_or(RecoveryKeyError::OtherContent)?;
         let bytes = BASE64.decode(encoded).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(|bytes| Self(Key(bytes))).ok_or(RecoveryKeyError::Damaged)
     }

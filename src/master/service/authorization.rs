@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 
 use super::ServiceError;
 use super::groups::Edits;
-use platformd_core::domain::Permission::Deploy;
+use platformd_core::domain::Permission::{Deploy, View};
 use platformd_core::domain::group::is_in_group;
+use platformd_core::domain::proxy_tags::TagClaim;
+use platformd_core::domain::violation::truncated;
 use platformd_core::domain::{
-    ANY_ROLE, Access, AccessRole, AppId, Denial, GroupSettings, JobDefinition, JobId, Object, RunSpec, Scope,
-    TaskId, Violation, authorize, confinement, dns_label,
+    ANY_ROLE, Access, AccessRole, AppId, Denial, GroupSettings, HostRoute, JobDefinition, JobId, Object,
+    RunSpec, Scope, TaskId, Violation, authorize, confinement, dns_label, group_role, proxy_tags,
 };
 use platformd_core::state::{ClusterState, DeploymentRow, KvOperation, Session};
 
@@ -146,6 +148,21 @@ fn foreign_paths<'a>(scope: &Scope, at: &str, paths: impl Iterator<Item = &'a st
     foreign.map(|path| Violation::new(at, format!("'{path}' is not below {scope}"))).collect()
 }
 
+/// A definition keeps the memory that it had before the quota, or got from an admin.
+fn new_quota_evasions(
+    state: &ClusterState,
+    role: &str,
+    old: Option<&RunSpec>,
+    new: &RunSpec,
+) -> Vec<Violation> {
+    let memory = |spec: &RunSpec| -> Vec<_> {
+        let containers = spec.pod.iter().flat_map(|pod| &pod.containers).map(|container| &container.spec);
+        [spec].into_iter().chain(containers).map(|spec| (spec.mem, spec.limits.mem)).collect()
+    };
+    let found = state.memory_beyond_quota(role, new);
+    if found.is_empty() || old.is_some_and(|old| memory(old) == memory(new)) { Vec::new() } else { found }
+}
+
 /// Allows a new definition of a job.
 pub(super) fn job_definition(
     access: &Access,
@@ -182,7 +199,10 @@ pub(super) fn session(access: &Access, state: &ClusterState, id: &str) -> Result
 
 pub(super) fn keys(access: &Access, state: &ClusterState, operations: &[KvOperation]) -> Result<(), Denial> {
     for operation in operations {
-        authorize(access, Deploy, Object::Key(operation.key()))?;
+        use KvOperation::{CheckIndex, CheckMissing, CheckSession, Get, GetPrefix};
+        let is_read =
+            matches!(operation, Get(_) | GetPrefix(_) | CheckIndex(..) | CheckSession(..) | CheckMissing(_));
+        authorize(access, if is_read { View } else { Deploy }, Object::Key(operation.key()))?;
         if let KvOperation::Lock(_, id) | KvOperation::Unlock(_, id) | KvOperation::CheckSession(_, id) =
             operation
         {
@@ -198,16 +218,30 @@ enum PublicName {
     Service(String),
     /// As in mesos-dns.
     ReversedPath(String),
-    /// A virtual host of marathon-lb.
+    /// A host of marathon-lb, Traefik or fabio.
     Host(String),
+    /// A router, service or middleware of Traefik, which merges those with the same name.
+    TraefikObject(String),
+    /// A tag with a rule of Traefik that may match any host.
+    OpenRule(String),
 }
 
 fn public_names(app: &AppId, spec: &RunSpec) -> BTreeSet<PublicName> {
-    let services = spec.named_ports(app).into_iter().flat_map(|port| port.services);
+    let services: Vec<_> = spec.named_ports(app).into_iter().flat_map(|port| port.services).collect();
+    let of_tag = |tag: &String| -> Vec<PublicName> {
+        let name = |claim| match claim {
+            TagClaim::Host(host) => PublicName::Host(host),
+            TagClaim::Object(name) => PublicName::TraefikObject(name),
+            TagClaim::AnyHost => PublicName::OpenRule(tag.clone()),
+        };
+        proxy_tags::claims(tag).into_iter().map(name).collect()
+    };
+    let tags: Vec<PublicName> = services.iter().flat_map(|service| &service.tags).flat_map(of_tag).collect();
     let hosts = spec.labels.iter().filter(|(name, _)| proxy_label(name) == Some("VHOST"));
     let hosts = hosts.flat_map(|(_, hosts)| hosts.split(','));
     let hosts = hosts.map(|host| PublicName::Host(host.trim().to_ascii_lowercase()));
-    let names = services.map(|service| PublicName::Service(service.name)).chain(hosts);
+    let names =
+        services.into_iter().map(|service| PublicName::Service(service.name)).chain(hosts).chain(tags);
     names.chain(app.reversed_label().map(PublicName::ReversedPath)).collect()
 }
 
@@ -237,6 +271,7 @@ impl<'a> DefinitionCheck<'a> {
         }
         let current = self.state.current(app).map(|current| &current.spec);
         let mut violations = confinement::violations(self.access, spec);
+        violations.extend(new_quota_evasions(self.state, group_role(app.owner()), current, spec));
         let own_ports = current.map(RunSpec::service_ports).unwrap_or_default();
         let ports = spec.service_ports().into_iter().filter(|port| *port != 0 && !own_ports.contains(port));
         violations.extend(ports.filter_map(|port| self.check_port(port)));
@@ -301,6 +336,13 @@ impl<'a> DefinitionCheck<'a> {
             PublicName::Service(text) => ("/labels", "service name", text),
             PublicName::ReversedPath(text) => ("/id", "DNS name", text),
             PublicName::Host(text) => ("/labels", "host name", text),
+            PublicName::TraefikObject(text) => ("/labels", "name in Traefik", text),
+            PublicName::OpenRule(tag) => {
+                let message = format!(
+                    "the rule in '{tag}' may match hosts of other scopes; start it, and each part after ||, with Host(`NAME`)"
+                );
+                return Some(Violation::new("/labels", truncated(message)));
+            }
         };
         let foreign = self.foreign_names.get_or_init(|| {
             let apps = self.state.apps.iter().filter(|(app, _)| !scope.covers_app(app));
@@ -308,7 +350,10 @@ impl<'a> DefinitionCheck<'a> {
             current.flat_map(|current| public_names(&current.app, &current.spec)).collect()
         });
         let message = || format!("the {kind} '{text}' belongs to another scope; choose another");
-        foreign.contains(name).then(|| Violation::new(path, message()))
+        let route = HostRoute::parse(text).ok().filter(|_| matches!(name, PublicName::Host(_)));
+        let mut routed = route.iter().flat_map(|route| self.state.apps_sharing_host(route));
+        (foreign.contains(name) || routed.any(|app| !scope.covers_app(app)))
+            .then(|| Violation::new(path, message()))
     }
 }
 
@@ -326,6 +371,8 @@ fn check_additions(scope: &Scope, old: &RunSpec, new: &RunSpec) -> Vec<Violation
         found.push(Violation::new("/role", format!("'{role}' must be '{own_role}' or '{ANY_ROLE}'")));
     }
     for (name, value) in new.labels.iter().filter(|(name, value)| old.labels.get(*name) != Some(*value)) {
+        // Blanks separate paths. Another word would be an option of HAProxy.
+        let value = if proxy_label(name) == Some("PATH") { &value.replace(" /", "/") } else { value };
         let is_plain = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.,/".contains(&byte));
         if proxy_label(name).is_some_and(|kind| !is_plain || !PLAIN_PROXY_LABELS.contains(&kind)) {
             let message = "may change the configuration of marathon-lb for other apps; remove it";

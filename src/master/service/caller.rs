@@ -28,9 +28,19 @@ pub struct Caller {
 pub struct AuditNotes {
     object: OnceLock<String>,
     is_unchanged: AtomicBool,
+    is_denied: AtomicBool,
 }
 
 impl AuditNotes {
+    /// For a refusal that the status of the response does not show.
+    pub fn deny(&self) {
+        self.is_denied.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_denied(&self) -> bool {
+        self.is_denied.load(Ordering::Relaxed)
+    }
+
     pub fn object(&self) -> Option<&str> {
         self.object.get().map(String::as_str)
     }

@@ -10,7 +10,8 @@ use super::service_ports::FreePorts;
 use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
 use platformd_core::domain::group::enclosing_groups;
 use platformd_core::domain::{
-    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecVersion, Violation, validate,
+    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecChange, SpecVersion, Violation,
+    validate,
 };
 use platformd_core::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestResult, RequestRow};
@@ -160,6 +161,10 @@ pub(super) fn plan(
         let base = current.filter(|_| source != SpecSource::Restarted);
         if let Err(violations) = planner::resolve_keys(state, app, base, &mut spec) {
             return Err(invalid(app, violations, edits));
+        }
+        let is_upgrade = |current: &AppVersion| spec.diff(&current.spec) == SpecChange::Replace;
+        if source == SpecSource::Edited && current.is_some_and(is_upgrade) {
+            planner::take_current_values(state, &mut spec);
         }
         let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
         let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;

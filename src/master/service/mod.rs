@@ -46,7 +46,7 @@ use platformd_core::what_if::ResilienceReport;
 
 pub use app_health::{AppHealth, app_health};
 pub use authorization::{authorize_output, authorize_task, can_use_session};
-pub use caller::Caller;
+pub use caller::{AuditNotes, Caller};
 pub use certificates::{CertificateReason, CertificateSource, HostStatus, NewCertificate, host_statuses};
 use change_queue::ChangeQueue;
 pub use datacenters::check_new_link;
@@ -61,6 +61,7 @@ pub use key_status::{KeyStatus, key_status};
 pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};
 pub use platformd_core::api_types::outcome as progress;
 pub use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
+pub use platformd_core::domain::access::TOKEN_PREFIX;
 pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
 pub use platformd_core::planner::{Definitions, Edit, unsuccessful_versions};
 pub use platformd_core::responses::{
@@ -71,7 +72,7 @@ pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
 pub use tasks::KillMode;
-pub use tokens::{TOKEN_PREFIX, token_digest};
+pub use tokens::token_digest;
 pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 

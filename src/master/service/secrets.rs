@@ -91,37 +91,66 @@ pub fn missing_secrets(state: &ClusterState, spec: &RunSpec) -> Vec<String> {
 }
 
 impl ClusterService {
-    /// `controllers` then upgrade the apps that use the secret.
-    pub async fn set_secret(
+    /// Sets all in one log entry. `controllers` then upgrade the apps that use them.
+    pub async fn set_secrets(
         &self,
         caller: &Caller,
-        name: &str,
-        value: &Plaintext,
-    ) -> Result<SecretOutcome, ServiceError> {
-        let name = authorized_name(caller, name)?;
-        if !(1..=SECRET_BYTES_MAX).contains(&value.expose().len()) {
-            let (size, max) = (value.expose().len(), SECRET_BYTES_MAX);
-            return Err(ServiceError::Invalid(format!("The value has {size} bytes; expected 1 to {max}.")));
+        secrets: &[(String, Plaintext)],
+    ) -> Result<Vec<SecretOutcome>, ServiceError> {
+        let mut names = Vec::new();
+        for (name, value) in secrets {
+            let name = authorized_name(caller, name)?;
+            if !(1..=SECRET_BYTES_MAX).contains(&value.expose().len()) {
+                let (size, max) = (value.expose().len(), SECRET_BYTES_MAX);
+                return Err(ServiceError::Invalid(format!(
+                    "The value has {size} bytes; expected 1 to {max}."
+                )));
+            }
+            if names.contains(&name) {
+                return Err(ServiceError::Invalid(format!("Secret '{name}' is named twice.")));
+            }
+            names.push(name);
         }
         let state = self.state_with_secrets().await?;
-        let current = state.secrets.get(&name).map(|row| row.revision);
-        if current.is_none() && state.secrets.len() >= SECRETS_MAX {
+        let new = names.iter().filter(|name| !state.secrets.contains(*name)).count();
+        if new > 0 && state.secrets.len() + new > SECRETS_MAX {
             let message = format!("The cluster has {SECRETS_MAX} secrets, which is the limit. Delete some.");
             return Err(ServiceError::Conflict(message));
         }
-        let sealed = self.keyring.seal_secret(&state, &name, value)?;
-        let is_same = |revision: &u64| {
-            let stored = state.secret_value(&name, *revision);
-            stored.is_some_and(|it| self.keyring.open_secret(&state, &name, it).is_ok_and(|it| it == *value))
-        };
-        if current.as_ref().is_some_and(is_same) {
-            return Ok(SecretOutcome::Unchanged);
+        let (mut outcomes, mut commands) = (Vec::new(), Vec::new());
+        for (name, (_, value)) in names.into_iter().zip(secrets) {
+            let change = self.secret_change(&state, &name, value)?;
+            outcomes.push(match change {
+                None => SecretOutcome::Unchanged,
+                Some(_) if state.secrets.contains(&name) => SecretOutcome::Changed,
+                Some(_) => SecretOutcome::Created,
+            });
+            commands.extend(change.map(|change| Command::ChangeSecret { name, change }));
         }
-        let revisions: Vec<u64> = state.secret_revisions(&name).map(|(revision, _)| revision).collect();
+        if !commands.is_empty() {
+            self.record(caller, commands).await?;
+        }
+        Ok(outcomes)
+    }
+
+    /// `None` if the secret has this value.
+    fn secret_change(
+        &self,
+        state: &ClusterState,
+        name: &str,
+        value: &Plaintext,
+    ) -> Result<Option<SecretChange>, ServiceError> {
+        let sealed = self.keyring.seal_secret(state, name, value)?;
+        let is_same = |revision: &u64| {
+            let stored = state.secret_value(name, *revision);
+            stored.is_some_and(|it| self.keyring.open_secret(state, name, it).is_ok_and(|it| it == *value))
+        };
+        if state.secrets.get(name).is_some_and(|row| is_same(&row.revision)) {
+            return Ok(None);
+        }
+        let revisions: Vec<u64> = state.secret_revisions(name).map(|(revision, _)| revision).collect();
         let same_as = revisions.into_iter().rev().take(COMPARED_REVISIONS_MAX).find(is_same);
-        let change = SecretChange::Set { value: sealed, same_as };
-        self.record(caller, Command::ChangeSecret { name, change }).await?;
-        Ok(if current.is_some() { SecretOutcome::Changed } else { SecretOutcome::Created })
+        Ok(Some(SecretChange::Set { value: sealed, same_as }))
     }
 
     /// Returns the name as it was stored.
@@ -145,7 +174,7 @@ impl ClusterService {
                  value, and new runs of jobs need a file on their agent."
             )));
         }
-        self.record(caller, Command::ChangeSecret { name: name.clone(), change: SecretChange::Delete })
+        self.record(caller, vec![Command::ChangeSecret { name: name.clone(), change: SecretChange::Delete }])
             .await?;
         Ok(name)
     }
@@ -169,7 +198,7 @@ impl ClusterService {
         let key = RecoveryKey::generate()?;
         let data_key =
             Arc::new(self.keyring.with_recovery_key(&state, &key, replace == Replace::LostDataKey)?);
-        self.record(caller, Command::SetDataKey { expected, data_key }).await?;
+        self.record(caller, vec![Command::SetDataKey { expected, data_key }]).await?;
         Ok(Some(key))
     }
 
@@ -178,11 +207,8 @@ impl ClusterService {
         if state.level() < Level::ACCESS { Err(ServiceError::NeedsLevel(Level::ACCESS)) } else { Ok(state) }
     }
 
-    async fn record(&self, caller: &Caller, command: Command) -> Result<(), ServiceError> {
-        self.propose(caller, vec![command])
-            .await?
-            .refusal()
-            .map_or(Ok(()), |refusal| Err(refusal.clone().into()))
+    async fn record(&self, caller: &Caller, commands: Vec<Command>) -> Result<(), ServiceError> {
+        self.propose(caller, commands).await?.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }
 }
 

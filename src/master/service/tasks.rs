@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, authorize_task};
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{AppId, Goal, InstanceId, Level, TaskId};
+use platformd_core::domain::{AccessRole, AppId, Goal, InstanceId, Level, TaskId};
 use platformd_core::state::{ClusterState, Command};
 
 /// What happens to the instances of killed tasks.
@@ -12,7 +12,8 @@ use platformd_core::state::{ClusterState, Command};
 pub enum KillMode {
     /// They are launched again.
     Relaunch,
-    /// New instances replace them, with empty persistent volumes. The old volumes are purged.
+    /// New instances replace them, with empty persistent volumes. The old volumes are purged if the caller is an
+    /// admin, and otherwise kept like those of a deleted app.
     Wipe,
     /// They are removed, and their apps scale down.
     Scale,
@@ -43,7 +44,8 @@ impl ClusterService {
             }
             KillMode::Wipe => {
                 let instances: Vec<_> = instances_by_app(&state, &tasks).into_values().flatten().collect();
-                let purge = purge_command(&state, &instances);
+                let may_purge = options.caller.access.role == AccessRole::Admin;
+                let purge = purge_command(&state, &instances).filter(|_| may_purge);
                 let reason = "killed and wiped by request".to_owned();
                 let stop = Command::SetGoal { instances, goal: Goal::Decommissioned, reason };
                 self.propose(&options.caller, purge.into_iter().chain([stop]).collect()).await?;

@@ -9,11 +9,9 @@ use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{Caller, ClusterService, ServiceError};
+use platformd_core::domain::access::TOKEN_PREFIX;
 use platformd_core::domain::{Access, AccessRole, Level, Timestamp};
 use platformd_core::state::{Command, TokenRow};
-
-/// What every token starts with, so that it can be told from a password, and found by scanners for leaked secrets.
-pub const TOKEN_PREFIX: &str = "pdt_";
 
 const RANDOM_BYTES: usize = 32;
 

@@ -27,6 +27,18 @@ const FORMAT: &[u8; 3] = b"001";
 /// Size of magic, format and file length.
 const PREFIX_BYTES: usize = 16;
 
+/// Position and content of the mark of each format, and the command that unpacks it.
+const PACKED: [(usize, &[u8], &str); 6] = [
+    (0, b"\x1f\x8b", "gunzip"),
+    (0, b"BZh", "bunzip2"),
+    (0, b"\xfd7zXZ", "unxz"),
+    (0, b"\x28\xb5\x2f\xfd", "unzstd"),
+    (0, b"PK\x03\x04", "unzip"),
+    (257, b"ustar", "tar -xf"),
+];
+/// Enough to tell all these formats.
+const START_BYTES: u64 = 512;
+
 /// A backup is held in memory. One of a million instances is far smaller than this.
 pub const BACKUP_BYTES_MAX: u64 = 2 << 30;
 
@@ -52,6 +64,8 @@ pub struct Backup {
 pub enum FormatError {
     #[error("is not a backup; expected a file from 'platformd backup save'")]
     NotABackup,
+    #[error("is packed; unpack it first, with '{0}'")]
+    Packed(&'static str),
     #[error("is incomplete: it ends after {actual} bytes{}; copy it again, or use another backup",
         expected.map(|expected| format!(" of {expected}")).unwrap_or_default())]
     Truncated { actual: u64, expected: Option<u64> },
@@ -103,7 +117,7 @@ fn declared_length(bytes: &[u8]) -> Result<u64, FormatError> {
     if MAGIC.starts_with(bytes) {
         return Err(truncated());
     }
-    let rest = bytes.strip_prefix(MAGIC).ok_or(FormatError::NotABackup)?;
+    let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| other_format(bytes))?;
     let (format, rest) = rest.split_first_chunk::<3>().ok_or_else(truncated)?;
     if format != FORMAT {
         let is_newer = format.iter().all(u8::is_ascii_digit) && format > FORMAT;
@@ -114,6 +128,11 @@ fn declared_length(bytes: &[u8]) -> Result<u64, FormatError> {
         length @ ..=BACKUP_BYTES_MAX => Ok(length),
         _ => Err(FormatError::Damaged("its length is invalid".to_owned())),
     }
+}
+
+fn other_format(bytes: &[u8]) -> FormatError {
+    let known = PACKED.iter().find(|(at, magic, _)| bytes.get(*at..).is_some_and(|it| it.starts_with(magic)));
+    known.map_or(FormatError::NotABackup, |(.., command)| FormatError::Packed(command))
 }
 
 /// Verifies length and checksum. Returns the header and the snapshot.
@@ -160,11 +179,15 @@ impl Backup {
     }
 }
 
-/// Reads the bytes of a backup. Of any other file, it reads only the start.
+/// Reads the bytes of a backup; `-` is the standard input. Of any other file, it reads only the start.
 pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let io_error = |source| FileError::Read { path: path.to_owned(), source };
-    let (mut file, mut bytes) = (fs::File::open(path).map_err(io_error)?, Vec::new());
-    (&mut file).take(PREFIX_BYTES as u64).read_to_end(&mut bytes).map_err(io_error)?;
+    let mut file: Box<dyn io::Read> = match env::text::is_standard_stream(path) {
+        true => Box::new(io::stdin()),
+        false => Box::new(fs::File::open(path).map_err(io_error)?),
+    };
+    let mut bytes = Vec::new();
+    (&mut file).take(START_BYTES).read_to_end(&mut bytes).map_err(io_error)?;
     let length =
         declared_length(&bytes).map_err(|problem| FileError::Format { path: path.to_owned(), problem })?;
     // This includes the first bytes after the declared end, if there are any.

@@ -221,7 +221,7 @@ fn adapt(response: &[u8], client: Client) -> Option<Vec<u8>> {
     let mut response = Message::from_vec(response).ok()?;
     response.metadata.recursion_available = true;
     let gateway = client.network.gateway;
-    if client.address.ip() != IpAddr::V4(gateway) {
+    if client.address.ip() != IpAddr::V4(gateway) && !client.network.is_loopback() {
         let is_loopback =
             |record: &Record| matches!(record.data, RData::A(A(address)) if address.is_loopback());
         for records in [&mut response.answers, &mut response.additionals] {

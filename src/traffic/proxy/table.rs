@@ -311,6 +311,7 @@ impl RoutingTable {
 
     /// Makes the service ports reachable for the containers of these networks, and of no others.
     pub fn set_networks(&mut self, mut networks: BTreeSet<ContainerNetwork>) {
+        networks.retain(|network| !network.is_loopback());
         self.shared().private_clients.set_networks(networks.clone());
         networks.retain(|network| self.workers.is_hidden_from(network));
         if networks == self.networks {

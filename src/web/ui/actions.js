@@ -1,6 +1,7 @@
 // Every change that the UI can make: what it asks, what it sends, and the same as a command.
 
 import { readLines, request } from './api.js';
+import { styledLines } from './colours.js';
 import { confirmAction, showDialog } from './dialog.js';
 import { html } from './html.js';
 import { formatMemory, plural } from './format.js';
@@ -53,7 +54,7 @@ export const actions = {
     const path = `/v1/tasks/${encodeURIComponent(task)}/logs`, lines = [];
     await readLines(`${path}?tail=${OUTPUT_LINES_SHOWN}`, (more) => lines.push(...more)).catch((error) => lines.push(error.message));
     showDialog(html`<form method="dialog"><h2 id="dialog-title">${lines.length < OUTPUT_LINES_SHOWN ? 'Output' : `The last ${OUTPUT_LINES_SHOWN} lines`}</h2>
-      <pre class="output" tabindex="0">${lines.length ? lines.join('\n') : 'It printed nothing.'}</pre>
+      <pre class="output" tabindex="0">${lines.length ? styledLines(lines) : 'It printed nothing.'}</pre>
       <footer><button type="button" data-do="download" data-path="${path}" data-name="${task}.log">Download</button><button autofocus>Close</button></footer></form>`, 'broad');
   },
 

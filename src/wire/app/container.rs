@@ -53,7 +53,7 @@ type DockerFields = (Option<DockerImage>, Option<Vec<PortMapping>>, Option<Legac
 
 fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFields> {
     let mut inner = container.object("docker")?;
-    let image = inner.non_empty_text("image");
+    let image = inner.one_line("image");
     let image = inner.required("image", image);
     let force_pull = inner.flag("forcePullImage").unwrap_or_default();
     let mut privileged = inner.flag("privileged").unwrap_or_default();

@@ -77,6 +77,7 @@ pub(crate) fn read_secrets(fields: &mut Fields) -> BTreeMap<String, String> {
         let path = format!("{}/{name}", fields.path_of("secrets"));
         let mut inner = Fields::open(value, path, fields.problems())?;
         let source = inner.text("source");
+        inner.refuse_controls("source", source.as_deref());
         let source = inner.required("source", source);
         inner.finish();
         // In Marathon's examples, `source` starts with a slash.

@@ -27,6 +27,7 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     }
     let secret = inner.non_empty_text("secret");
     let kv = inner.non_empty_text("kv").map(|key| FileKey { key, index: None });
+    let file_mode = read_file_mode(&mut inner, secret.is_some());
     let is_persistent = inner.value("persistent").is_some();
     let persistent = inner.object("persistent").and_then(read_size);
     let host_path = inner.non_empty_text("hostPath");
@@ -59,7 +60,32 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         persistent,
         secret,
         kv,
+        file_mode,
     })
+}
+
+/// A text, since JSON has no octal numbers.
+pub(crate) fn read_file_mode(volume: &mut Fields, is_secret: bool) -> Option<u32> {
+    let text = volume.value("fileMode")?.as_str().filter(|text| text.len() <= 4);
+    let mode =
+        text.and_then(|text| u32::from_str_radix(text, 8).ok()).filter(|it| (0o400..=0o777).contains(it));
+    if !is_secret {
+        volume.violation("fileMode", "is only for the file of a secret");
+    } else if mode.is_none() {
+        volume.violation(
+            "fileMode",
+            "must be an octal mode in quotes that lets the owner read, such as \"0600\"",
+        );
+    }
+    mode
+}
+
+/// Adds `fileMode` to the JSON of a volume.
+pub(crate) fn with_file_mode(mut volume: Value, mode: Option<u32>) -> Value {
+    if let Some((fields, mode)) = volume.as_object_mut().zip(mode) {
+        fields.insert("fileMode".to_owned(), json!(format!("{mode:04o}")));
+    }
+    volume
 }
 
 fn read_size(mut inner: Fields) -> Option<Scalar> {
@@ -116,9 +142,9 @@ pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
 }
 
 pub(super) fn write(volume: &Volume) -> Value {
-    let Volume { container_path: path, host_path, read_only, persistent, secret, kv } = volume;
+    let Volume { container_path: path, host_path, read_only, persistent, secret, kv, file_mode } = volume;
     if let Some(secret) = secret {
-        return json!({"containerPath": path, "secret": secret});
+        return with_file_mode(json!({"containerPath": path, "secret": secret}), *file_mode);
     }
     if let Some(file) = kv {
         return json!({"containerPath": path, "kv": file.key});

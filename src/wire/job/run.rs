@@ -147,7 +147,7 @@ fn read_image(fields: &mut Fields, run: &mut Run) {
 
 /// Leaves the parameters to [`read_common_fields`].
 fn read_docker(mut fields: Fields) -> (DockerImage, Value) {
-    let image = fields.non_empty_text("image");
+    let image = fields.one_line("image");
     let image = fields.required("image", image).unwrap_or_default();
     let force_pull = fields.flag("forcePullImage").unwrap_or_default();
     let privileged = fields.flag("privileged").unwrap_or_default();
@@ -168,7 +168,7 @@ fn read_ucr(mut fields: Fields) -> (DockerImage, Value) {
     let mut image = DockerImage::default();
     let inner = fields.object("image");
     if let Some(mut inner) = fields.required("image", inner) {
-        let id = inner.non_empty_text("id");
+        let id = inner.one_line("id");
         image.image = inner.required("id", id).unwrap_or_default();
         let is_appc = inner.choice("kind", &[("docker", false), ("appc", true)]);
         image.force_pull = inner.flag("forcePull").unwrap_or_default();
@@ -214,8 +214,9 @@ fn read_volumes(fields: &mut Fields, run: &mut Run) {
         let path = volume.required("containerPath", path);
         let secret = volume.text("secret");
         if let Some(secret) = secret {
+            let mode = volumes::read_file_mode(&mut volume, true);
             volume.finish_strictly();
-            return json!({ "containerPath": path, "secret": secret });
+            return volumes::with_file_mode(json!({ "containerPath": path, "secret": secret }), mode);
         }
         let host_path = volume.non_empty_text("hostPath");
         let host_path = volume.required("hostPath", host_path);

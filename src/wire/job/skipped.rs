@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use platformd_core::domain::{JobId, Timestamp};
 use platformd_core::state::event::JobChange;
-use platformd_core::state::{ClusterState, Event, EventId};
+use platformd_core::state::{ClusterState, Event};
 
 /// Maximum number of skipped times that are listed.
 const SKIPPED_MAX: usize = 100;
@@ -19,14 +19,13 @@ pub struct SkippedTime {
 /// The skipped times that the event history still has, the latest first.
 pub(super) fn skipped_times(state: &ClusterState, job: &JobId) -> Vec<SkippedTime> {
     let mut skipped: Vec<(&Timestamp, &String)> = Vec::new();
-    for past in state.history.notable_after(EventId::default()) {
-        if let Event::TimeCorrected { to, .. } = past.event {
+    for event in state.history.of_job(job) {
+        if let Event::TimeCorrected { to, .. } = event {
             // Later times are due again.
             skipped.retain(|(due, _)| *due <= to);
         }
-        let Event::Job(event) = past.event else { continue };
+        let Event::Job(event) = event else { continue };
         match &event.change {
-            _ if event.job != *job => {}
             JobChange::Created => skipped.clear(),
             JobChange::RunSkipped { due, reason } => skipped.push((due, reason)),
             _ => {}

@@ -75,7 +75,7 @@ fn read_image(fields: &mut Fields) -> Option<DockerImage> {
     if kind.is_some_and(|kind| !kind.eq_ignore_ascii_case("docker")) {
         inner.violation("kind", "only DOCKER images are supported by this version yet");
     }
-    let image = inner.non_empty_text("id");
+    let image = inner.one_line("id");
     let image = inner.required("id", image);
     let force_pull = inner.flag("forcePull").unwrap_or_default();
     let pull_secret = inner.object("pullConfig").and_then(|mut config| {

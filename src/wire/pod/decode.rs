@@ -147,6 +147,7 @@ fn read_volume(item: &Item, problems: &Problems) -> Option<PodVolume> {
     let name = inner.short_text("name");
     let name = inner.required("name", name);
     let (host, secret) = (inner.short_text("host"), inner.short_text("secret"));
+    let file_mode = crate::app::volumes::read_file_mode(&mut inner, secret.is_some());
     inner.unsupported("persistent", "persistent volumes of pods");
     inner.finish();
     let source = match (host, secret) {
@@ -158,7 +159,7 @@ fn read_volume(item: &Item, problems: &Problems) -> Option<PodVolume> {
             return None;
         }
     };
-    Some(PodVolume { name: name?, source })
+    Some(PodVolume { name: name?, source, file_mode })
 }
 
 /// A number of seconds, which may have a fraction.

@@ -94,7 +94,10 @@ fn volume(volume: &PodVolume) -> Value {
     match &volume.source {
         PodVolumeSource::Ephemeral => json!({ "name": volume.name }),
         PodVolumeSource::Host(path) => json!({ "name": volume.name, "host": path }),
-        PodVolumeSource::Secret(secret) => json!({ "name": volume.name, "secret": secret }),
+        PodVolumeSource::Secret(secret) => crate::app::volumes::with_file_mode(
+            json!({ "name": volume.name, "secret": secret }),
+            volume.file_mode,
+        ),
     }
 }
 

@@ -113,3 +113,18 @@ async fn rebalance_takes_limits_from_body() {
     );
     assert_eq!(api.delete("/v1/rebalance").await.json()["stopped"], 1);
 }
+
+#[tokio::test]
+async fn explain_lists_the_changes_that_would_help() {
+    let api = api().await;
+    api.post("/v2/apps", json!({"id": "/big", "cmd": "x", "cpus": 9, "mem": 32})).await.expect_status(201);
+    api.create_pending("/big");
+    let explained = api.get("/v2/apps/big/explain").await.json();
+    let (changes, sentences) = (&explained["changes"], &explained["suggestions"]);
+    assert_eq!(
+        fields(&changes[0], "change what from to sentence"),
+        json!(["lower", "cpus", 9.0, 4.0, sentences[0]])
+    );
+    assert_eq!(fields(&changes[1], "change what facts sentence"), json!(["add", "agent", [], sentences[1]]));
+    assert_eq!(changes[1]["needs"]["cpus"], 9.0);
+}

@@ -33,7 +33,12 @@ fn changes_need_more_than_permission_to_view() {
         let is_read = route.is_read(&Method::from_bytes(method.as_bytes()).unwrap());
         // Its credential is the join token in the body; see `install::files`.
         let is_join = (method, path.as_str()) == ("POST", "/v1/join");
-        assert!(is_read || is_join || route.permission >= Permission::Deploy, "{method} {path}");
+        // The service checks each operation; see `access::every_day`.
+        let is_transaction = path == "/v1/txn";
+        assert!(
+            is_read || is_join || is_transaction || route.permission >= Permission::Deploy,
+            "{method} {path}"
+        );
     }
 }
 

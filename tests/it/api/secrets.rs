@@ -216,3 +216,89 @@ async fn keeps_values_while_versions_or_runs_refer_to_them() {
     collect();
     assert_eq!(api.state().secret_revisions("/report").count(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn any_upgrade_takes_the_value_that_a_rollback_has_held_back() {
+    let leader = leader_with(app()).await;
+    let (api, secrets) =
+        (&leader.api, json!({"db": {"source": "shop/db"}, "other": {"source": "shop/other"}}));
+    api.put("/v2/apps/shop/api", json!({"secrets": secrets})).await.expect_status(200);
+    leader.pass(10).await;
+    let hold_back = async |value: &str| {
+        let before = version(&leader);
+        set(api, "shop/db", value).await.expect_status(200);
+        leader.pass(10).await;
+        api.put("/v2/apps/shop/api", json!({"version": before})).await.expect_status(200);
+        leader.pass(10).await;
+        assert_ne!(values(&leader)[0], value);
+    };
+    hold_back("two").await;
+    set(api, "shop/other", "belongs to two").await.expect_status(201);
+    leader.pass(10).await;
+    assert_eq!(values(&leader), ["two", "two"]);
+    hold_back("three").await;
+    api.put("/v2/apps/shop/api", json!({"instances": 1})).await.expect_status(200);
+    leader.pass(10).await;
+    assert_eq!(values(&leader), ["two"], "scaling replaces nothing");
+    api.put("/v2/apps/shop/api", json!({"cmd": "other"})).await.expect_status(200);
+    leader.pass(10).await;
+    assert_eq!(values(&leader), ["three"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_uses_the_value_of_a_secret_that_was_deleted() {
+    let leader = leader_with(app()).await;
+    let (api, first) = (&leader.api, version(&leader));
+    let definition = api.get(&format!("/v2/apps/shop/api/versions/{first}")).await.json();
+    set(api, "shop/next", "two").await.expect_status(201);
+    api.put("/v2/apps/shop/api", json!({"secrets": {"db": {"source": "shop/next"}}}))
+        .await
+        .expect_status(200);
+    leader.pass(10).await;
+    api.delete("/v1/secrets/shop/db").await.expect_status(200);
+    api.put(&format!("/v2/apps/shop/api?partialUpdate=false&imagesOf={first}"), definition)
+        .await
+        .expect_status(200);
+    leader.pass(10).await;
+    assert_eq!(values(&leader), ["one", "one"]);
+}
+
+#[tokio::test]
+async fn sets_several_secrets_in_one_entry_or_none() {
+    let api = TestApi::default();
+    api.record(Command::RaiseLevel { level: Level::ACCESS });
+    let secret = |name: &str, value: &str| json!({"name": name, "value": value});
+    let index = api.state().index;
+    for (second, status) in
+        [(secret("b", "hunter2!"), 400), (secret("b", ""), 422), (secret("/a", "eQ=="), 422)]
+    {
+        let refused = api.post("/v1/secrets", json!({"secrets": [secret("a", "eA=="), second]})).await;
+        assert!(!refused.expect_status(status).text.contains("hunter2"));
+    }
+    let body = json!({"secrets": [secret("a", "77u/eA=="), secret("b", "//54AA==")]});
+    let results = api.post("/v1/secrets", body).await.expect_status(200).json()["results"].take();
+    assert!(results[0]["warnings"].to_string().contains("byte order mark"), "{results}");
+    assert!(results[1]["warnings"].to_string().contains("UTF-16"), "{results}");
+    assert_eq!((api.state().index, api.state().secrets.len()), (index + 1, 2));
+}
+
+#[tokio::test]
+async fn file_mode_needs_level_6_and_an_octal_text() {
+    let api = TestApi::default();
+    api.record(Command::RaiseLevel { level: Level::FRAMEWORKS });
+    let with_mode = |mode: Value| {
+        let mut app = app();
+        app["container"] =
+            json!({"type": "MESOS", "volumes": [{"containerPath": "key", "secret": "db", "fileMode": mode}]});
+        app
+    };
+    assert!(
+        api.put("/v2/apps/a", with_mode(json!("0600"))).await.expect_status(503).text.contains("level 6")
+    );
+    api.record(Command::RaiseLevel { level: Level::V0_3 });
+    for mode in [json!(600), json!("0200"), json!("4755"), json!("rw")] {
+        assert!(api.put("/v2/apps/a", with_mode(mode)).await.expect_status(422).text.contains("octal mode"));
+    }
+    api.put("/v2/apps/a", with_mode(json!("440"))).await.expect_status(201);
+    assert_eq!(api.get("/v2/apps/a").await.json()["app"]["container"]["volumes"][0]["fileMode"], "0440");
+}

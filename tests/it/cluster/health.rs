@@ -162,3 +162,16 @@ fn keeps_exit_code_and_output_of_failed_tasks() {
     assert!(!answer.body.contains("hidden"), "{}", answer.body);
     assert_eq!(get(&cluster.http[0], "/v1/deployments/other").unwrap().status, 404);
 }
+
+#[test]
+fn task_that_never_passes_its_check_starts_again_after_the_backoff() {
+    let cluster = Cluster::start(1, 1, "process");
+    let check = json!({
+        "protocol": "COMMAND", "command": {"value": "exit 1"}, "gracePeriodSeconds": 0, "delaySeconds": 0, "maxConsecutiveFailures": 1,
+    });
+    let app = json!({"cmd": "exec sleep 1000", "cpus": 0.1, "mem": 16, "backoffSeconds": 300, "healthChecks": [check]});
+    apply(&cluster.http[0], "/sick", &app);
+    eventually("the next start waits", || {
+        cluster.ask("/v2/apps/sick/explain")?.json()["backoffUntil"].as_str().map(drop)
+    });
+}

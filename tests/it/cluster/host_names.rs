@@ -32,7 +32,7 @@ fn cli(api: &str, arguments: &[&str]) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-pub(super) fn free_port() -> String {
+pub fn free_port() -> String {
     free_addresses(1)[0].rsplit(':').next().unwrap().to_owned()
 }
 

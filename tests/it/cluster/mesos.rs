@@ -1,7 +1,9 @@
 //! Mesos' operator and executor APIs, and the commands about frameworks. The tests play scheduler and executor.
 
+mod containers;
 mod executors;
 mod operator;
+mod tokens;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -75,6 +77,8 @@ struct Scheduler {
     master: String,
     id: Value,
     events: Events,
+    /// Empty without a token.
+    authorization: String,
 }
 
 impl Scheduler {
@@ -84,7 +88,12 @@ impl Scheduler {
             json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": {"name": "batch", "user": ""}}});
         let mut events =
             eventually("it subscribes", || Events::open(&master, "/api/v1/scheduler", "", &call).ok());
-        Self { id: events.next("SUBSCRIBED")["framework_id"].take(), master, events }
+        Self {
+            id: events.next("SUBSCRIBED")["framework_id"].take(),
+            master,
+            events,
+            authorization: String::new(),
+        }
     }
 
     fn call(&self, kind: &str, content: Value) {
@@ -95,7 +104,8 @@ impl Scheduler {
             &self.master,
             "POST",
             "/api/v1/scheduler",
-            &[("Mesos-Stream-Id", stream)],
+            &[("Mesos-Stream-Id", stream), ("Authorization", &self.authorization)]
+                [..if self.authorization.is_empty() { 1 } else { 2 }],
             &call.to_string(),
         );
         let answer = answer.unwrap();
@@ -104,11 +114,19 @@ impl Scheduler {
 
     /// Each task is an id, and `command` or `executor` with its value. Returns the id of the agent.
     fn launch(&mut self, tasks: &[(&str, &str, Value)]) -> Value {
+        let tasks: Vec<_> = tasks.iter().map(|(id, field, value)| (*id, json!({*field: value}))).collect();
+        self.launch_with(&tasks)
+    }
+
+    /// Each task is an id and its further fields.
+    fn launch_with(&mut self, tasks: &[(&str, Value)]) -> Value {
         let offer = self.events.next("OFFERS")["offers"][0].take();
-        let task = |(id, field, value): &(&str, &str, Value)| {
+        let task = |(id, fields): &(&str, Value)| {
             let resources = [("cpus", 0.5), ("mem", 32.0)]
                 .map(|(name, value)| json!({"name": name, "type": "SCALAR", "scalar": {"value": value}}));
-            json!({"name": id, "task_id": {"value": id}, "agent_id": offer["agent_id"], "resources": resources, *field: value})
+            let mut task = json!({"name": id, "task_id": {"value": id}, "agent_id": offer["agent_id"], "resources": resources});
+            task.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            task
         };
         let launch =
             json!({"type": "LAUNCH", "launch": {"task_infos": tasks.iter().map(task).collect::<Value>()}});

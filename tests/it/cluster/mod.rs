@@ -19,7 +19,7 @@ mod exec;
 mod fleet;
 mod harness;
 mod health;
-mod host_names;
+pub mod host_names;
 mod inputs;
 mod jobs;
 mod kv;

@@ -94,7 +94,11 @@ impl Pods {
             let container = self.image.as_ref().map(|image| a_container(image.name()));
             let mut launch = TaskLaunch { task: pod.task.clone(), container, ..suite::a_launch(command) };
             let source = VolumeSource::Pod("scratch".to_owned());
-            launch.agent_volumes.push(LaunchVolume { container_path: "shared".to_owned(), source });
+            launch.agent_volumes.push(LaunchVolume {
+                container_path: "shared".to_owned(),
+                source,
+                file_mode: None,
+            });
             pod.containers.push(PodContainer { name: (*name).to_owned(), launch });
         }
         pod

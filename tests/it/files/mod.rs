@@ -1,6 +1,8 @@
 //! The files that users write, read by the binary. Its master is the API over an in-memory store.
 
+mod certificates;
 mod deploy;
+mod messages;
 mod readers;
 mod secrets;
 

@@ -13,7 +13,7 @@ use super::recording;
 use crate::spawned::{DEADLINE, Response, eventually, get, http, platformd};
 
 /// Fields of fcb3dba that later releases do not send; see `docs/reference/compatibility.md`.
-const EXCEPTIONS: [&str; 4] = [".queue[].role", ".changes[].", ".runnersUp[].", ".held[]."];
+const EXCEPTIONS: [&str; 3] = [".queue[].role", ".runnersUp[].", ".held[]."];
 
 /// The words of each line.
 fn lines(release: &str) -> Vec<Vec<String>> {

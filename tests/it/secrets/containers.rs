@@ -10,7 +10,7 @@ use super::Cluster;
 use crate::spawned::{apply, eventually, get};
 
 /// Stops the agent and removes its containers when dropped.
-struct WithContainers(Cluster, String);
+pub(super) struct WithContainers(pub(super) Cluster, pub(super) String);
 
 impl WithContainers {
     fn start() -> Self {
@@ -78,4 +78,34 @@ fn pulls_with_credentials_from_secret() {
         stream.write_all(challenge.as_bytes()).ok()?;
         String::from_utf8_lossy(&request[..length]).contains(&format!("Basic {auth}")).then_some(())
     });
+}
+
+#[test]
+fn file_with_a_mode_belongs_to_the_user_of_the_task() {
+    let Some(image) = TestImage::with_program("stat", "/usr/bin/stat".as_ref()) else { return };
+    let running = WithContainers::start();
+    let cluster = &running.0;
+    cluster.set("/key", "first");
+    let script = "cd $MESOS_SANDBOX; show() { echo \"$(stat -Lc '%a %u' key) $(cat key).\"; }; trap show HUP; show; while :; do sleep 0.1; done";
+    let own = format!("600 {}", rustix::process::geteuid().as_raw());
+    let apps = [
+        ("/process", json!(null), json!(null), own.as_str()),
+        ("/container", json!({"image": image.name()}), json!("app"), "600 1002"),
+    ];
+    // Only root can give a file away.
+    let apps = &apps[..if rustix::process::geteuid().is_root() { 2 } else { 1 }];
+    for (id, docker, user, _) in apps {
+        let volume = json!({"containerPath": "key", "secret": "key", "fileMode": "0600"});
+        let app = json!({
+            "cmd": script, "cpus": 0.1, "mem": 32, "user": user, "upgradeStrategy": {"onKeyChange": "signal"},
+            "secrets": {"key": {"source": "key"}}, "container": {"type": "MESOS", "docker": docker, "volumes": [volume]},
+        });
+        apply(&cluster.api, id, &app);
+    }
+    for value in ["first", "second"] {
+        cluster.set("/key", value);
+        for (id, _, _, expected) in apps {
+            cluster.wait_for(&format!("/v1/apps{id}/logs"), &format!("{expected} {value}."));
+        }
+    }
 }

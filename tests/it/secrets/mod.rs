@@ -2,6 +2,7 @@
 
 mod containers;
 mod keyring;
+mod logs;
 mod recovery;
 
 use std::fs;
@@ -85,7 +86,7 @@ impl Cluster {
         if Path::new(&secret).exists() {
             args.extend(["--cluster-secret-file", &secret]);
         }
-        Process::start_after("export PLATFORMD_LOG=platformd=trace", &args)
+        Process::start_after("export PLATFORMD_LOG=trace", &args)
     }
 
     fn start_master(&mut self) {
@@ -274,4 +275,80 @@ fn generates_a_secret_only_once() {
     );
     let value = eventually("the task has the value", || fs::read_to_string(cluster.file("value")).ok());
     assert!(value.len() == 32 && value.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{value}");
+}
+
+#[test]
+fn sets_secrets_together_and_names_their_apps() {
+    let (cluster, _) = Cluster::start_secured();
+    cluster.set("/shop/db", "one");
+    apply(&cluster.api, "/shop/api", &cluster.app());
+    cluster.take("out", "one");
+    cluster.write_private("value", "two");
+    let flags = ["secret", "set", "--from-file", "/shop/db=value", "--from-file", "/shop/user=-"];
+    let (code, out, _) = cluster.run(&flags, b"ann");
+    assert_eq!(
+        (code, out.as_str()),
+        (0, "/shop/db: changed; the apps that use it are upgraded: /shop/api\n/shop/user: created\n")
+    );
+    cluster.take("out", "two");
+    cluster.expect(&format!("secret set --from-file /shop/db={MARKED}"), 2, "cannot read the file");
+}
+
+#[test]
+fn asks_on_a_terminal_before_it_restarts_an_app_with_a_volume() {
+    let mut cluster = Cluster::new();
+    cluster.start_master();
+    cluster.set("/shop/db", "one");
+    let mut app = cluster.app();
+    app["container"] = json!({"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]});
+    apply(&cluster.api, "/shop/db", &app);
+    let on_terminal = |flag: &str, answer: &str| {
+        let line = format!(
+            "printf two | {} secret set /shop/db --url {} {flag}",
+            crate::spawned::binary().display(),
+            cluster.api
+        );
+        let mut script = std::process::Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).env("XDG_CONFIG_HOME", crate::spawned::NO_CONFIG_HOME);
+        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut keyboard = child.stdin.take().unwrap();
+        keyboard.write_all(answer.as_bytes()).unwrap();
+        String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
+    };
+    let declined = on_terminal("", "n\n");
+    assert!(declined.contains("restarts /shop/db") && declined.contains("nothing was changed"), "{declined}");
+    assert!(on_terminal("", "y\n").contains("/shop/db: changed"));
+    assert!(!on_terminal("--yes", "").contains("[y/N]"));
+}
+
+#[test]
+fn backup_passes_through_pipes() {
+    let (cluster, _) = Cluster::start_secured();
+    cluster.set("/shop/db", "one");
+    let (_, key, advice) = cluster.run(&["secret", "recovery-key"], b"");
+    let saved = platformd(&["backup", "save", "-", "--url", &cluster.api])
+        .current_dir(cluster.dir.path())
+        .output()
+        .unwrap();
+    assert!(saved.status.success() && !Path::new(&cluster.file("-")).exists());
+    assert!(cluster.run(&["backup", "verify", "-"], &saved.stdout).1.contains("The backup is intact"));
+    assert_eq!(cluster.run(&["backup", "restore", "-", "--data-dir", "restored"], &saved.stdout).0, 0);
+    fs::write(cluster.file("backup"), &saved.stdout).unwrap();
+    let with_note =
+        cluster.run(&["backup", "verify", "backup", "--recovery-key-file", "-"], (key + &advice).as_bytes());
+    assert_eq!(with_note.0, 0, "{with_note:?}");
+    for (pack, file, advice) in [
+        ("gzip -k backup", "backup.gz", "'gunzip'"),
+        ("tar -cf backup.tar backup", "backup.tar", "'tar -xf'"),
+    ] {
+        assert!(
+            std::process::Command::new("sh")
+                .args(["-c", pack])
+                .current_dir(cluster.dir.path())
+                .status()
+                .unwrap()
+                .success()
+        );
+        assert!(cluster.run(&["backup", "verify", file], b"").2.contains(advice), "{file}");
+    }
 }

@@ -48,7 +48,7 @@ fn keeps_host_certificates_apart_from_the_api_and_encrypted_in_backups() {
     home.write("key.pem", &own.key);
     run("cert add chain.pem").fails(2, "pass its file with --key");
     run("cert add chain.pem --key chain.pem").fails(1, "no usable private key");
-    run("cert add chain.pem --key missing.pem").fails(2, "cannot read missing.pem");
+    run("cert add chain.pem --key missing.pem").fails(2, "missing.pem: cannot read");
     assert!(
         run("cert add chain.pem --key key.pem").ok().starts_with("added a certificate for *.example.com;")
     );

@@ -114,7 +114,8 @@ wait_for 60 "the pod runs" has_pod
 check "$(container bridged)" 172.17.0.1
 expect "name servers" 172.17.0.1 "$(name_servers bridged)"
 check "$(container own)" 172.30.0.1
-expect "the host's network" 203.0.113.7 "$(docker exec "$(container on-host)" musl-resolve www.example.test)"
+check "$(container on-host)" 127.0.0.1
+expect "an admin's job" hello "$("$binary" job run --image names:1 -- curl -sS -m 20 "$web" 2>"$dir/job.log")"
 for id in $(pod_containers); do check "$id" 172.17.0.1; done
 ask() { nsenter -n -t "$(docker inspect --format '{{.State.Pid}}' "$(container bridged)")" dig @172.17.0.1 "$@"; }
 expect "TCP" 203.0.113.7 "$(ask +tcp +short www.example.test)"

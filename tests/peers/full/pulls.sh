@@ -101,6 +101,13 @@ push good:live broken
 api /v2/apps/good -X PUT -o /dev/null -d "@$(app good "$images/good:live" '.container.docker.forcePullImage = true |
     .backoffSeconds = 300 | .upgradeStrategy = {minimumHealthCapacity: 0, maximumOverCapacity: 0, autoRollback: false}')"
 for name in job lost renamed foreign fast; do delete "$name"; done
+moved=()
+for text in one two; do
+    push moved:live "$text"
+    run deploy "$(app moved "$images/moved:live" ".env.TEXT = \"$text\"")" >/dev/null
+    moved+=("$(docker image inspect -f '{{.Id}}' "$images/moved:live")")
+done
+delete moved
 only_slow_runs() { [ "$(docker ps -aq --filter "label=platformd.agent=$(cat "$dir/agent.id")" | wc -l)" = 3 ]; }
 wait_for 30 "the broken image" has /v2/apps/good '.app.lastTaskFailure'
 wait_for 60 "removal of containers" only_slow_runs
@@ -115,6 +122,8 @@ wait "$agent_pid" || true
 resize_disk 512m
 start_agent "${flags[@]}"
 check "above the threshold, unused images are deleted, also after a restart of the agent" soon is_deleted slow:1 fast:1
+has_no_id() { for id; do ! docker image inspect "$id" >/dev/null || return; done; }
+check "the earlier image of a tag is deleted, too" soon has_no_id "${moved[@]}"
 keeps_lost_image() {
     soon grep 'kept unused image.*/lost' "$dir/agent.log"
     is_cached lost:1

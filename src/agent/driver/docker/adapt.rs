@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, SystemInfo};
+use bollard::models::{ContainerCreateBody, HostConfig, ImageConfig, ResourcesUlimits, SystemInfo};
 use tokio::time::Instant;
 
 use super::DockerDriver;
@@ -19,8 +19,14 @@ const LOG_ROTATION: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "2")]
 const INIT_PROGRAMS: [&str; 5] =
     ["/init", "/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd"];
 
+/// From this version on, Docker gives containers only 1,024 open files. They get the soft limit of processes instead, and the
+/// hard limit of systemd.
+const FEW_FILES_VERSION: u32 = 29;
+const OPEN_FILES: (i64, i64) = (65_536, 524_288);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct EngineInfo {
+    major_version: u32,
     log_driver: String,
     cpus: Option<i64>,
     /// Whether the engine runs without root. Its networks are then hidden from the host.
@@ -37,6 +43,7 @@ impl From<SystemInfo> for EngineInfo {
         let options = info.security_options.unwrap_or_default();
         let has = |name: &str| options.iter().any(|option| option.split(',').any(|part| part == name));
         Self {
+            major_version: info.server_version.and_then(|it| it.split('.').next()?.parse().ok()).unwrap_or(0),
             log_driver: info.logging_driver.unwrap_or_default(),
             cpus: info.ncpu.filter(|cpus| *cpus > 0),
             is_rootless: has("name=rootless"),
@@ -87,6 +94,20 @@ fn adapt(body: &mut ContainerCreateBody, engine: &EngineInfo, image: &ImageConfi
         *nanos = cpus.saturating_mul(1_000_000_000).min(*nanos);
     }
     rotate_logs(host, engine);
+    raise_open_files(host, engine);
+}
+
+/// An engine without root may not raise a hard limit.
+fn raise_open_files(host: &mut HostConfig, engine: &EngineInfo) {
+    let is_chosen = host.ulimits.iter().flatten().any(|limit| limit.name.as_deref() == Some("nofile"));
+    if engine.major_version >= FEW_FILES_VERSION && !engine.is_rootless && !is_chosen {
+        let (name, (soft, hard)) = (Some("nofile".to_owned()), OPEN_FILES);
+        host.ulimits.get_or_insert_default().push(ResourcesUlimits {
+            name,
+            soft: Some(soft),
+            hard: Some(hard),
+        });
+    }
 }
 
 /// The program that the container runs first.
@@ -141,5 +162,16 @@ mod tests {
         assert_eq!(adapted("", &[("entrypoint", "/app")], "/init").init, Some(true));
         assert_eq!(adapted("", &[("init", "true")], "/init").init, Some(true));
         assert_eq!(adapted("", &[("init", "false")], "/app").init, Some(false));
+    }
+
+    #[test]
+    fn raises_open_files_from_docker_29_on() {
+        let soft_limits = |version: &str| {
+            let info = SystemInfo { server_version: Some(version.to_owned()), ..SystemInfo::default() };
+            let mut body = ContainerCreateBody::default();
+            adapt(&mut body, &info.into(), &ImageConfig::default());
+            body.host_config.unwrap().ulimits.into_iter().flatten().map(|it| it.soft).collect::<Vec<_>>()
+        };
+        assert_eq!((soft_limits("28.5.2+dfsg4"), soft_limits("29.0.1")), (vec![], vec![Some(65_536)]));
     }
 }

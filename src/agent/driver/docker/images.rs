@@ -124,7 +124,14 @@ impl Images {
             return Ok(None);
         };
         let names = image.repo_tags.iter().chain(&image.repo_digests).flatten();
-        let names: Vec<String> = names.filter_map(|name| Some(ImageName::parse(name)?.canonical())).collect();
+        let mut names: Vec<String> =
+            names.filter_map(|name| Some(ImageName::parse(name)?.canonical())).collect();
+        if names.is_empty() {
+            // With containerd's image store, an image whose tag has moved has no name left.
+            let has_digest =
+                |name: &&String| ImageName::parse(name).is_some_and(|name| name.digest.is_some());
+            names.extend(pulled.names.iter().filter(has_digest).cloned());
+        }
         let is_own = !names.is_empty() && names.iter().all(|name| pulled.names.contains(name));
         Ok(is_own.then_some(UnusedImage { id, names }))
     }
@@ -143,6 +150,10 @@ impl Images {
                 if id.as_ref() == Some(&image.id) {
                     self.engine.remove_image_name(name).await?;
                 }
+            }
+            let left = self.engine.find_image(&image.id).await?;
+            if left.is_some_and(|it| it.repo_tags.iter().chain(&it.repo_digests).all(Vec::is_empty)) {
+                self.engine.remove_image_name(&image.id).await?;
             }
             self.pulled.forget(&image.id).await;
             tracing::info!(id = image.id, names = ?image.names, "deleted unused image");

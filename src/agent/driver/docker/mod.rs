@@ -203,10 +203,13 @@ impl DockerDriver {
         let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
         let ChosenImage { name: image, config } = self.choose_image(&name, &request).await?;
         body.image = Some(image.clone());
-        let firewall_check = name_server::configure(&self.engine, &self.settings, &mut body).await;
+        let firewall_check = self.choose_name_server(&mut body).await;
         let mut created = self.create(&name, body.clone(), config).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
-            self.images.puller.pull(&image, &request).await?;
+            match self.images.puller.find_by_digest(&image).await {
+                Some(id) => body.image = Some(id),
+                None => self.images.puller.pull(&image, &request).await?,
+            }
             created = self.create(&name, body, None).await;
         }
         let id = match created {

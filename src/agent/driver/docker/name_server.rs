@@ -1,4 +1,5 @@
-//! Gives containers the resolver on the gateway of their network as their name server.
+//! Gives containers the resolver on the gateway of their network as their name server. Those in the host's network get
+//! it on a loopback address.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, IpamConfig, NetworkInspect};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::DockerSettings;
+use super::DockerDriver;
 use super::engine::{CallError, ContainerInfo, Engine, QUERY_TIMEOUT, within};
 use crate::proxy::ResolverClient;
 use platformd_base::env;
@@ -27,39 +28,52 @@ pub(super) struct FirewallCheck {
     network: ContainerNetwork,
 }
 
-/// Leaves the request unchanged if it names servers already, or if the container could not use the resolver.
-pub(super) async fn configure(
-    engine: &Engine,
-    settings: &DockerSettings,
-    request: &mut ContainerCreateBody,
-) -> Option<FirewallCheck> {
-    let resolver = settings.resolver.as_ref().filter(|resolver| resolver.is_enabled())?;
-    let host = request.host_config.as_mut()?;
-    let name = match host.network_mode.as_deref() {
-        _ if host.dns.is_some() => return None,
-        // Such a container shares `resolv.conf`, too.
-        Some(name) if name.starts_with("container:") => return None,
-        // Its queries would not come from an address in the bridge's network.
-        Some("host") => return None,
-        None | Some("default") => settings.bridge.as_str(),
-        Some(name) => name,
-    };
-    let network = match within(QUERY_TIMEOUT, engine.docker().ok()?.inspect_network(name, None)).await {
-        Ok(found) => container_network(found)?,
-        // Creating the container fails with a better message.
-        Err(CallError::NotFound(_) | CallError::NotConnected(_)) => return None,
-        Err(error) => {
-            tracing::warn!(network = name, ?error, "failed to find the name server for a container");
+impl DockerDriver {
+    /// Leaves the request unchanged if it names servers already, or if the container could not use the resolver.
+    pub(super) async fn choose_name_server(
+        &self,
+        request: &mut ContainerCreateBody,
+    ) -> Option<FirewallCheck> {
+        let resolver = self.settings.resolver.as_ref().filter(|resolver| resolver.is_enabled())?;
+        let host = request.host_config.as_mut()?;
+        let network = match host.network_mode.as_deref() {
+            _ if host.dns.is_some() => return None,
+            // Such a container shares `resolv.conf`, too.
+            Some(name) if name.starts_with("container:") => return None,
+            Some("host") => self.loopback_network().await?,
+            None | Some("default") => self.bridge_network(&self.settings.bridge).await?,
+            Some(name) => self.bridge_network(name).await?,
+        };
+        if !resolver.open(network).await {
             return None;
         }
-    };
-    if !resolver.open(network).await {
-        return None;
+        if !resolver.is_blocked(network) {
+            host.dns = Some(vec![network.gateway.to_string()]);
+        }
+        (!network.is_loopback()).then(|| FirewallCheck { resolver: Arc::clone(resolver), network })
     }
-    if !resolver.is_blocked(network) {
-        host.dns = Some(vec![network.gateway.to_string()]);
+
+    async fn bridge_network(&self, name: &str) -> Option<ContainerNetwork> {
+        match within(QUERY_TIMEOUT, self.engine.docker().ok()?.inspect_network(name, None)).await {
+            Ok(found) => container_network(found),
+            // Creating the container fails with a better message.
+            Err(CallError::NotFound(_) | CallError::NotConnected(_)) => None,
+            Err(error) => {
+                tracing::warn!(network = name, ?error, "failed to find the name server for a container");
+                None
+            }
+        }
     }
-    Some(FirewallCheck { resolver: Arc::clone(resolver), network })
+
+    /// The host's queries to a bridge's gateway are masqueraded, and would look like those of another machine. Each agent
+    /// has its own address. `None` if the engine's host is not this one, as without root or in a virtual machine.
+    async fn loopback_network(&self) -> Option<ContainerNetwork> {
+        let bridge = self.bridge_network(&self.settings.bridge).await?;
+        let is_here =
+            UdpSocket::bind((bridge.gateway, 0)).is_ok() && !self.engine_info().await.ok()?.is_rootless;
+        let [third, fourth, ..] = crc32fast::hash(self.settings.agent.as_str().as_bytes()).to_be_bytes();
+        is_here.then(|| ContainerNetwork { gateway: Ipv4Addr::new(127, 53, third, fourth), prefix_length: 8 })
+    }
 }
 
 impl FirewallCheck {

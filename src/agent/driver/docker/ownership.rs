@@ -1,4 +1,4 @@
-//! Gives the user of a container its sandbox and its persistent volumes.
+//! Gives the user of a container its sandbox, its persistent volumes, and the files of secrets that have a mode.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io;
@@ -37,8 +37,12 @@ impl DockerDriver {
             return Ok(());
         }
         let sandbox = self.settings.tasks.join(launch.task.as_str()).join(SANDBOX);
-        let volumes = persistent_volumes(launch);
+        let volumes = sources(launch, |volume| volume.source == VolumeSource::Persistent);
+        // Without root, the agent's files belong to the container's root.
+        let is_root = ["", "0", "root"].contains(&user.split(':').next().unwrap_or_default());
+        let secrets = sources(launch, |volume| volume.file_mode.is_some() && !is_root);
         let share_all = move || {
+            secrets.iter().try_for_each(|file| give_secret(file, owner))?;
             share(&sandbox, owner, |sandbox| walk(sandbox, open_to_all))?;
             // The content of a volume was written by the container.
             volumes.iter().try_for_each(|volume| share(volume, owner, open_own_dir))
@@ -84,13 +88,20 @@ fn find_in_passwd(passwd: &str, name: &str) -> Option<Owner> {
     Some(Owner { user: ids.next()??, group: ids.next()? })
 }
 
-fn persistent_volumes(launch: &TaskLaunch) -> Vec<PathBuf> {
-    let is_persistent = |volume: &&LaunchVolume| volume.source == VolumeSource::Persistent;
+fn give_secret(file: &Path, owner: Option<Owner>) -> Result<(), String> {
+    let given = owner.ok_or_else(|| io::Error::other("its id on the host is unknown"));
+    given.and_then(|owner| lchown(file, Some(owner.user), owner.group)).map_err(|error| {
+        format!("cannot give the file of a secret to the container's user: {error}; remove its fileMode, or run the agent and the engine as root")
+    })
+}
+
+/// The paths on the host of the chosen volumes.
+fn sources(launch: &TaskLaunch, is_chosen: impl Fn(&&LaunchVolume) -> bool) -> Vec<PathBuf> {
     let source = |volume: &LaunchVolume| {
         let mount = launch.mounts.iter().find(|mount| mount.container_path == volume.container_path)?;
         Some(mount.source.clone())
     };
-    launch.agent_volumes.iter().filter(is_persistent).filter_map(source).collect()
+    launch.agent_volumes.iter().filter(is_chosen).filter_map(source).collect()
 }
 
 /// Changes the owner, since programs such as PostgreSQL require that. Without a known owner, or without the permission,

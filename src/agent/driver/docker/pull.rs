@@ -104,7 +104,7 @@ impl Puller {
     }
 
     /// Pulls what the tag names now, and returns the name from which to create the container. That name has a digest only
-    /// if the registry has just confirmed it. Without `force_pull`, an image that was built on this host is not pulled,
+    /// if the registry has just confirmed it. Without `force_pull`, an image that was built or loaded on this host is not pulled,
     /// and a cached one is used if its registry fails.
     pub(super) async fn resolve(&self, request: &PullRequest<'_>) -> Result<ChosenImage, DriverError> {
         let LaunchContainer { image, force_pull, .. } = request.container;
@@ -115,7 +115,10 @@ impl Puller {
                 CallError::NoResponse(reason) => unavailable(reason, true),
                 error => error.into_driver_error(format!("cannot inspect image '{image}'")),
             })?;
-            if !force_pull && cached.as_ref().is_some_and(|cached| is_built_locally(cached, name)) {
+            if !force_pull
+                && let Some(found) = &cached
+                && !self.was_pulled(found, name).await
+            {
                 return Ok(ChosenImage { config: cached.and_then(|cached| cached.config), ..unresolved() });
             }
             match self.wait_for_pull(image, request, cached.is_some()).await {
@@ -134,6 +137,24 @@ impl Puller {
             }
         };
         unless_cancelled(request, resolve).await
+    }
+
+    /// With containerd's image store, built and loaded images have digests, too. Engines from API 1.53 on tell where an
+    /// image came from; with earlier ones, only the agent's own list does.
+    async fn was_pulled(&self, image: &ImageInspect, name: ImageName<'_>) -> bool {
+        let Some(id) = image.id.as_deref().filter(|_| registry_digests(image, name).next().is_some()) else {
+            return false;
+        };
+        let is_in_containerd = registry_digests(image, name).any(|digest| digest == id);
+        !is_in_containerd
+            || image.identity.as_ref().is_some_and(|identity| identity.pull.iter().flatten().next().is_some())
+            || self.shared.pulled.get(id).await.is_some()
+    }
+
+    /// With containerd's image store, an image loses its digest as a name when its tag moves, but keeps it as its id.
+    pub(super) async fn find_by_digest(&self, image: &str) -> Option<String> {
+        let digest = ImageName::parse(image)?.digest.filter(|digest| is_image_digest(digest))?;
+        self.shared.engine.find_image(digest).await.ok()??.id.filter(|id| id == digest)
     }
 
     async fn wait_for_pull(
@@ -258,15 +279,6 @@ fn registry_digests<'a>(
     let names = image.repo_digests.iter().flatten().filter_map(|text| ImageName::parse(text));
     let own = names.filter(move |other| other.canonical_repository() == repository);
     own.filter_map(|name| name.digest).filter(|digest| is_image_digest(digest))
-}
-
-/// With containerd's image store, images that were never in a registry have digests too. Engines from API 1.53 on tell
-/// where an image came from.
-fn is_built_locally(image: &ImageInspect, name: ImageName<'_>) -> bool {
-    let has_build = image.identity.as_ref().is_some_and(|identity| {
-        identity.build.iter().flatten().next().is_some() && identity.pull.iter().flatten().next().is_none()
-    });
-    has_build || registry_digests(image, name).next().is_none()
 }
 
 /// The engine passes on the registry's error as text only.

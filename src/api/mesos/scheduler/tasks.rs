@@ -261,12 +261,14 @@ fn run_spec(
     match (&command.value, command.shell) {
         (Some(line), true) => spec.cmd = Some(line.clone()),
         (None, true) => return Err("'CommandInfo.value' must be set for a shell command".to_owned()),
+        // In Mesos' Docker containerizer, the entrypoint stays, and the words replace the image's command.
+        (value, false) if spec.docker_image().is_some() => {
+            spec.args = value.iter().filter(|it| !it.is_empty()).chain(&command.arguments).cloned().collect();
+        }
         (None, false) if spec.image().is_some() => spec.args.clone_from(&command.arguments),
         (None, false) => return Err("'CommandInfo.value' must name the program".to_owned()),
         // With an image, `args` would follow its entrypoint instead of replacing it.
-        (Some(_), false) if spec.image().is_some() => {
-            spec.cmd = shell_line(command, spec.docker_image().is_some());
-        }
+        (Some(_), false) if spec.image().is_some() => spec.cmd = shell_line(command),
         (Some(program), false) => {
             spec.args = [program].into_iter().chain(command.arguments.iter().skip(1)).cloned().collect();
         }
@@ -292,14 +294,30 @@ fn run_spec(
     Ok((spec, ports))
 }
 
-/// The first argument is the program's own name, except for Mesos' Docker containerizer.
-fn shell_line(command: &CommandInfo, is_docker: bool) -> Option<String> {
+/// The first argument is the program's own name.
+fn shell_line(command: &CommandInfo) -> Option<String> {
     let value = command.value.as_ref()?;
     if command.shell {
         return Some(value.clone());
     }
-    let words = [value].into_iter().chain(command.arguments.iter().skip(usize::from(!is_docker)));
-    Some(words.fold("exec".to_owned(), |line, word| format!("{line} '{}'", word.replace('\'', r"'\''"))))
+    let words = [value].into_iter().chain(command.arguments.iter().skip(1));
+    Some(words.fold("exec".to_owned(), |line, word| format!("{line} {}", quoted(word))))
+}
+
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Omits variables without a value, and names that a shell cannot export.
+fn check_line(command: &CommandInfo) -> Option<String> {
+    let is_name = |name: &str| {
+        name.starts_with(|first: char| !first.is_ascii_digit())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    let variables = command.environment.iter().flat_map(|it| &it.variables).filter(|it| is_name(&it.name));
+    let exports =
+        variables.filter_map(|it| Some(format!("export {}={}; ", it.name, quoted(it.value.as_ref()?))));
+    Some(exports.chain([shell_line(command)?]).collect())
 }
 
 fn health_check(check: &mesos::HealthCheck) -> Result<HealthCheck, String> {
@@ -353,7 +371,7 @@ fn health_check(check: &mesos::HealthCheck) -> Result<HealthCheck, String> {
                 }
             }
             CheckType::Command | CheckType::Unknown => {
-                let command = check.command.as_ref().and_then(|command| shell_line(command, false));
+                let command = check.command.as_ref().and_then(check_line);
                 HealthCheck {
                     command: Some(
                         command.ok_or("Expecting 'command.value' to be set for COMMAND health check")?,

@@ -65,6 +65,12 @@ impl TaskFlags {
             }
             (None, _) => {}
         }
+        let network = self.network.as_deref().map(|network| match network {
+            "host" => json!({ "mode": "host" }),
+            "bridge" => json!({ "mode": "container/bridge" }),
+            name => json!({ "mode": "container", "name": name }),
+        });
+        fields.extend(network.map(|network| ("networks".to_owned(), json!([network]))));
         let has_image = ["docker", "ucr"].iter().any(|name| fields.contains_key(*name));
         let env = fields.get("env").and_then(Value::as_object).cloned().unwrap_or_default();
         let Some((name, command)) = command_field(&self.command, has_image, &env)? else { return Ok(()) };

@@ -11,7 +11,7 @@ use crate::output::print_note;
 use crate::output::screen::confirm;
 use crate::{ExitError, exit_code};
 use platformd_base::env::net::TcpStream;
-use platformd_base::env::text;
+use platformd_base::transport::read_pem_file;
 use platformd_base::transport::{CA_FILE_BYTES_MAX, Fingerprint, HandshakeProblem, presented_certificates};
 
 /// The certificate (PEM) with the fingerprint `pinned`, from the chain of the first master in `urls` that answers.
@@ -33,7 +33,7 @@ pub(super) async fn pinned_certificate(urls: &MasterUrls, pinned: Fingerprint) -
 
 pub(super) fn read_ca_file(urls: &MasterUrls, file: &Path) -> Result<String, ExitError> {
     MasterClient::with(urls.clone(), None, Trust::File(file))?;
-    text::read(file, CA_FILE_BYTES_MAX).map_err(|error| {
+    read_pem_file(file, CA_FILE_BYTES_MAX).map_err(|error| {
         ExitError::new(exit_code::USAGE, format!("cannot use --ca-file {}: {error}", file.display()))
     })
 }

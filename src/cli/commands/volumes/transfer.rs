@@ -19,6 +19,7 @@ use crate::client::json::Json;
 use crate::output::print;
 use crate::{ExitError, disk_advice, exit_code};
 use platformd_base::env;
+use platformd_base::env::text::is_standard_stream;
 use platformd_core::api_types::volumes::{TAR, VolumeList};
 use platformd_core::domain::format_size;
 
@@ -26,10 +27,6 @@ const CHUNK_BYTES: u64 = 256 << 10;
 
 /// An export fails if no data arrives for this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-fn is_standard_stream(file: &Path) -> bool {
-    file == Path::new("-")
-}
 
 fn write_failed(file: &Path, error: &io::Error) -> ExitError {
     ExitError::new(

@@ -11,6 +11,36 @@ use crate::scheduler::requirements::Requirements;
 use crate::scheduler::{IneligibleReason, ports};
 use crate::state::{ClusterState, InstanceRow, TaskRow};
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Suggestion {
+    pub text: String,
+    /// How many of the present agents it makes eligible.
+    pub agents: usize,
+    pub remedy: Remedy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    LowerResource {
+        kind: ResourceKind,
+        from: Scalar,
+        to: Scalar,
+    },
+    LowerHealthCapacity {
+        from: Millionths,
+        to: Millionths,
+    },
+    /// With its position.
+    DropConstraint(usize),
+    /// Instead of these fixed ones.
+    AnyPorts(Vec<u16>),
+    RestoreAgents,
+    RaiseQuota,
+    UseImage,
+    /// With what it needs besides resources.
+    AddAgent(Vec<String>),
+}
+
 /// At most one suggestion per unmet requirement, sorted by the number of agents that it makes eligible, largest first. The last
 /// suggestion is to add an agent, if that helps.
 ///
@@ -22,7 +52,7 @@ pub(super) fn suggestions(
     ineligible: &[InfeasibleAgent],
     live: &[&InstanceRow],
     another_agent_helps: bool,
-) -> Vec<String> {
+) -> Vec<Suggestion> {
     let app = App { state, app_version, live };
     let close: Vec<InfeasibleAgent> =
         ineligible.iter().filter(|agent| agent.unmet.len() == 1).cloned().collect();
@@ -34,11 +64,11 @@ pub(super) fn suggestions(
         stop_first.is_none() || !is_shortage
     };
     let groups = group_by_reason(&close).into_iter().filter(is_useful);
-    let mut found: Vec<(usize, String)> = groups.filter_map(|group| app.suggestion(&group)).collect();
+    let mut found: Vec<Suggestion> = groups.filter_map(|group| app.suggestion(&group)).collect();
     found.extend(stop_first.clone());
-    found.order_by_key(|(agents, _)| Reverse(*agents));
+    found.order_by_key(|suggestion| Reverse(suggestion.agents));
     let add_agent = another_agent_helps.then(|| add_agent(&app_version.spec, requirements));
-    found.into_iter().map(|(_, text)| text).chain(add_agent).collect()
+    found.into_iter().chain(add_agent).collect()
 }
 
 struct App<'a> {
@@ -68,24 +98,25 @@ impl App<'_> {
     }
 
     /// During an upgrade, suggests stopping outdated instances first if a replacement would fit in their place.
-    fn stop_outdated_first(&self, ineligible: &[InfeasibleAgent]) -> Option<(usize, String)> {
+    fn stop_outdated_first(&self, ineligible: &[InfeasibleAgent]) -> Option<Suggestion> {
         let fits_instead = |agent: &&InfeasibleAgent| {
             let mut outdated = self.tasks_on(&agent.info.id).filter(|(row, _)| self.state.is_outdated(row));
             outdated
                 .any(|(_, task)| agent.unmet.iter().all(|unmet| unmet.is_met_after_freeing(&task.resources)))
         };
         let agents = ineligible.iter().filter(fits_instead).count();
-        let lower = self.lower_health_capacity().filter(|_| agents > 0)?.to_f64();
-        let current = self.app_version.spec.upgrade.minimum_health_capacity.to_f64();
+        let to = self.lower_health_capacity().filter(|_| agents > 0)?;
+        let from = self.app_version.spec.upgrade.minimum_health_capacity;
+        let (current, lower) = (from.to_f64(), to.to_f64());
         let text = format!(
             "Lower minimumHealthCapacity from {current} to {lower}, so that an outdated instance stops first: {} would fit.",
             pluralize(agents, "agent", "agents")
         );
-        Some((agents, text))
+        Some(Suggestion { text, agents, remedy: Remedy::LowerHealthCapacity { from, to } })
     }
 
     /// Suggests a lower amount of a resource, assuming that smaller instances also replace the running ones.
-    fn lower_resource(&self, group: &AgentGroup<'_>) -> Option<(usize, String)> {
+    fn lower_resource(&self, group: &AgentGroup<'_>) -> Option<Suggestion> {
         let amounts = group.iter().filter_map(|(agent, unmet)| {
             let UnmetRequirement::Resource { kind, requested, free } = unmet else { return None };
             let own: Vec<Scalar> =
@@ -108,38 +139,57 @@ impl App<'_> {
         };
         let would_fit = pluralize(agents, "agent", "agents");
         let name = kind.as_str();
-        Some((agents, format!("Lower {name} from {requested} to {max}{condition}: {would_fit} would fit.")))
+        let text = format!("Lower {name} from {requested} to {max}{condition}: {would_fit} would fit.");
+        Some(Suggestion { text, agents, remedy: Remedy::LowerResource { kind, from: requested, to: max } })
     }
 
-    /// A change for agents with the same unmet requirement, and the number of agents that it makes eligible.
-    fn suggestion(&self, group: &AgentGroup<'_>) -> Option<(usize, String)> {
+    /// A change for agents with the same unmet requirement.
+    fn suggestion(&self, group: &AgentGroup<'_>) -> Option<Suggestion> {
         let (first_agent, first) = *group.first()?;
         let agents = group.len();
         let would_fit = format!("{} would fit", pluralize(agents, "agent", "agents"));
-        let text = match first {
+        let (remedy, text) = match first {
             UnmetRequirement::Quota(exceeded) => {
                 let pending = self.state.app_instances(&self.app_version.app).filter(|row| row.is_pending());
                 let limit = pending.fold(exceeded.used, |sum, _| sum.plus(exceeded.requested));
                 let (role, name) = (&exceeded.role, exceeded.kind.as_str());
                 let role = if role == ANY_ROLE { "\"*\"" } else { role.as_str() };
-                format!("Raise the quota with 'platformd quota set {role} --{name} {limit}': {would_fit}.")
+                (
+                    Remedy::RaiseQuota,
+                    format!(
+                        "Raise the quota with 'platformd quota set {role} --{name} {limit}': {would_fit}."
+                    ),
+                )
             }
-            UnmetRequirement::CannotStartProcesses => {
-                format!("Give the app an image, or start an agent with --runtime auto: {would_fit}.")
-            }
+            UnmetRequirement::CannotStartProcesses => (
+                Remedy::UseImage,
+                format!("Give the app an image, or start an agent with --runtime auto: {would_fit}."),
+            ),
             UnmetRequirement::Ineligible(IneligibleReason::Draining | IneligibleReason::Drained) => {
                 let noun = if agents == 1 { "agent" } else { "agents" };
                 let name = if agents == 1 { first_agent.info.hostname.as_str() } else { "NAME" };
-                format!("{agents} {} {noun} would fit: run 'platformd agents activate {name}'.", first.name())
+                (
+                    Remedy::RestoreAgents,
+                    format!(
+                        "{agents} {} {noun} would fit: run 'platformd agents activate {name}'.",
+                        first.name()
+                    ),
+                )
             }
             UnmetRequirement::Unreachable { .. } | UnmetRequirement::Ineligible(_) => {
                 let them = if agents == 1 { "it" } else { "them" };
                 let noun = if agents == 1 { "agent" } else { "agents" };
-                format!("{agents} {} {noun} would fit. Restore {them}, or wait.", first.name())
+                (
+                    Remedy::RestoreAgents,
+                    format!("{agents} {} {noun} would fit. Restore {them}, or wait.", first.name()),
+                )
             }
             UnmetRequirement::Constraint { position, .. } => {
                 let constraint = self.app_version.spec.constraints.get(*position)?;
-                format!("Relax or remove the constraint {constraint}: {would_fit}.")
+                (
+                    Remedy::DropConstraint(*position),
+                    format!("Relax or remove the constraint {constraint}: {would_fit}."),
+                )
             }
             UnmetRequirement::Resource { .. } => return self.lower_resource(group),
             UnmetRequirement::FixedPorts { .. } => {
@@ -151,11 +201,14 @@ impl App<'_> {
                 };
                 let ports: BTreeSet<u16> = group.iter().flat_map(|(_, unmet)| unavailable(unmet)).collect();
                 let ports: Vec<u16> = ports.into_iter().collect();
-                format!("Request any free host port (0) instead of {}: {would_fit}.", list(&ports))
+                (
+                    Remedy::AnyPorts(ports.clone()),
+                    format!("Request any free host port (0) instead of {}: {would_fit}.", list(&ports)),
+                )
             }
             _ => return None,
         };
-        Some((agents, text))
+        Some(Suggestion { text, agents, remedy })
     }
 }
 
@@ -174,7 +227,7 @@ fn round_down(amount: Scalar, kind: ResourceKind) -> Scalar {
     Scalar::from_thousandths(thousandths / step * step)
 }
 
-fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
+fn add_agent(spec: &RunSpec, requirements: &Requirements) -> Suggestion {
     let requested = requirements.resources(&[]);
     let amounts = ResourceKind::ALL.map(|kind| (kind, requested.amount(kind)));
     let mut needs: Vec<String> = amounts
@@ -189,7 +242,15 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> String {
     needs.extend((any > 0).then(|| pluralize(any, "host port", "host ports")));
     needs.extend(requirements.capabilities.containers.then(|| "Docker".to_owned()));
     let constraints = if spec.constraints.is_empty() { "" } else { " that satisfies the constraints" };
-    format!("Add an agent{constraints} with {}.", needs.join(", "))
+    let engine = requirements.capabilities.containers.then(|| "a Docker engine".to_owned());
+    let facts =
+        engine.into_iter().chain(fixed.iter().map(|port| format!("host port {port} among its ports")));
+    let text = format!("Add an agent{constraints} with {}.", needs.join(", "));
+    Suggestion {
+        text,
+        agents: 0,
+        remedy: Remedy::AddAgent(facts.chain(spec.constraints.iter().map(ToString::to_string)).collect()),
+    }
 }
 
 #[cfg(test)]

@@ -34,6 +34,10 @@ fn messages(explanation: &Explanation) -> Vec<&str> {
     explanation.reasons.iter().map(|reason| reason.message.as_str()).collect()
 }
 
+fn suggested(explanation: &Explanation) -> Vec<String> {
+    explanation.suggestions.iter().map(|it| it.text.clone()).collect()
+}
+
 #[track_caller]
 fn check(
     agents: Vec<AgentBuilder>,
@@ -43,7 +47,8 @@ fn check(
 ) {
     let explanation = explain_app(&cluster(agents, app), app);
     assert_eq!(messages(&explanation), expected_messages);
-    let (add, others) = explanation.suggestions.split_last().unwrap();
+    let texts = suggested(&explanation);
+    let (add, others) = texts.split_last().unwrap();
     assert_eq!(others, expected_suggestions);
     assert!(add.starts_with("Add an agent"), "{add}");
 }
@@ -100,7 +105,7 @@ fn names_closest_agent_with_all_its_reasons() {
     let app = an_app("/web").cpus(9.0).mem(500.0);
     let agents = vec![an_agent("a1").cpus(1.0).mem(8.0), an_agent("a2").mem(400.0), an_agent("a3").mem(8.0)];
     let explanation = explain_app(&cluster(agents, &app), &app);
-    let closest = explanation.closest.unwrap();
+    let closest = explanation.closest.clone().unwrap();
     let reasons: Vec<String> = closest.unmet.iter().map(UnmetRequirement::message).collect();
     assert_eq!(closest.info.id.as_str(), "a2");
     assert_eq!(
@@ -110,7 +115,7 @@ fn names_closest_agent_with_all_its_reasons() {
             "has too little free memory (500 MiB requested; 400 MiB free)"
         ]
     );
-    assert_eq!(explanation.suggestions, ["Add an agent with 9 CPUs, 500 MiB of memory."]);
+    assert_eq!(suggested(&explanation), ["Add an agent with 9 CPUs, 500 MiB of memory."]);
 }
 
 #[test]
@@ -138,10 +143,10 @@ fn distinguishes_ports_in_use_from_ports_not_offered() {
              on a1.local)"]
     );
     assert_eq!(
-        explanation.suggestions[0],
+        suggested(&explanation)[0],
         "Request any free host port (0) instead of 80, 31001: 1 agent would fit."
     );
-    assert!(explanation.suggestions[1].ends_with(", host ports 80, 31001."), "{:?}", explanation.suggestions);
+    assert!(suggested(&explanation)[1].ends_with(", host ports 80, 31001."), "{:?}", suggested(&explanation));
     check(
         vec![an_agent("a1").ports(31_000, 31_001), an_agent("a2").ports(31_000, 31_000)],
         &an_app("/web").any_ports(3),
@@ -190,7 +195,7 @@ fn suggests_restoring_unavailable_agents() {
         ["1 agent is silent (no message for 4 s, on a3.local)", "1 agent is draining"]
     );
     assert_eq!(
-        explanation.suggestions,
+        suggested(&explanation),
         [
             "2 unreachable agents would fit. Restore them, or wait.",
             "1 silent agent would fit. Restore it, or wait.",
@@ -340,8 +345,8 @@ fn reports_that_outdated_instances_keep_their_resources() {
     assert_eq!((counts.outdated, counts.pending, counts.replacements), (2, 0, 2));
     assert_eq!(explanation.notes, ["2 outdated instances run until enough replacements are healthy."]);
     let suggestion = "Lower minimumHealthCapacity from 1 to 0.5, so that an outdated instance stops first: 2 agents would fit.";
-    assert_eq!(explanation.suggestions[0], suggestion);
-    assert_eq!(explanation.suggestions.len(), 2, "smaller replacements would not help: {explanation:?}");
+    assert_eq!(suggested(&explanation)[0], suggestion);
+    assert_eq!(suggested(&explanation).len(), 2, "smaller replacements would not help: {explanation:?}");
 
     let new = app.cmd("another").upgrade(0.5, 1.0);
     cluster.deploy(&new);
@@ -359,7 +364,7 @@ fn ignores_requirements_of_earlier_definition() {
     assert_eq!(explain_app(&cluster, &app).eligible, 0);
     cluster.deploy(&app.clone().cpus(1.0));
     let explanation = explain_app(&cluster, &app);
-    assert_eq!((explanation.eligible, explanation.suggestions), (1, Vec::new()));
+    assert_eq!((explanation.eligible, suggested(&explanation)), (1, Vec::new()));
 }
 
 #[test]
@@ -370,7 +375,7 @@ fn suggests_size_at_which_running_instances_fit_too() {
     cluster.deploy(&app);
     cluster.settle();
     let expected = "Lower cpus from 1.5 to 0.85 and minimumHealthCapacity to 0: 1 agent would fit.";
-    assert_eq!(explain_app(&cluster, &app).suggestions[0], expected);
+    assert_eq!(suggested(&explain_app(&cluster, &app))[0], expected);
     let new = app.cpus(0.85).upgrade(0.0, 1.0);
     cluster.deploy(&new);
     cluster.settle();
@@ -403,7 +408,7 @@ fn distinguishes_pending_instances_from_replacements_during_drain() {
     let explanation = explain_app(&cluster, &app);
     assert_eq!((explanation.instances.pending, explanation.instances.replacements), (1, 0));
     let expected = "1 drained agent would fit: run 'platformd agents activate a1.local'.";
-    assert!(explanation.suggestions.iter().any(|it| it == expected), "{:?}", explanation.suggestions);
+    assert!(suggested(&explanation).iter().any(|it| it == expected), "{:?}", suggested(&explanation));
 }
 
 #[test]
@@ -516,7 +521,7 @@ proptest! {
         let app_version = cluster.state.current(&app.id()).unwrap();
         prop_assert_eq!(eligible(app_version), explanation.eligible);
         prop_assert!(explanation.instances.pending == 0 || explanation.eligible == 0);
-        for suggestion in &explanation.suggestions {
+        for suggestion in &suggested(&explanation) {
             if let Some((app_version, agents)) = apply(suggestion, app_version) {
                 prop_assert_eq!(eligible(&app_version), agents, "{}", suggestion);
             }

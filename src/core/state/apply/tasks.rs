@@ -7,8 +7,8 @@ use super::instances::{remove, upgrade_pending};
 use super::owner;
 use super::rollouts::record_progress;
 use crate::domain::{
-    AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, SpecVersion, TaskId, TaskState, TaskStatus,
-    Timestamp,
+    AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, Level, SpecVersion, TaskId, TaskState,
+    TaskStatus, Timestamp,
 };
 use crate::state::event::InstanceChange;
 use crate::state::{
@@ -314,10 +314,15 @@ fn record_failure(app: &mut AppRow, row: &InstanceRow, task: &TaskRow) {
     }
 }
 
-/// Delays the next launch if the task ended without a stop request.
+/// Delays the next launch if the task ended without a stop request, or failed its checks without ever being ready.
 fn increase_delay(state: &mut ClusterState, row: &InstanceRow, task: &TaskRow, app_version: &AppVersion) {
-    let was_desired = row.goal == Goal::Running && !task.is_stopping();
-    if !was_desired || !task.status.state.delays_launch() || !state.apps.contains(&row.app) {
+    let has_ended_by_itself = !task.is_stopping() && task.status.state.delays_launch();
+    let was_never_healthy =
+        state.level() >= Level::V0_3 && failures::is_unhealthy_kill(task) && task.ready_at.is_none();
+    if row.goal != Goal::Running
+        || !(has_ended_by_itself || was_never_healthy)
+        || !state.apps.contains(&row.app)
+    {
         return;
     }
     let (now, backoff) = (state.now, app_version.spec.backoff);

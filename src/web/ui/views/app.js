@@ -2,6 +2,7 @@
 
 import { get, getOptional, readLines } from '../api.js';
 import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autoscaling.js';
+import { styledLines } from '../colours.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
 import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
@@ -32,7 +33,7 @@ function taskState(task) {
 
 /** What an app printed before it crashed, and what was changed before. */
 const evidence = (failure, output, before, after) => html`<div class="evidence">
-  <div><h3>Last output, ${shortId(failure.taskId)} on ${failure.host}</h3><pre class="output">${output?.length ? output.join('\n') : 'It printed nothing.'}</pre></div>
+  <div><h3>Last output, ${shortId(failure.taskId)} on ${failure.host}</h3><pre class="output">${output?.length ? styledLines(output) : 'It printed nothing.'}</pre></div>
   ${before && after && html`<div><h3>What changed</h3>${diffView(before, after)}</div>`}</div>`;
 
 const useVersionButton = (app, version, label) => version && may('deployer') && html`<button class="primary" data-do="useVersion" data-app="${app.id}" data-version="${version.version}" data-label="${versionLabel(version)}">${label}</button>`;

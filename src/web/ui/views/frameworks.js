@@ -68,7 +68,7 @@ function taskRow({ id, name, task, state, agentId, host, executorId, resources, 
   const shape = healthy === false ? 'unhealthy' : SHAPES[state] ?? 'unhealthy';
   // A task of an executor has no process of its own.
   const output = executorId ? executors.find((it) => it.id === executorId && it.agentId === agentId)?.task : task;
-  return html`<tr key="${task}"><th scope="row" class="breaks">${icon(shape)} ${name} ${name !== id && html`<span class="soft">${id}</span>`}</th>
+  return html`<tr key="${task}"><th scope="row" class="breaks">${icon(shape)} <bdi>${name}</bdi> ${name !== id && html`<bdi class="soft">${id}</bdi>`}</th>
     <td class="breaks"><span class="${shape === 'unhealthy' && 'problem'}">${state.slice('TASK_'.length).toLowerCase().replaceAll('_', ' ')}${healthy === false && ', unhealthy'}</span>${message && html`<small class="soft">${message}</small>`}</td>
     <td class="wide"><a href="${linkToAgent(agentId)}">${host}</a></td><td class="wide number">${formatNumber(resources.cpus, 2)}</td><td class="wide number">${formatMemory(resources.mem)}</td>
     <td class="wide soft">${formatAgo(updatedAt)}</td><td class="number">${output && html`<button data-do="showOutput" data-task="${output}">Output</button>`}</td></tr>`;

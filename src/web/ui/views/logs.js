@@ -1,6 +1,7 @@
 // Live output of all instances of an app, merged by time, or of one.
 
 import { readLines } from '../api.js';
+import { styledParts } from '../colours.js';
 import { queryButton } from '../controls.js';
 import { formatNumber, formatTime, plural, shortId } from '../format.js';
 import { html } from '../html.js';
@@ -8,7 +9,7 @@ import { html } from '../html.js';
 /**
  * @typedef {{ id: string, state: string, host: string }} Task
  * @typedef {import('../router.js').Context<{ tasks: Task[], failed?: string, defaultLog?: string }>} Context
- * @typedef {{ at: string, text: string, element: HTMLElement }} Line
+ * @typedef {{ at: string, text: string, parts: import('../colours.js').Part[], element: HTMLElement }} Line
  */
 
 const RECONNECT_AFTER_MS = 1000, DRAW_AFTER_MS = 100;
@@ -45,6 +46,9 @@ function formatMoment(at) {
  * @param {string} textContent
  */
 const element = (name, textContent = '') => Object.assign(document.createElement(name), { textContent });
+
+/** @param {import('../colours.js').Part} part */
+const styled = ({ text, style }) => (style ? Object.assign(element('span', text), { className: style }) : text);
 
 /** Shows one stream in a pane, ordered by time. */
 class Follower {
@@ -105,19 +109,20 @@ class Follower {
 
   /** @param {string} raw */
   parse(raw) {
-    const [, instance = this.first, at, text] = LINE.exec(raw) ?? [], row = element('div');
+    const [, instance = this.first, at, output] = LINE.exec(raw) ?? [], row = element('div');
+    const parts = styledParts(output), text = parts.map((part) => part.text).join('');
     row.className = /\b(ERROR|FATAL|panic)/i.test(text) ? 'error' : /\bWARN/i.test(text) ? 'notable' : '';
     row.append(Object.assign(element('time', at ? formatMoment(at) : ''), { title: at ?? '' }), element('b', instance), element('span'));
-    const line = { at: at ?? this.lines.at(-1)?.at ?? '', text, element: row };
+    const line = { at: at ?? this.lines.at(-1)?.at ?? '', text, parts, element: row };
     this.mark(line);
     return line;
   }
 
   /** @param {Line} line */
-  mark({ text, element: row }) {
+  mark({ text, parts, element: row }) {
     const at = text.toLowerCase().indexOf(this.search), end = at + this.search.length;
     row.hidden = at < 0;
-    if (at >= 0) row.lastElementChild?.replaceChildren(...(this.search ? [text.slice(0, at), element('mark', text.slice(at, end)), text.slice(end)] : [text]));
+    if (at >= 0) row.lastElementChild?.replaceChildren(...(this.search ? [text.slice(0, at), element('mark', text.slice(at, end)), text.slice(end)] : parts.map(styled)));
   }
 
   /** @param {string} search In lower case. */

@@ -25,3 +25,35 @@ async fn keeps_token_from_hosts_of_other_scopes() {
     let hosts = shop.get("/v1/hosts").await.expect_status(200).json();
     assert_eq!(hosts["hosts"].as_array().unwrap().len(), 2, "{hosts}");
 }
+
+#[tokio::test]
+async fn keeps_tags_for_other_proxies_from_hosts_of_other_scopes() {
+    let admin = Client::admin();
+    admin.api.record(Command::RaiseLevel { level: Level::INGRESS });
+    let with_tag = |id: &str, tag: &str| with(container(id), "/labels", json!({tag: "tag"}));
+    let foreign = with_tag("/shopping/web", "traefik.http.routers.theirs.rule=Host(`a.example`)");
+    admin.post("/v2/apps", foreign).await.expect_status(201);
+    admin.post("/v2/apps", with_host("/shopping/api", "b.example")).await.expect_status(201);
+    let shop = admin.shop_deployer().await;
+    for tag in [
+        "traefik.http.routers.x.rule=Host(`A.example`)",
+        "traefik.http.routers.x.rule=Host(`shop.example`) || Host(`b.example`)",
+        "traefik.http.routers.x.rule=PathPrefix(`/`)",
+        "traefik.http.routers.theirs.priority=1",
+        "urlprefix-a.example/login",
+    ] {
+        expect_code(shop.post("/v2/apps", with_tag("/shop/web", tag)).await, 403, "definition_not_allowed");
+    }
+    let of_variable = json!({"SERVICE_TAGS": "traefik.http.routers.x.rule=Host(`a.example`)"});
+    shop.post("/v2/apps", with(container("/shop/web"), "/env", of_variable)).await.expect_status(403);
+    let own = "traefik.http.routers.x.rule=Host(`shop.example`) && PathPrefix(`/a`)";
+    shop.post("/v2/apps", with_tag("/shop/web", own)).await.expect_status(201);
+}
+
+#[tokio::test]
+async fn deployer_sets_several_paths_of_marathon_lb() {
+    let shop = Client::admin().shop_deployer().await;
+    let with_paths = |paths| with(container("/shop/web"), "/labels", json!({"HAPROXY_0_PATH": paths}));
+    shop.post("/v2/apps", with_paths("/a -f /etc/passwd")).await.expect_status(403);
+    shop.post("/v2/apps", with_paths("/a /b")).await.expect_status(201);
+}

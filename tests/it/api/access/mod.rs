@@ -3,6 +3,7 @@
 mod audit;
 mod datacenters;
 mod definitions;
+mod every_day;
 mod hosts;
 mod quotas;
 mod route_table;

@@ -2,6 +2,7 @@
 
 use axum::http::Method;
 use platformd::api::{Dialect, Permission, Route, Scoping, routes};
+use platformd::domain::{AgentId, TaskState, TaskStatus};
 use regex::{Captures, Regex};
 
 use super::*;
@@ -11,6 +12,9 @@ const OUTSIDE: &str = "shopping";
 
 /// Besides the web UI. A request to join has its own token.
 const PUBLIC: [&str; 7] = ["/", "/ping", "/ready", "/health", "/redirect", "/version", "/v1/join"];
+
+/// Reads whose answers are also about the caller, or about the cluster as a whole.
+const ABOUT_MORE: [&str; 5] = ["/v1/whoami", "/v1/events", "/v1/usage", "/metrics", "/metrics/prometheus"];
 
 /// The ids of what a scope has.
 struct Objects {
@@ -143,6 +147,7 @@ impl Objects {
             ("POST", "/v1/jobs" | "/v0/scheduled-jobs") => job(&format!("{}.other", self.scope)),
             ("PUT", "/v1/jobs/{job}" | "/v0/scheduled-jobs/{job}") => job(&format!("{}.job", self.scope)),
             (_, path) if path.contains("/schedules") => schedule,
+            ("POST", "/v1/secrets") => json!({"secrets": [{"name": id("other"), "value": "eA=="}]}),
             (_, "/v1/txn") => json!([{"KV": {"Verb": "delete", "Key": format!("{}/key", self.scope)}}]),
             _ => json!({}),
         }
@@ -259,6 +264,48 @@ async fn every_read_shows_only_the_scope() {
         }
     }
     assert!(filtered >= 26, "only {filtered} responses to an admin are about the other scope");
+}
+
+/// The cluster has nothing but the scope, so that all answers must be equal.
+#[tokio::test]
+async fn every_read_shows_the_scope_what_it_shows_an_admin() {
+    let (agent, ann) = (OldAgent::start().await, Client::admin());
+    ann.api.record(Command::RaiseLevel { level: Level::LATEST });
+    let shop = ann.shop_deployer().await;
+    let mut objects = Objects::create(&shop, INSIDE).await;
+    let created = shop.post("/v2/apps", container("/shop/new")).await.expect_status(201);
+    created.header("marathon-deployment-id").clone_into(&mut objects.deployment);
+    ann.api.create_pending("/shop/new");
+    agent.register(&ann.api);
+    let mut differences = Vec::new();
+    let mut compare = async |path: &str| {
+        let (own, of_ann) = (shop.get(path).await, ann.get(path).await);
+        // An old agent repeats the credentials that it has got in place of output.
+        let is_output = path.contains("/logs") || path.contains("/files");
+        if own.status != of_ann.status || (own.text != of_ann.text && !is_output) {
+            differences.push(format!("{path}\n  {}\n  {}", own.text, of_ann.text));
+        }
+    };
+    let reads = routes().iter().filter(|it| it.method == "GET" && it.permission != Permission::Admin);
+    let reads: Vec<_> =
+        reads.filter(|it| it.scoping != Scoping::Refused && !ABOUT_MORE.contains(&it.path)).collect();
+    for route in &reads {
+        compare(&objects.request(route).path).await;
+    }
+    // Only the history knows a task that was stopped and replaced.
+    shop.delete(&format!("/v2/apps/shop/web/tasks/{}?wipe=true", objects.task)).await.expect_status(200);
+    let statuses = vec![(objects.task.clone(), TaskStatus::new(TaskState::Killed, ann.api.state().now, ""))];
+    ann.api.record(Command::RecordStatuses { agent: AgentId::new("a1"), statuses });
+    for route in &reads {
+        compare(&objects.request(route).path).await;
+    }
+    for path in
+        ["/v1/apps/shop/web/logs?previous=true", "/v1/events?app=/shop/web", "/v1/usage?app=/shop/web"]
+    {
+        compare(path).await;
+    }
+    shop.get("/v1/apps/shop/web/logs?previous=true").await.expect_status(200);
+    assert!(differences.is_empty() && reads.len() > 70, "{} reads:\n{}", reads.len(), differences.join("\n"));
 }
 
 #[tokio::test]

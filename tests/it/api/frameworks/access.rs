@@ -87,3 +87,24 @@ async fn a_framework_belongs_to_its_token_and_its_scope() {
     assert_eq!(framework.take("ERROR"), [json!({"message": "Framework has been removed"})]);
     assert!(!of_admin.has_ended.is_cancelled());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deployer_launches_no_task_beyond_its_quota_of_memory() {
+    let cluster = Cluster::with_one_agent().await;
+    cluster.api.put("/v1/quotas/shop", json!({"limits": {"mem": 1024}})).await.expect_status(200);
+    let framework =
+        cluster.subscribe_as(&token(&cluster, "ci", Some("/shop")), "f", json!({"role": "shop"})).await;
+    let container = json!({"type": "DOCKER", "docker": {"image": "x", "network": "BRIDGE"}});
+    let with = |id, fields| merged(merged(task(id, 0.1), json!({"container": container})), fields);
+    let executor = json!({"executor_id": {"value": "e"}, "command": {"value": "x"}, "container": container});
+    let tasks = [
+        with("allowed", json!({})),
+        with("large", json!({"limits": {"mem": {"value": 4096}}})),
+        with("executor", json!({"command": null, "executor": executor})),
+    ];
+    framework.launch(&framework.offer(), &tasks).await;
+    assert_eq!(
+        framework.read_updates().await,
+        ["large", "executor"].map(|id| format!("{id} ERROR TASK_UNAUTHORIZED"))
+    );
+}

@@ -31,8 +31,8 @@ async fn turns_a_task_into_what_an_app_would_run() {
     let definition = cluster.task("f", "c").definition;
     let spec = &definition.version.spec;
     assert_eq!(
-        (spec.image(), &spec.networks, spec.cmd.as_deref()),
-        (Some("web:1"), &vec![Network::Bridge], Some(r"exec 'serve' 'it'\''s'"))
+        (spec.image(), &spec.networks, spec.cmd.as_deref(), spec.args.join(" ")),
+        (Some("web:1"), &vec![Network::Bridge], None, "serve it's".to_owned())
     );
     assert_eq!((&definition.ports, spec.health_checks[0].port), (&vec![31_001, 31_000], Some(80)));
     let spec = cluster.task("f", "p").definition.version.spec.clone();

@@ -22,6 +22,9 @@ const LONG_LINES: &str = "echo first; printf %020000d 0; sleep 0.5; echo error >
 /// Lengths of the lines of stdout.
 const LENGTHS: [usize; 4] = [5, 40_000, 100_000, 4];
 
+/// The server answers 429 to a request with this line.
+const REFUSED: &str = "one-stream-too-many";
+
 /// The head in lower case, and the body, of each request that a server has received.
 type Requests = Arc<Mutex<Vec<(String, String)>>>;
 
@@ -32,8 +35,11 @@ fn respond(stream: impl Read + Write, requests: &Requests) -> std::io::Result<()
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or_default()];
     reader.read_exact(&mut body)?;
-    requests.lock().unwrap().push((head, String::from_utf8(body).unwrap()));
-    reader.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
+    let body = String::from_utf8(body).unwrap();
+    let status =
+        if body.contains(REFUSED) { "429 Too Many Requests\r\nContent-Length: 0" } else { "204 No Content" };
+    requests.lock().unwrap().push((head, body));
+    write!(reader.get_mut(), "HTTP/1.1 {status}\r\n\r\n")?;
     reader.get_mut().flush()
 }
 
@@ -152,6 +158,21 @@ fn cuts_line_above_the_limit_only_in_sinks() {
     cluster.running("/long", 1);
     let text = get(&cluster.http[0], "/v1/apps/long/logs").unwrap().body;
     assert_eq!(text.lines().map(str::len).collect::<Vec<_>>(), [200_000, 4]);
+}
+
+#[test]
+fn stream_that_loki_refuses_does_not_hold_up_the_others() {
+    let (address, requests) = start_server(false);
+    let cluster = with_sink("process", &format!("loki://{address}?instance=metadata"));
+    apply(&cluster.http[0], "/refused", &app(&format!("echo {REFUSED}; exec sleep 1000")));
+    let first = eventually("the line is sent", || requests.lock().unwrap().first().cloned());
+    let stream = &serde_json::from_str::<Value>(&first.1).unwrap()["streams"][0];
+    assert!(
+        stream["stream"]["instance"].is_null() && stream["values"][0][2]["instance"].is_string(),
+        "{stream}"
+    );
+    apply(&cluster.http[0], "/other", &app("echo last; exec sleep 1000"));
+    loki_lines(&requests);
 }
 
 #[test]
