@@ -23,6 +23,8 @@ scrape_configs:
 
   # Instances with a port named `metrics`. Give this job no credentials: the apps would get them.
   - job_name: platformd-apps
+    # With Prometheus 3, for apps that send no known content type:
+    # fallback_scrape_protocol: PrometheusText0.0.4
     http_sd_configs:
       - url: http://127.0.0.1:8080/v1/prometheus/targets?kind=app&stale=true
         refresh_interval: 15s
