@@ -386,7 +386,7 @@ impl EventLoop {
         match outbox.try_send(message) {
             Ok(()) => return,
             Err(TrySendError::Full(_)) => {
-                tracing::warn!("disconnected from master: too many unsent messages")
+                tracing::warn!("disconnected from master: too many unsent messages");
             }
             Err(TrySendError::Closed(_)) => {} // The connection has ended, and has logged why.
         }

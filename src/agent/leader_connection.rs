@@ -195,7 +195,7 @@ impl LeaderConnection {
                         tracing::info!(leader = address, "the leader closed the connection");
                     }
                     ConnectionEnd::Failed(error) => {
-                        tracing::info!(leader = address, %error, "lost the leader")
+                        tracing::info!(leader = address, %error, "lost the leader");
                     }
                     _ => {}
                 }

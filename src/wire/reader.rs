@@ -227,6 +227,10 @@ impl<'v, 'p> Fields<'v, 'p> {
         self.map.get(name).filter(|value| !value.is_null())
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.map.contains_key(name)
+    }
+
     /// Ignores fields without a warning.
     pub(super) fn skip(&mut self, names: &[&'static str]) {
         self.known.extend_from_slice(names);

@@ -302,7 +302,7 @@ fn timed_out() -> io::Error {
 
 /// False if the connection was only closed or reset, which says nothing about keys.
 fn is_tls_error(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
+    error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>)
 }
 
 fn handshake_rejected(error: &io::Error) -> io::Error {

@@ -214,7 +214,8 @@ fn read_volumes(fields: &mut Fields, run: &mut Run) {
         let path = volume.required("containerPath", path);
         let secret = volume.text("secret");
         if let Some(secret) = secret {
-            let mode = volumes::read_file_mode(&mut volume, true);
+            // Errors list only the fields that Metronome has.
+            let mode = volume.has("fileMode").then(|| volumes::read_file_mode(&mut volume, true)).flatten();
             volume.finish_strictly();
             return volumes::with_file_mode(json!({ "containerPath": path, "secret": secret }), mode);
         }

@@ -24,6 +24,9 @@ CHUNK_BYTES = 64 << 10
 
 
 class Front(http.server.BaseHTTPRequestHandler):
+    # containerd tries TLS first, and falls back to HTTP only if the refusal has a status line.
+    default_request_version = "HTTP/1.0"
+
     def respond(self, status, headers, length):
         self.send_response(status)
         for name, value in headers:
