@@ -169,7 +169,18 @@ tests:
         values: 0+20x10
       - series: platformd_app_requests_total{cluster="dc1", instance="a", app="/idle", result="5xx"}
         values: 0+1x10
+      - series: platformd_app_requests_total{cluster="dc1", instance="a", app="/good", result="abandoned"}
+        values: 0+300x10
+      - series: platformd_app_requests_total{cluster="dc1", instance="a", app="/stuck", result="abandoned"}
+        values: 0+60x10
     alert_rule_test:
+      - eval_time: 8m
+        alertname: PlatformdAppHangs
+        exp_alerts:
+          - exp_labels: { cluster: dc1, app: /stuck, severity: critical }
+            exp_annotations:
+              summary: "Clients give up waiting for most requests to /stuck."
+              action: platformd top /stuck
       - eval_time: 8m
         alertname: PlatformdAppErrors
         exp_alerts:

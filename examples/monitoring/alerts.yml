@@ -71,15 +71,27 @@ groups:
 
       - alert: PlatformdAppErrors
         expr: |
-          sum by (cluster, app) (increase(platformd_app_requests_total{result=~"5xx|failed"}[5m])) >= 10
+          sum by (cluster, app) (increase(platformd_app_requests_total{result=~"5xx|failed|broken|grpc_error"}[5m])) >= 10
           and
-          sum by (cluster, app) (rate(platformd_app_requests_total{result=~"5xx|failed"}[5m]))
+          sum by (cluster, app) (rate(platformd_app_requests_total{result=~"5xx|failed|broken|grpc_error"}[5m]))
             / sum by (cluster, app) (rate(platformd_app_requests_total[5m])) >= 0.05
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.app }} fails 5% or more of its requests."
           action: platformd logs {{ $labels.app }}
+
+      - alert: PlatformdAppHangs
+        expr: |
+          sum by (cluster, app) (increase(platformd_app_requests_total{result="abandoned"}[5m])) >= 10
+          and
+          sum by (cluster, app) (rate(platformd_app_requests_total{result="abandoned"}[5m]))
+            / sum by (cluster, app) (rate(platformd_app_requests_total[5m])) > 0.5
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients give up waiting for most requests to {{ $labels.app }}."
+          action: platformd top {{ $labels.app }}
 
       - alert: PlatformdAppCrashing
         expr: max by (cluster, app) (sum without (cause) (increase(platformd_app_task_failures_total{cause!="lost"}[15m]))) >= 3

@@ -347,7 +347,7 @@ impl Operations {
         if let Some(launch) = readiness_check {
             let target = CheckTarget::new(&context, network, network.readiness_check_port(&launch), false);
             let (permits, results) = (self.probe_permits.clone(), self.results.clone());
-            let probing = probe_until_ready(task.clone(), launch.check, target, permits, results);
+            let probing = probe_until_ready(task.clone(), launch, target, permits, results);
             started.push(self.run(env::inherit_rng(probing)));
         }
         self.checks.insert(task.clone(), started);

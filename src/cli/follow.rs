@@ -130,7 +130,10 @@ async fn follow_all(
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
         if started.elapsed() >= timeout {
-            let problem = followed.iter().map(|it| &it.problem).find(|text| !text.is_empty());
+            let unfinished = || followed.iter().filter(|it| !it.has_succeeded());
+            let problem = unfinished().find_map(|it| it.current_wait(screen.is_live()));
+            let problem =
+                problem.or_else(|| unfinished().map(|it| it.problem.clone()).find(|it| !it.is_empty()));
             let why = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
             let text = format!("not done after {} s{why}; the deployment continues", timeout.as_secs());
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
@@ -196,7 +199,12 @@ impl Followed {
                 return self.print_notes(screen);
             }
             Outcome::RolledBack => {
-                format!("{id} was rolled back, because {}", progress.reason.unwrap_or_default())
+                let apps = match progress.rolled_back.split_last() {
+                    None => format!("{id} was"),
+                    Some((only, [])) => format!("{only} was"),
+                    Some((last, others)) => format!("{} and {last} were", others.join(", ")),
+                };
+                format!("{apps} rolled back, because {}", progress.reason.unwrap_or_default())
             }
             Outcome::DoesNotStart if self.has_output => {
                 format!(
@@ -270,10 +278,23 @@ impl Followed {
                 note.suggestions.iter().try_for_each(|line| screen.note(line))?;
             }
         }
-        if let Some(pull) = describe_pull(&self.progress.pulls, screen.is_live()) {
-            self.problem = pull;
-        }
         Ok(())
+    }
+
+    /// What the change is waiting for now.
+    fn current_wait(&self, is_live: bool) -> Option<String> {
+        let id = &self.change.app;
+        match self.progress.upgrade.as_ref().and_then(|it| it.upgrade.as_ref()) {
+            Some(it)
+                if it.has_too_many_errors || it.paused_since.is_some() || it.missing_requests.is_some() =>
+            {
+                Some(format!("{id} waits for {}", it.waits_for))
+            }
+            Some(it) if it.is_waiting_for_promotion() => {
+                Some(format!("{id} waits for 'platformd promote {id}'"))
+            }
+            _ => describe_pull(&self.progress.pulls, is_live),
+        }
     }
 
     fn describe(&self, is_live: bool) -> String {
@@ -317,6 +338,10 @@ fn describe_upgrade(deployment: &AppDeployment, shows_countdown: bool) -> Option
     }
     if let Some(paused) = describe_pause(upgrade) {
         return Some(format!("{text}; {paused}; 'platformd resume {app}' continues"));
+    }
+    if upgrade.missing_requests.is_some() {
+        let what = if shows_countdown { &upgrade.waits_for } else { "more requests" };
+        return Some(format!("{text}; waits for {what}"));
     }
     text.extend(upgrade.is_waiting_for_promotion().then(|| format!("; 'platformd promote {app}' continues")));
     for (seconds, what) in [(upgrade.phase_ends_in_seconds, "continues"), (upgrade.fails_in_seconds, "fails")]

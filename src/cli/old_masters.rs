@@ -102,6 +102,7 @@ async fn progress_of(master: &MasterClient, mut change: Change) -> Result<Change
         status: deployment.status,
         reason: deployment.reason,
         last_failure: deployment.failures.and_then(|mut all| all.pop()),
+        rolled_back: Vec::new(),
         can_roll_back: deployment.rolls_back_to.is_some(),
         app,
     };

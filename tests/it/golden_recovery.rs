@@ -1,4 +1,4 @@
-//! Checks that the commands of level 2 and a backup file can still be read.
+//! Checks that the commands of levels 2 and 6 and a backup file can still be read.
 //!
 //! The files never change. `PLATFORMD_WRITE_GOLDEN=1` writes those that do not exist yet.
 
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use platformd::domain::{
-    AgentId, AppId, ClusterId, InstanceId, JobId, Level, RunCause, RunId, SpecVersion, StoredVolume, TaskId,
-    Timestamp, VolumeContent, VolumeStatus,
+    AgentId, AppId, ClusterId, DeploymentId, ErrorRate, InstanceId, JobId, Level, RunCause, RunId,
+    SpecVersion, StoredVolume, TaskId, Timestamp, VolumeContent, VolumeStatus,
 };
 use platformd::raft::backup::{self, Backup};
 use platformd::state::invariants::broken_invariants;
@@ -71,6 +71,22 @@ fn reads_log_entry_about_volumes() {
         Command::AttachVolume { agent: agent(1), volume: instance(5), replace: None },
     ];
     check("entry-volumes.bin", commands);
+}
+
+#[test]
+fn reads_log_entry_about_whole_releases() {
+    let (app, deployment) = (AppId::parse("/shop/db").unwrap(), DeploymentId::new("d1"));
+    let Command::StartDeployment(rollback) =
+        an_app("/shop/web").put(&Default::default(), DeploymentId::new("d2"))
+    else {
+        panic!("expected a deployment");
+    };
+    let rate = ErrorRate { requests: 10, errors: 1, abandoned: 2, ended: 9 };
+    let commands = vec![
+        Command::RecordBaseline { app: app.clone(), deployment, rate },
+        Command::RollBackPartly { rollback, rest: DeploymentId::new("d3"), apps: vec![app] },
+    ];
+    check("entry-whole-releases.bin", commands);
 }
 
 #[test]

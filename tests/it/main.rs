@@ -65,3 +65,4 @@ mod time_limits;
 mod tls;
 #[cfg(not(feature = "sim"))]
 mod volumes;
+mod whole_releases;

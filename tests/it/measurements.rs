@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use platformd::domain::{
     AgentId, AppId, AutoscalePolicy, AutoscaleState, Canary, ErrorRate, Level, MAX_ERROR_PERCENT,
-    RolloutOptions, RolloutPhase, Scalar, TaskId,
+    RolloutOptions, RolloutPhase, Scalar, TaskId, VersionErrorRates,
 };
 use platformd::measurements::{Measurements, STEP};
 use platformd::planner::{AutoscaleMemory, autoscale};
@@ -25,7 +25,7 @@ fn id() -> AppId {
 }
 
 fn rate(requests: u64, errors: u64) -> ErrorRate {
-    ErrorRate { requests, errors }
+    ErrorRate { requests, errors, abandoned: 0, ended: requests }
 }
 
 /// SplitMix64, so that every run draws the same numbers.
@@ -74,6 +74,46 @@ fn finds_bad_canaries_in_seconds() {
     }
     assert!(!rate(1_000, 1_000).is_clearly_above(rate(0, 0), MAX_ERROR_PERCENT), "nothing to compare with");
     assert!(!rate(100_000, 4_000).is_clearly_above(rate(100_000, 0), MAX_ERROR_PERCENT), "within the margin");
+}
+
+#[test]
+fn rolls_back_hardly_any_good_version_with_impatient_clients() {
+    let mut random = Random(3);
+    let mut second = |count, abandoned_percent| ErrorRate {
+        abandoned: random.requests(count, abandoned_percent).errors,
+        ..random.requests(count, 1)
+    };
+    let mut fails_after = |share, old_percent, new_percent| {
+        let mut rates = VersionErrorRates::default();
+        (1..=300).find(|_| {
+            rates.old = rates.old.plus(second(10 - share, old_percent));
+            rates.new = rates.new.plus(second(share, new_percent));
+            rates.is_failure(&canary())
+        })
+    };
+    let trials = [1, 5, 9].into_iter().cycle().zip([10, 30, 60, 95].into_iter().cycle()).take(1_000);
+    let failed = trials.filter(|(share, percent)| fails_after(*share, *percent, *percent).is_some()).count();
+    println!("{failed} of 1000 good versions with impatient clients were rolled back");
+    assert!(failed <= 10, "{failed}");
+    let slowest = (0..100).map(|_| fails_after(1, 10, 100).unwrap()).max().unwrap();
+    assert!(slowest <= 20, "a version that hangs is found after {slowest} s");
+}
+
+#[test]
+fn needs_no_comparison_for_a_version_that_fails_most_requests() {
+    let abandoned = ErrorRate { abandoned: 100, ..rate(100, 0) };
+    for (old, new, is_failure) in [
+        (rate(0, 0), rate(168, 168), true),
+        (rate(2, 0), rate(20, 12), true),
+        (rate(0, 0), rate(9, 9), false),
+        (rate(0, 0), rate(100, 50), false),
+        (rate(3, 3), rate(100, 100), false),
+        (rate(100, 55), rate(100, 65), false),
+        (rate(0, 0), abandoned, false),
+        (rate(100, 0), abandoned, true),
+    ] {
+        assert_eq!(VersionErrorRates { old, new }.is_failure(&canary()), is_failure, "{old:?} {new:?}");
+    }
 }
 
 /// A cluster with the leader's measurements, in simulated time.
@@ -176,7 +216,10 @@ impl Measured {
 }
 
 fn canary() -> RolloutOptions {
-    RolloutOptions { canary: Some(Canary { share: 50, duration: Some(20 * SECOND) }), ..Default::default() }
+    RolloutOptions {
+        canary: Some(Canary { share: 50, duration: Some(20 * SECOND), min_requests: None }),
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -215,6 +258,80 @@ fn compares_baking_version_with_the_last_minutes_of_the_old_one() {
 }
 
 #[test]
+fn judges_a_bake_after_a_change_of_the_leader() {
+    let mut it = Measured::new();
+    let apps = vec![(id(), RequestTotals { results: [0, 1_000, 0, 0, 0, 0], ..RequestTotals::default() })];
+    it.report("a1", MeasurementReport::Requests { millis: 10_000, apps });
+    it.upgrade(RolloutOptions { bake: Some(20 * SECOND), ..Default::default() });
+    it.run(2, |_| ());
+    (it.measurements, it.cluster.error_rates) = Default::default();
+    it.cluster.advance_time(30 * SECOND);
+    it.cluster.leading_since = it.cluster.now();
+    it.run(5, |_| ());
+    assert_eq!(it.phase(), Some(RolloutPhase::Baking), "the new leader has seen no request");
+    it.serve(5, 0, 3);
+    assert!(it.failure().unwrap().ends_with("the old one 0 of 1000 requests (0 %)"));
+}
+
+#[test]
+fn lets_a_canary_wait_for_requests() {
+    for duration in [None, Some(20 * SECOND)] {
+        let mut it = Measured::new();
+        let canary = Some(Canary { share: 50, duration, min_requests: Some(100) });
+        it.upgrade(RolloutOptions { canary, ..Default::default() });
+        it.run(1, |_| ());
+        it.serve(4, 0, 0);
+        it.run(400, |_| ());
+        assert_eq!(it.phase(), Some(RolloutPhase::Canary));
+        it.serve(1, 0, 0);
+        assert_eq!((it.phase(), it.failure()), (None, None), "the first 80 still count");
+    }
+}
+
+#[test]
+fn does_not_scale_up_for_instances_that_warm_up() {
+    let mut it = Measured::autoscaled(Some(50), None);
+    let compute = |it: &Measured| {
+        let cpus = it.tasks().into_iter().map(|(task, _)| (task, Scalar::from_thousandths(500)));
+        it.report("a1", MeasurementReport::TaskCpus(cpus.collect()));
+    };
+    it.run(55, compute);
+    assert_eq!(it.instances(), 2);
+    it.run(10, compute);
+    assert!(it.instances() > 2);
+}
+
+#[test]
+fn grows_both_versions_while_a_canary_waits() {
+    let of_versions =
+        |it: &Measured| [true, false].map(|old| it.tasks().iter().filter(|it| it.1 == old).count());
+    let mut it = Measured::autoscaled(None, Some(100));
+    let canary = Some(Canary { share: 10, duration: None, min_requests: None });
+    it.upgrade(RolloutOptions { canary, ..Default::default() });
+    it.load(15, 350);
+    assert_eq!((of_versions(&it), it.phase()), ([4, 4], Some(RolloutPhase::Canary)));
+    it.load(100, 0);
+    assert_eq!(of_versions(&it), [4, 4], "it only grows");
+}
+
+#[test]
+fn finishes_a_canary_that_has_outgrown_the_agents() {
+    let mut it = Measured::autoscaled(None, Some(100));
+    it.cluster.record(vec![an_agent("a1").with_proxy().cpus(3.0).run(2).register()]);
+    let canary = Some(Canary { share: 10, duration: Some(100 * SECOND), min_requests: None });
+    it.upgrade(RolloutOptions { canary, ..Default::default() });
+    for _ in 0..200 {
+        it.run(1, |it| {
+            let rows = it.cluster.state.instances.values().filter_map(|row| row.task.as_ref());
+            let tasks = rows.take(1).map(|task| (task.id.clone(), rate(450, 0)));
+            it.report("a1", MeasurementReport::TaskRequests(tasks.collect()));
+        });
+    }
+    assert_eq!((it.phase(), it.failure(), it.instances()), (None, None, 5));
+    assert!(it.tasks().iter().all(|(_, is_old)| !is_old));
+}
+
+#[test]
 fn scales_up_at_once_and_down_after_the_cooldown() {
     let mut it = Measured::autoscaled(None, Some(100));
     assert_eq!((it.load(15, 450), it.instances()), (Some(AutoscaleState::Steady), 5));
@@ -243,6 +360,7 @@ fn keeps_instances_while_measurements_are_missing() {
         });
         (state.unwrap(), it.instances())
     };
+    it.run(60, |_| ());
     assert_eq!(use_cpus(&mut it, 1, 2, 500), (AutoscaleState::Steady, 4));
     assert_eq!(use_cpus(&mut it, 200, 3, 0), (AutoscaleState::NoMeasurements, 4));
     assert_eq!(use_cpus(&mut it, 55, 4, 0), (AutoscaleState::CoolingDown, 4));
@@ -265,8 +383,8 @@ fn yields_to_users() {
     it.upgrade(canary());
     assert_eq!(
         (it.load(15, 450), it.instances()),
-        (Some(AutoscaleState::Deploying), 4),
-        "two of each version"
+        (Some(AutoscaleState::Deploying), 10),
+        "five of each version"
     );
     assert_eq!((it.load(15, 450), it.instances()), (Some(AutoscaleState::Steady), 5));
 }

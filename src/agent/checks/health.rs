@@ -150,7 +150,7 @@ impl HealthProbe {
 
     async fn request(&self, is_https: bool) -> Result<HttpResponse, String> {
         let path = self.launch.check.path.as_deref().unwrap_or("/");
-        let target = HttpTarget { port: self.target()?, path, is_https };
+        let target = HttpTarget { port: self.target()?, path, is_https, headers: &self.launch.check.headers };
         http_probe::get(&target, |status| !is_healthy(status), RESPONSE_BYTES_MAX).await
     }
 

@@ -38,6 +38,7 @@ fn a_check(protocol: HealthProtocol) -> HealthCheck {
         delay: Duration::ZERO,
         ignore_http_1xx: false,
         ipv6: false,
+        headers: std::collections::BTreeMap::new(),
     }
 }
 

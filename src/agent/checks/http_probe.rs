@@ -1,11 +1,12 @@
 //! Sends the HTTP requests of health and readiness checks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode};
 use tokio::time::timeout;
 
@@ -21,6 +22,8 @@ pub(crate) struct HttpTarget<'a> {
     pub(crate) path: &'a str,
     /// Certificates are not checked.
     pub(crate) is_https: bool,
+    /// They replace the default ones.
+    pub(crate) headers: &'a BTreeMap<String, String>,
 }
 
 #[derive(Debug)]
@@ -41,7 +44,7 @@ pub(crate) async fn get(
     body_max: usize,
 ) -> Result<HttpResponse, String> {
     let Connection { stream, host, port } = target.port.connect().await?;
-    let url = (authority(&host, port), target.path);
+    let url = (authority(&host, port), target);
     if !target.is_https {
         return request(url, stream, needs_body, body_max).await;
     }
@@ -61,17 +64,22 @@ pub(crate) fn authority(host: &str, port: u16) -> String {
 }
 
 async fn request(
-    (authority, path): (String, &str),
+    (authority, HttpTarget { path, headers, .. }): (String, &HttpTarget<'_>),
     stream: impl Io + 'static,
     needs_body: impl Fn(StatusCode) -> bool,
     body_max: usize,
 ) -> Result<HttpResponse, String> {
     let slash = if path.starts_with('/') { "" } else { "/" };
-    let request = Request::get(format!("{slash}{path}"))
+    let mut request = Request::get(format!("{slash}{path}"))
         .header(HOST, authority)
         .header(USER_AGENT, "platformd-health-check")
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("invalid path {path:?}: {error}"))?;
+    for (name, value) in *headers {
+        let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        let (name, value) = header.ok_or_else(|| format!("invalid header {name:?}"))?;
+        request.headers_mut().insert(name, value);
+    }
     // The caller limits the time.
     let response = send_http(stream, request, std::future::pending()).await;
     Ok(read(response.map_err(|error| describe(&error))?, needs_body, body_max).await)

@@ -1,5 +1,6 @@
 //! Runs readiness checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::check_target::CheckTarget;
 use super::http_probe::{self, HttpResponse, HttpTarget};
 use crate::core::effect::Input;
-use platformd_core::domain::{ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId};
+use platformd_core::domain::{
+    LaunchReadinessCheck, ReadinessCheck, ReadinessResponse, ReadinessResult, TaskId,
+};
 
 /// Interval of the probes during the first `EARLY_TIME`, so that deployments need not wait for the check's own interval.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,16 +26,17 @@ const NO_RESPONSE: u16 = 504;
 /// Sends requests to the task until one of them succeeds, and reports each result.
 pub(crate) async fn probe_until_ready(
     task: TaskId,
-    check: ReadinessCheck,
+    LaunchReadinessCheck { check, host_name, .. }: LaunchReadinessCheck,
     target: CheckTarget,
     permits: Arc<Semaphore>,
     results: mpsc::Sender<Input>,
 ) {
     let started_at = Instant::now();
+    let headers = host_name.into_iter().map(|host| ("Host".to_owned(), host)).collect();
     loop {
         let result = {
             let _permit = permits.acquire().await;
-            probe(&check, &target).await
+            probe(&check, &target, &headers).await
         };
         let is_ready = result.is_ready;
         let _ = results.send(Input::ReadinessChecked { task: task.clone(), result }).await;
@@ -44,8 +48,12 @@ pub(crate) async fn probe_until_ready(
     }
 }
 
-async fn probe(check: &ReadinessCheck, port: &CheckTarget) -> ReadinessResult {
-    let target = HttpTarget { port, path: &check.path, is_https: check.is_https };
+async fn probe(
+    check: &ReadinessCheck,
+    port: &CheckTarget,
+    headers: &BTreeMap<String, String>,
+) -> ReadinessResult {
+    let target = HttpTarget { port, path: &check.path, is_https: check.is_https, headers };
     let request = http_probe::get(&target, |_| check.preserve_last_response, BODY_BYTES_MAX);
     let result = timeout(check.timeout.max(INTERVAL_MIN), request).await;
     let result = result.unwrap_or_else(|_| Err(format!("no response within {:?}", check.timeout)));

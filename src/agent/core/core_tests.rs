@@ -73,6 +73,7 @@ fn a_launch_with_health_check(task: &str, protocol: HealthProtocol, failures_max
         delay: Duration::ZERO,
         ignore_http_1xx: false,
         ipv6: false,
+        headers: std::collections::BTreeMap::new(),
     };
     let check = LaunchCheck { index: 0, check, host_port: Some(31000) };
     TaskLaunch { health_checks: vec![check], ..a_launch(task) }

@@ -113,6 +113,7 @@ mod tests {
             delay: Duration::ZERO,
             ignore_http_1xx: false,
             ipv6: false,
+            headers: std::collections::BTreeMap::new(),
         }
     }
 

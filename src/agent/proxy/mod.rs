@@ -41,8 +41,7 @@ use platformd_base::telemetry::{SampledHistogram, Samples, metrics};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AgentId, AppId, ErrorRate, PortRanges, TaskId};
 use platformd_core::protocol::{
-    ProxyReport, REQUEST_RESULTS, RecentTraffic, RequestTotals, Routes, RoutesApplied, Traffic,
-    resolver_socket,
+    ProxyReport, RecentTraffic, RequestResult, RequestTotals, Routes, RoutesApplied, Traffic, resolver_socket,
 };
 
 const SOCKET_FILE: &str = "proxy.sock";
@@ -509,7 +508,8 @@ impl HostProxy for ProxyClient {
         for service in services {
             let port = service.service_port.to_string();
             let has_requests = self.table().app_with_requests(service.service_port).is_some();
-            for result in if has_requests { REQUEST_RESULTS.as_slice() } else { &["connected", "failed"] } {
+            let of_requests = RequestResult::ALL.map(RequestResult::as_str);
+            for result in if has_requests { of_requests.as_slice() } else { &["connected", "failed"] } {
                 samples.set_count(&metrics::PROXY_REQUESTS, &[&port, result], 0);
             }
             for (result, count) in service.results {

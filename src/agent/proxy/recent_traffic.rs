@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use platformd_core::domain::{AppId, ErrorRate, TaskId};
 use platformd_core::protocol::{
-    AppTraffic, DurationHistogram, REQUEST_RESULTS, RecentTraffic, RequestTotals, ServiceTraffic, Traffic,
+    AppTraffic, DurationHistogram, RecentTraffic, RequestResult, RequestTotals, ServiceTraffic, Traffic,
 };
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -31,7 +31,9 @@ fn totals_by_port(traffic: &Traffic) -> BTreeMap<u16, RequestTotals> {
             |name: &str| service.results.iter().find(|(it, _)| it == name).map_or(0, |(_, count)| *count);
         let DurationHistogram { buckets, beyond, sum_micros } = &service.durations;
         let durations = std::array::from_fn(|at| buckets.get(at).map_or(*beyond, |(_, count)| *count));
-        RequestTotals { results: REQUEST_RESULTS.map(count), durations, sum_micros: *sum_micros }
+        let mut totals = RequestTotals { durations, sum_micros: *sum_micros, ..RequestTotals::default() };
+        totals.set_results(|result| count(result.as_str()));
+        totals
     };
     traffic.services.iter().map(|service| (service.service_port, totals(service))).collect()
 }
@@ -118,14 +120,13 @@ fn add_increase(sum: &mut AppTraffic, now: &ServiceTraffic, before: &ServiceTraf
         let previous =
             before.results.iter().find(|(previous, _)| previous == result).map_or(0, |(_, count)| *count);
         let count = increase(*count, previous);
-        match result.as_str() {
-            "connected" => sum.connections += count,
-            "5xx" | "failed" => {
-                sum.requests += count;
-                sum.errors += count;
-            }
-            _ => sum.requests += count,
-        }
+        let Some(result) = RequestResult::parse(result) else {
+            sum.connections += count;
+            continue;
+        };
+        sum.requests += count;
+        sum.errors += if result.is_error() { count } else { 0 };
+        sum.abandoned += if result == RequestResult::Abandoned { count } else { 0 };
     }
     let bounds = now.durations.buckets.iter().enumerate().map(|(at, (bound, count))| {
         let previous = before.durations.buckets.get(at).map_or(0, |(_, count)| *count);
@@ -192,7 +193,7 @@ mod tests {
         };
         assert_eq!(take(&mut history), []);
         history.record(traffic(100, 0), now);
-        let attempts = (TaskId::new("t"), ErrorRate { requests: 11, errors: 1 });
+        let attempts = (TaskId::new("t"), ErrorRate { requests: 11, errors: 1, ..ErrorRate::default() });
         let tasks = vec![(10_000, attempts.0.clone(), attempts.1), (10_001, TaskId::new("u"), attempts.1)];
         history.record(Traffic { tasks, ..traffic(110, 1) }, now);
         assert_eq!(take(&mut history), [([0, 10, 0, 0, 0, 1], 10)], "not those before the agent's start");

@@ -4,6 +4,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use platformd_core::api_types::deployments::AppDeployment;
+use platformd_core::domain::RolloutPhase;
 use platformd_core::state::ClusterState;
 use platformd_master::service::status::is_upgrade_held;
 
@@ -18,8 +19,14 @@ pub(super) fn add_version_errors(context: &Context, state: &ClusterState, deploy
     };
     for (version, rate) in [(&mut deployment.old, rates.old), (&mut deployment.new, rates.new)] {
         (version.requests, version.errors) = (Some(rate.requests), Some(rate.errors));
+        version.abandoned = Some(rate.abandoned);
     }
     upgrade.max_error_percent = Some(current.spec.upgrade.options.max_error_percent().to_f64());
+    let missing = rates.missing_requests(&current.spec.upgrade.options);
+    if missing > 0 && upgrade.phase == RolloutPhase::Canary.as_str() && upgrade.paused_since.is_none() {
+        upgrade.missing_requests = Some(missing);
+        upgrade.waits_for = format!("{missing} more requests to the new version");
+    }
     if is_upgrade_held(state, &current.app, &rates) {
         upgrade.has_too_many_errors = true;
         (upgrade.problem, upgrade.phase_ends_in_seconds) = (Some(rates.to_string()), None);

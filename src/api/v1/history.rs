@@ -54,13 +54,14 @@ fn sum_of_apps(measurements: &Measurements, state: &ClusterState, now: Instant) 
 }
 
 fn point_json(point: &Point, time: Timestamp) -> Value {
-    let Rates { tasks, cpus, throttled, memory_bytes, requests, errors } = point.rates;
+    let Rates { tasks, cpus, throttled, memory_bytes, requests, errors, abandoned } = point.rates;
     let number = |thousandths| Scalar::from_thousandths(thousandths).to_f64();
     let of_tasks = |thousandths| (tasks > 0).then(|| number(thousandths));
     json!({
         "time": time.to_string(),
         "requestsPerSecond": number(requests),
         "errorsPerSecond": number(errors),
+        "abandonedPerSecond": number(abandoned),
         "p50Millis": point.quantiles.map(|[micros, _]| number(micros.into())),
         "p99Millis": point.quantiles.map(|[_, micros]| number(micros.into())),
         "cpus": of_tasks(cpus),

@@ -127,16 +127,24 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
     Progress { tag: hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect(), changes }
 }
 
+/// At most so many of the apps that a rollback has restored are listed.
+const ROLLED_BACK_MAX: usize = 20;
+
 fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
     let (app, id) = (&change.app, DeploymentId::new(change.deployment.as_str()));
     let running = state.deployments.get(&id);
+    let find_ended =
+        |id: &DeploymentId| state.ended_deployments.values().find(|ended| ended.deployment.id == *id);
+    let ended = if running.is_some() { None } else { find_ended(&id) };
     let (status, reason) = match running {
         Some(_) => (DeploymentStatus::Running, None),
-        None => {
-            let ended = state.ended_deployments.values().find(|ended| ended.deployment.id == id);
-            ended.map(|ended| status_and_reason(&ended.outcome)).unwrap_or_default()
-        }
+        None => ended.map(|ended| status_and_reason(&ended.outcome)).unwrap_or_default(),
     };
+    let rollback = ended.filter(|_| status == DeploymentStatus::Failed).and_then(|ended| {
+        let id = ended.replaced_by.as_ref()?;
+        state.deployments.get(id).map(|row| &**row).or_else(|| Some(&find_ended(id)?.deployment))
+    });
+    let rolled_back = rollback.into_iter().flat_map(|row| &row.changes).take(ROLLED_BACK_MAX);
     let last_failure =
         state.failures.get(&id).filter(|_| status == DeploymentStatus::Failed).and_then(|it| it.tasks.last());
     let app_facts = state.apps.get(app).zip(state.current(app)).map(|(row, current)| {
@@ -163,8 +171,9 @@ fn facts(state: &ClusterState, change: &Change, now: Timestamp) -> Facts {
     Facts {
         status,
         reason,
+        rolled_back: rolled_back.map(|change| change.app.to_string()).collect(),
         last_failure: last_failure.map(|task| FailedTask::of(state, task)),
-        can_roll_back: running.is_some_and(|row| rollback_target(state, row).is_some()),
+        can_roll_back: running.is_some_and(|row| rollback_target(state, row, app).is_some()),
         app: app_facts,
     }
 }

@@ -51,6 +51,7 @@ struct TaskUsage {
 struct TrafficSum {
     requests: f64,
     errors: f64,
+    abandoned: f64,
     connections: f64,
     durations: DurationHistogram,
 }
@@ -61,6 +62,7 @@ impl TrafficSum {
         let rate = |events| count(events) * 1000.0 / count(millis.max(1000));
         self.requests += rate(app.requests);
         self.errors += rate(app.errors);
+        self.abandoned += rate(app.abandoned);
         self.connections += rate(app.connections);
         self.durations.add(&app.durations);
     }
@@ -70,6 +72,7 @@ impl TrafficSum {
         Traffic {
             requests_per_second: round(self.requests),
             errors_per_second: round(self.errors),
+            abandoned_per_second: round(self.abandoned),
             connections_per_second: round(self.connections),
             p50_millis: millis(0.5),
             p99_millis: millis(0.99),

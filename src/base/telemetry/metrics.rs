@@ -183,7 +183,7 @@ metrics! {
         "Time for which the CPU limit kept tasks from running";
     APP_MEMORY = "platformd_app_memory_bytes" Gauge Bytes Master ["app"] "Memory used by the tasks of the app";
     APP_REQUESTS = "platformd_app_requests_total" Counter Count Master ["app", "result"]
-        "HTTP requests and gRPC calls through all proxies, by result: a status class such as 2xx, or failed (no instance responded)";
+        "HTTP requests and gRPC calls through all proxies, by result: a status class such as 2xx, failed (no instance responded), broken, grpc_error, abandoned or cancelled";
     APP_DURATION = "platformd_app_response_duration_seconds" Histogram Seconds Master ["app"]
         "Time until an instance responded to a proxy";
     JOB_RUNS = "platformd_job_runs_total" Counter Count Master ["job_id", "result"]
@@ -216,7 +216,7 @@ metrics! {
     LOG_SINK_LOST = "platformd_log_sink_lost_lines_total" Counter Count Agent []
         "Lines of task output that were lost because the log sink was slow, unavailable or rejected them";
     PROXY_REQUESTS = "platformd_proxy_requests_total" Counter Count Agent ["service_port", "result"]
-        "Requests to the traffic proxy of this host, by result: a status class such as 2xx, connected (TCP mode), or failed (no instance responded)";
+        "Requests to the traffic proxy of this host, by result: a status class such as 2xx, connected (TCP mode), failed (no instance responded), broken, grpc_error, abandoned or cancelled";
     PROXY_OPEN = "platformd_proxy_requests_open" Gauge Count Agent ["service_port"]
         "Requests, or connections in TCP mode, that the traffic proxy is forwarding";
     PROXY_RETRIES = "platformd_proxy_retries_total" Counter Count Agent ["service_port"]

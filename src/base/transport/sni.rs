@@ -19,6 +19,8 @@ pub struct SniAcceptor(TlsAcceptor);
 pub struct AcceptedStream {
     pub stream: Box<dyn Io>,
     pub is_http2: bool,
+    /// The host that the client has named in its handshake.
+    pub server_name: Option<String>,
 }
 
 impl SniAcceptor {
@@ -40,7 +42,8 @@ impl SniAcceptor {
     pub async fn accept(&self, stream: Box<dyn Io>) -> io::Result<AcceptedStream> {
         let stream = self.0.accept(stream).await?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
-        Ok(AcceptedStream { stream: Box::new(stream), is_http2 })
+        let server_name = stream.get_ref().1.server_name().map(str::to_owned);
+        Ok(AcceptedStream { stream: Box::new(stream), is_http2, server_name })
     }
 }
 

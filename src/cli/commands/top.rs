@@ -32,9 +32,10 @@ const APP_COLUMNS: &[Column<UsageRow>] = &[
     column("MEM", Width::Full, memory),
     column("TASKS", Width::Full, |app, _| app.tasks.to_string()),
     column("REQ/S", Width::Full, |app, _| traffic(app, |it| Some(format_rate(it.requests_per_second)))),
-    column("ERRORS", Width::Full, |app, _| traffic(app, errors)),
+    column("ERRORS", Width::Full, |app, _| traffic(app, |it| share(it, it.errors_per_second))),
     column("P50", Width::Full, |app, _| traffic(app, |it| it.p50_millis.map(format_millis))),
     column("P99", Width::Full, |app, _| traffic(app, |it| it.p99_millis.map(format_millis))),
+    column("ABANDONED", Width::Full, |app, _| traffic(app, |it| share(it, it.abandoned_per_second))),
 ];
 
 /// Number of leading `APP_COLUMNS` that are shown if no app has traffic data.
@@ -73,10 +74,10 @@ fn format_millis(millis: f64) -> String {
     }
 }
 
-/// The share of requests that failed.
-fn errors(traffic: &Traffic) -> Option<String> {
+/// The share that so many per second have of all requests.
+fn share(traffic: &Traffic, per_second: f64) -> Option<String> {
     let requests = traffic.requests_per_second;
-    (requests > 0.0).then(|| format!("{}%", format_rate(traffic.errors_per_second / requests * 100.0)))
+    (requests > 0.0).then(|| format!("{}%", format_rate(per_second / requests * 100.0)))
 }
 
 /// On a terminal, repeats until the user presses Ctrl-C.
@@ -141,17 +142,17 @@ mod tests {
     fn lists_busiest_apps_first() {
         let row = |name: &str, cpus: f64, mem: f64| json!({"name": name, "tasks": 2, "used": {"cpus": cpus, "mem": mem}, "totals": {"cpus": 4, "mem": 2048}});
         let mut busy = row("/b", 1.23, 699.8);
-        busy["traffic"] =
-            json!({"requestsPerSecond": 120.4, "errorsPerSecond": 0.4, "p50Millis": 1.91, "p99Millis": 2500});
+        busy["traffic"] = json!({"requestsPerSecond": 120.4, "errorsPerSecond": 0.4, "p50Millis": 1.91, "p99Millis": 2500,
+                "abandonedPerSecond": 6});
         let response = json!({"agents": [row("h1", 1.234, 700.0)], "apps": [row("/a", 0.004, 0.2), busy],
             "unavailable": [{"name": "h2", "reason": "no response"}]});
         let expected = "\
 AGENT  CPU     MEM        TASKS
 h1     1.23/4  700Mi/2Gi  2
 
-APP  CPU     MEM        TASKS  REQ/S  ERRORS  P50    P99
-/b   1.23/4  700Mi/2Gi  2      120    0.3%    1.9ms  2.5s
-/a   0/4     1Mi/2Gi    2      -      -       -      -
+APP  CPU     MEM        TASKS  REQ/S  ERRORS  P50    P99   ABANDONED
+/b   1.23/4  700Mi/2Gi  2      120    0.3%    1.9ms  2.5s  5%
+/a   0/4     1Mi/2Gi    2      -      -       -      -     -
 
 agent h2: no response";
         assert_eq!(format_tables(&from(response), OutputFormat::Table, &Screen::default()), expected);

@@ -109,7 +109,10 @@ pub struct AppDeployment {
 impl AppDeployment {
     /// `None` unless the upgrade is being judged by its requests.
     pub fn error_rates(&self) -> Option<VersionErrorRates> {
-        let rate = |it: &DeployedVersion| Some(ErrorRate { requests: it.requests?, errors: it.errors? });
+        let rate = |it: &DeployedVersion| {
+            let (requests, errors, abandoned) = (it.requests?, it.errors?, it.abandoned.unwrap_or(0));
+            Some(ErrorRate { requests, errors, abandoned, ..ErrorRate::default() })
+        };
         Some(VersionErrorRates { old: rate(&self.old)?, new: rate(&self.new)? })
     }
 }
@@ -129,6 +132,8 @@ pub struct DeployedVersion {
     pub requests: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub errors: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<u64>,
     pub instances: Vec<DeployedInstance>,
 }
 
@@ -164,6 +169,9 @@ pub struct Upgrade {
     /// The upgrade stays in its phase for its errors, because it is not rolled back automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_too_many_errors: bool,
+    /// How many more requests the canary waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_requests: Option<u64>,
 }
 
 impl Upgrade {

@@ -34,6 +34,7 @@ pub struct Facts {
     /// Why the deployment has failed, and its last failed task.
     pub reason: Option<String>,
     pub last_failure: Option<FailedTask>,
+    pub rolled_back: Vec<String>,
     pub can_roll_back: bool,
     /// `None` if the app does not exist.
     pub app: Option<AppFacts>,
@@ -74,6 +75,7 @@ pub fn progress(change: Change, facts: Facts, now: Timestamp) -> ChangeProgress 
         _ if kind == ChangeKind::Deletion => Outcome::Succeeded,
         _ if facts.status == DeploymentStatus::Failed => {
             (progress.reason, progress.failure) = (facts.reason, facts.last_failure);
+            progress.rolled_back = facts.rolled_back;
             Outcome::RolledBack
         }
         None => Outcome::Deleted,

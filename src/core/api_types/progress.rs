@@ -92,6 +92,9 @@ pub struct ChangeProgress {
     pub outcome: Outcome,
     /// Why it was rolled back.
     pub reason: Option<String>,
+    /// The apps that the rollback has restored, beginning with the one that failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rolled_back: Vec<String>,
     pub instances: InstanceProgress,
     /// Those of the ready instances that have no checks and have not opened their ports. The outcome does not depend on it.
     pub not_listening: usize,

@@ -41,6 +41,7 @@ pub struct CpusAndMemory {
 pub struct Traffic {
     pub requests_per_second: f64,
     pub errors_per_second: f64,
+    pub abandoned_per_second: f64,
     pub connections_per_second: f64,
     pub p50_millis: Option<f64>,
     pub p99_millis: Option<f64>,

@@ -39,6 +39,8 @@ impl RunSpec {
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
         let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
         let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));
+        let levels =
+            levels.chain(self.health_checks.iter().filter(|it| !it.headers.is_empty()).map(|_| Level::V0_3));
         let level =
             levels.chain(self.unpublished_readiness_port().map(|_| Level::V0_2)).max().unwrap_or_default();
         Capabilities { containers: self.image().is_some(), processes, level }

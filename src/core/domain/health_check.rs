@@ -1,5 +1,6 @@
 //! Health checks of an app.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ pub struct HealthCheck {
     /// A 1xx response to an HTTP check is neither a success nor a failure.
     pub ignore_http_1xx: bool,
     pub ipv6: bool,
+    /// Of the requests of an HTTP check. Needs [`super::Level::V0_3`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
 }
 
 /// Marathon's check protocols. The agent runs all of them.
@@ -56,6 +60,10 @@ impl HealthProtocol {
             Self::Http | Self::Https | Self::Tcp => false,
             Self::Command | Self::MesosHttp | Self::MesosHttps | Self::MesosTcp => true,
         }
+    }
+
+    pub fn is_http(self) -> bool {
+        matches!(self, Self::Http | Self::Https | Self::MesosHttp | Self::MesosHttps)
     }
 
     pub fn as_str(self) -> &'static str {

@@ -147,6 +147,13 @@ impl RunSpec {
         hosts.take(HOST_ROUTES_MAX).filter(|host| seen.insert(host.route.to_string())).collect()
     }
 
+    /// The name under which HTTP checks ask the port with this index: its first host name that is no wildcard.
+    pub fn checked_host(&self, port_index: usize) -> Option<String> {
+        let hosts =
+            self.port_hosts().into_iter().filter(|it| self.checks_name_host && it.port_index == port_index);
+        hosts.map(|it| it.route.host).find(|host| !host.starts_with('*'))
+    }
+
     /// `NAME.localhost`, with the port that it leads to in `platformd dev`.
     pub fn localhost_route(&self, app: &AppId, level: Level) -> Option<(RoutedPort, HostRoute)> {
         let port = self.routed_ports(level).into_iter().find(|port| {

@@ -282,4 +282,7 @@ pub struct LaunchReadinessCheck {
     /// Port to check in the container, if it has no host port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_port: Option<u16>,
+    /// For the header `Host`, in place of the address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_name: Option<String>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DeploymentId, MIN_READY, Scalar, SpecVersion, Timestamp, UpgradeStrategy};
+use super::{DeploymentId, ErrorRate, MIN_READY, Scalar, SpecVersion, Timestamp, UpgradeStrategy};
 
 /// Time without any progress after which an upgrade has failed: the default of `deadlineSeconds`.
 pub const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
@@ -97,16 +97,21 @@ impl RolloutOptions {
         self.max_error_percent.unwrap_or(MAX_ERROR_PERCENT)
     }
 
+    pub fn min_requests(&self) -> Option<u32> {
+        self.canary?.min_requests
+    }
+
     /// Whether an upgrade has a phase in which failed requests can fail it.
     pub fn judges_requests(&self) -> bool {
         let has_phase = self.canary.is_some() || self.bake.is_some_and(|bake| !bake.is_zero());
         has_phase && self.max_error_percent() < Scalar::from_thousandths(100_000)
+            || self.min_requests().is_some()
     }
 
     /// The time after which `phase` ends by itself. `None` if it waits for instances or for a user.
     pub fn duration_of(&self, phase: RolloutPhase) -> Option<Duration> {
         match phase {
-            RolloutPhase::Canary => self.canary.and_then(|canary| canary.duration),
+            RolloutPhase::Canary => self.canary?.duration.or(self.min_requests().map(|_| Duration::ZERO)),
             RolloutPhase::Baking => self.bake,
             RolloutPhase::Starting | RolloutPhase::Replacing => None,
         }
@@ -118,9 +123,12 @@ impl RolloutOptions {
 pub struct Canary {
     /// Percentage, 1 to 99.
     pub share: u32,
-    /// Length of the canary phase. `None` waits until a user promotes the upgrade.
+    /// Length of the canary phase. With neither this nor `min_requests`, it waits until a user promotes the upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration: Option<Duration>,
+    /// The phase lasts until so many requests to the new version have ended. From level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_requests: Option<u32>,
 }
 
 /// Which instances of an app get requests during an upgrade. A configuration is identified by the
@@ -180,6 +188,9 @@ pub struct Rollout {
     /// Set while a user has paused the upgrade. Its timeouts do not run then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<Pause>,
+    /// The requests of the old version before the bake, for a later leader. From level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<ErrorRate>,
 }
 
 impl Rollout {

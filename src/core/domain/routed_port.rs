@@ -42,6 +42,12 @@ impl TrafficMode {
         matches!(self, Self::Http | Self::Grpc)
     }
 
+    /// Whether an instance that serves one of the modes may also answer in the other.
+    pub fn fits(self, other: Self) -> bool {
+        matches!((self, other), (Self::Tcp, Self::Http | Self::Grpc) | (Self::Http | Self::Grpc, Self::Tcp))
+            || self == other
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",

@@ -88,6 +88,9 @@ pub struct RunSpec {
     /// The containers of a pod. See [`RunSpec::of_pod`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodSpec>,
+    /// Whether HTTP checks send the host name of their port. Set for new configurations from level 6 on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_name_host: bool,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -138,6 +141,7 @@ impl Default for RunSpec {
             tty: false,
             residency: None,
             pod: None,
+            checks_name_host: false,
         }
     }
 }
@@ -178,6 +182,7 @@ impl RunSpec {
         }
         let mut scaled = Self { instances: self.instances, residency: self.residency, ..old.clone() };
         scaled.upgrade.options = self.upgrade.options;
+        scaled.checks_name_host = self.checks_name_host;
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }
 

@@ -134,6 +134,10 @@ impl Ingresses {
                 HostProblemCode::PortConflict,
                 format!("does not answer, since {} has service port {port}; choose another one", conflict.used_by),
             ),
+            _ if is_open && service.exposure.is_awaited => (
+                HostProblemCode::NoInstance,
+                "does not lead to this app yet, since no instance is ready; an earlier route, if any, still serves it".to_owned(),
+            ),
             _ if is_open && service.endpoints.is_empty() => {
                 (HostProblemCode::NoInstance, "answers with 503, since no instance is ready".to_owned())
             }

@@ -9,6 +9,7 @@ mod catalog_app;
 mod host_status;
 mod hosts;
 mod instance_changes;
+mod moving_routes;
 mod shared_catalog;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,8 @@ pub struct RoutingTable {
 struct Claim {
     /// The app's current version no longer has the port, but instances of an earlier one still serve it.
     is_former: bool,
+    /// The app is to have no instances.
+    is_stopped: bool,
     created: Option<SpecVersion>,
     routes: ServiceRoutes,
 }
@@ -123,6 +126,13 @@ impl RoutingTable {
         claims.retain(|other| other.routes.app != *app);
         claims.extend(claim);
         claims.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
+        if claims.first().is_some_and(|first| first.routes.endpoints.is_empty() && !first.is_stopped)
+            && let Some(at) = claims.iter().position(|it| it.is_former && it.routes.exposure.group.is_none())
+        {
+            // A port that moves to another app stays with the old instances until that app has one.
+            let former = claims.remove(at);
+            claims.insert(0, former);
+        }
         self.private_ports += private(&claims);
         if claims.is_empty() {
             self.ports.remove(&port);
@@ -144,7 +154,8 @@ impl RoutingTable {
     pub fn conflicts(&self) -> impl Iterator<Item = PortConflict<'_>> {
         self.ports.iter().flat_map(|(service_port, claims)| {
             let used_by = routes(claims).map(|routes| &routes.app);
-            let others = claims.iter().skip(1).filter(|claim| !claim.is_former);
+            let others =
+                claims.iter().skip_while(|claim| claim.is_former).skip(1).filter(|claim| !claim.is_former);
             others.filter_map(move |claim| {
                 let (app, group) = (&claim.routes.app, claim.routes.exposure.group.as_deref());
                 Some(PortConflict { service_port: *service_port, app, used_by: used_by?, group })
@@ -183,6 +194,11 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
     let updated =
         apps.filter(|change| change.before.map(|row| routing(row)) != change.after.map(|row| routing(row)));
     let mut changed: BTreeSet<AppId> = updated.map(|change| change.key.clone()).collect();
+    for change in new.deployments.changes_since(&old.deployments).into_iter().filter(|it| it.after.is_none())
+    {
+        let apps = change.before.into_iter().flat_map(|row| &row.changes).map(|change| &change.app);
+        changed.extend(apps.filter(|app| moving_routes::are_moving(old, app)).cloned());
+    }
     for change in new.instances.changes_since(&old.instances) {
         let (before, after) = (change.before, change.after);
         if before.and_then(|row| relevant(row)) != after.and_then(|row| relevant(row))
@@ -206,7 +222,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
         };
         let (service_port, mode) = (port.service_port, port.mode);
         let routes = ServiceRoutes { service_port, app: app.clone(), mode, endpoints: Vec::new(), exposure };
-        Claim { is_former, created, routes }
+        Claim { is_former, is_stopped: spec.instances == 0, created, routes }
     };
     let mut claims: BTreeMap<u16, Claim> = BTreeMap::new();
     if let Some(AppVersion { spec, .. }) = state.current(app) {
@@ -217,6 +233,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
     let mut ports_with_ready_instance: BTreeSet<u16> = BTreeSet::new();
     let canary = state.apps.get(app).and_then(|row| row.rollout.as_ref()?.traffic.canary);
     let mut canaries: BTreeSet<TaskId> = BTreeSet::new();
+    let mut modes: BTreeMap<(u16, TaskId), TrafficMode> = BTreeMap::new();
     for row in state.app_instances(app).filter(|row| row.may_take_traffic() && state.has_traffic(row)) {
         let Some(task) = &row.task else { continue };
         if canary.is_some_and(|(config, _)| state.config_of(row) == Some(config)) {
@@ -228,6 +245,9 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             let Some(endpoint) = endpoint(task, port) else { continue };
             let routes =
                 &mut claims.entry(port.service_port).or_insert_with(|| claim(spec, port, true)).routes;
+            if !port.mode.fits(routes.mode) {
+                modes.insert((port.service_port, task.id.clone()), port.mode);
+            }
             // Unready instances count only until the first ready instance is found.
             if row.is_ready() && ports_with_ready_instance.insert(port.service_port) {
                 routes.endpoints.clear();
@@ -237,11 +257,15 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             }
         }
     }
+    for claim in claims.values_mut().filter(|_| !modes.is_empty()) {
+        keep_one_mode(&mut claim.routes, &modes, &canaries);
+    }
     if let Some((_, share)) = canary {
         claims.values_mut().for_each(|claim| set_weights(&mut claim.routes.endpoints, &canaries, share));
     }
-    for (port, backup) in backups(state, app) {
-        let Some(routes) = claims.get_mut(&port).map(|claim| &mut claim.routes) else { continue };
+    for (RoutedPort { service_port: port, mode, .. }, backup) in backups(state, app) {
+        let routes = claims.get_mut(&port).map(|claim| &mut claim.routes);
+        let Some(routes) = routes.filter(|routes| mode.fits(routes.mode)) else { continue };
         // A ready backup is better than an unready instance.
         if ports_with_ready_instance.insert(port) {
             routes.endpoints.clear();
@@ -249,7 +273,23 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
         routes.endpoints.push(backup);
     }
     add_hosts(state, app, hosts, ports_by_version.into_keys(), &mut claims);
+    moving_routes::mark(state, app, claims.values_mut().map(|claim| &mut claim.routes));
     claims
+}
+
+/// A port has one mode. While an upgrade changes it to one that old instances cannot answer in, it stays theirs until the
+/// new ones get more than a canary's share. `old_modes` has the endpoints that do not fit the mode of the current version.
+fn keep_one_mode(
+    routes: &mut ServiceRoutes,
+    old_modes: &BTreeMap<(u16, TaskId), TrafficMode>,
+    canaries: &BTreeSet<TaskId>,
+) {
+    let port = routes.service_port;
+    let old_mode = |endpoint: &Endpoint| old_modes.get(&(port, endpoint.task.clone())).copied();
+    let has_new = routes.endpoints.iter().any(|it| old_mode(it).is_none() && !canaries.contains(&it.task));
+    let mode = routes.endpoints.iter().find_map(old_mode).filter(|_| !has_new);
+    routes.endpoints.retain(|endpoint| old_mode(endpoint) == mode);
+    routes.mode = mode.unwrap_or(routes.mode);
 }
 
 /// Gives the host names of the current version to its ports. While such a port has no endpoint, a name stays with the
@@ -285,7 +325,7 @@ fn add_hosts(
 
 /// Ready instances of the last good version, by service port, while the new version gets all requests. Proxies fall
 /// back to them if all new instances crash, without waiting for the rollback.
-fn backups(state: &ClusterState, app: &AppId) -> Vec<(u16, Endpoint)> {
+fn backups(state: &ClusterState, app: &AppId) -> Vec<(RoutedPort, Endpoint)> {
     let Some(rollout) = state.apps.get(app).and_then(|row| row.rollout.as_ref()) else { return Vec::new() };
     let is_rollback = state.deployments.get(&rollout.deployment).is_some_and(|it| it.is_rollback);
     let is_good = |row: &InstanceRow| match rollout.phase {
@@ -299,7 +339,7 @@ fn backups(state: &ClusterState, app: &AppId) -> Vec<(u16, Endpoint)> {
     {
         let Some((task, app_version)) = row.task.as_ref().zip(state.app_version_of(row)) else { continue };
         for port in app_version.spec.routed_ports(state.level()) {
-            backups.extend(endpoint(task, &port).map(|it| (port.service_port, Endpoint { weight: 0, ..it })));
+            backups.extend(endpoint(task, &port).map(|it| (port, Endpoint { weight: 0, ..it })));
         }
     }
     backups

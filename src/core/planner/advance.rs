@@ -85,6 +85,15 @@ impl StepPlanner<'_> {
         self.intents.extend(create(self.state, app, count, self.new_id));
     }
 
+    /// Creates instances of an earlier version.
+    pub(super) fn create_like(&mut self, row: &InstanceRow, count: u32) {
+        let ids: Vec<InstanceId> =
+            (0..count.min(INSTANCES_PER_CREATE_MAX)).map(|_| (self.new_id)(&row.app)).collect();
+        if !ids.is_empty() {
+            self.intents.push(Intent::Create { app: row.app.clone(), version: row.version, ids });
+        }
+    }
+
     pub(super) fn check_again_at(&mut self, at: Timestamp) {
         *self.next_check_at = Some(self.next_check_at.map_or(at, |other| other.min(at)));
     }

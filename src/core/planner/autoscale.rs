@@ -7,12 +7,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::domain::{
-    AppId, AutoscalePolicy, AutoscaleState, AutoscaleStatus, Load, Scalar, ScaleCause, SpecVersion,
+    AppId, AutoscalePolicy, AutoscaleState, AutoscaleStatus, Load, RunSpec, ScaleCause, SpecVersion,
+    Timestamp,
 };
-use crate::state::{ClusterState, Command, InstanceRow};
+use crate::state::{ClusterState, Command, InstanceRow, TaskRow};
 
 /// Shortest time between two steps up. It limits the number of events while the load rises.
 const STEP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// For so long after it is ready, an instance may use CPU to compile and fill caches.
+const WARM_UP: Duration = Duration::from_secs(60);
 
 /// What the autoscaler of one app knows from its earlier passes. With the default, no instance stops for a cooldown.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +27,8 @@ pub struct AutoscaleMemory {
     peaks: VecDeque<(Duration, u32)>,
     lowered_by_user_at: Option<Duration>,
     raised_at: Option<Duration>,
+    /// The time of the latest log entry, and when it was first seen.
+    entry_at: (Timestamp, Duration),
 }
 
 impl AutoscaleMemory {
@@ -39,6 +45,14 @@ impl AutoscaleMemory {
             self.peaks = [(now, instances)].into();
         }
         self.lowered_by_user_at.take_if(|at| policy != earlier_policy || now >= *at + policy.cooldown());
+    }
+
+    /// The time of the log, which stands still while nothing is written.
+    fn log_time(&mut self, state: &ClusterState, now: Duration) -> Timestamp {
+        if self.entry_at.0 != state.now {
+            self.entry_at = (state.now, now);
+        }
+        state.now.plus(now.saturating_sub(self.entry_at.1))
     }
 
     /// Returns the highest number that was needed within the cooldown.
@@ -63,7 +77,15 @@ fn quotient(dividend: u64, divisor: u64) -> u32 {
     u32::try_from(dividend.div_ceil(divisor.max(1))).unwrap_or(u32::MAX)
 }
 
-fn demand(state: &ClusterState, app: &AppId, cpus: Scalar, policy: &AutoscalePolicy, load: &Load) -> Demand {
+fn demand(
+    state: &ClusterState,
+    app: &AppId,
+    spec: &RunSpec,
+    policy: &AutoscalePolicy,
+    load: &Load,
+    now: Timestamp,
+) -> Demand {
+    let cpus = spec.cpus;
     let can_serve = state.can_serve(app);
     // Instances that are not ready often use much CPU to start.
     let (serving, others): (Vec<&InstanceRow>, Vec<&InstanceRow>) = state
@@ -77,15 +99,21 @@ fn demand(state: &ClusterState, app: &AppId, cpus: Scalar, policy: &AutoscalePol
     };
     let mut needs = Vec::new();
     if let Some(target) = policy.cpu_percent {
-        let measured: Vec<Scalar> =
-            serving.iter().filter_map(|row| load.cpus.get(&row.task.as_ref()?.id).copied()).collect();
+        let tasks = serving.iter().filter_map(|row| row.task.as_ref());
+        let measured: Vec<(&TaskRow, u64)> = tasks
+            .filter_map(|task| Some((task, load.cpus.get(&task.id)?.thousandths().saturating_mul(100))))
+            .collect();
         demand.is_complete &= measured.len() == serving.len();
         if !measured.is_empty() {
-            let used =
-                measured.iter().copied().fold(Scalar::ZERO, Scalar::plus).thousandths().saturating_mul(100);
+            let allowed = cpus.thousandths().saturating_mul(target.into());
+            let counted = |(task, used): &(&TaskRow, u64)| {
+                let is_warm = task.ready_at.or(task.started_at).is_some_and(|at| now.since(at) >= WARM_UP);
+                if is_warm { *used } else { allowed.min(*used) }
+            };
+            let used = measured.iter().map(|(_, used)| *used).fold(0, u64::saturating_add);
             let percent = quotient(used, cpus.thousandths().saturating_mul(measured.len() as u64));
             demand.status.cpu_percent = Some(percent);
-            let needed = quotient(used, cpus.thousandths().saturating_mul(target.into()));
+            let needed = quotient(measured.iter().map(counted).fold(0, u64::saturating_add), allowed);
             needs.push((needed, ScaleCause::Cpu { percent, target }));
         }
     }
@@ -93,7 +121,9 @@ fn demand(state: &ClusterState, app: &AppId, cpus: Scalar, policy: &AutoscalePol
         demand.is_complete &= load.has_all_requests;
         let requests = load.requests_per_second.thousandths();
         if load.has_all_requests || requests > 0 {
-            let per_second = quotient(requests, 1_000 * serving.len().max(1) as u64);
+            // Beside a canary, each version has the desired number.
+            let instances = u64::from(spec.instances).min(serving.len() as u64);
+            let per_second = quotient(requests, 1_000 * instances.max(1));
             demand.status.requests_per_second = Some(per_second);
             needs.push((
                 quotient(requests, 1_000 * u64::from(target)),
@@ -116,22 +146,33 @@ pub fn autoscale(
     let (row, spec) = (state.apps.get(app)?, &state.current(app)?.spec);
     let (policy, instances) = (row.autoscaling?, spec.instances);
     memory.observe(policy, row.version, instances, now);
-    let Demand { needed, is_complete, status } = demand(state, app, spec.cpus, &policy, load);
+    let Demand { needed, is_complete, status } =
+        demand(state, app, spec, &policy, load, memory.log_time(state, now));
     let reason_to_rest = match instances {
         0 => Some(AutoscaleState::Stopped),
         _ if policy.conflict(spec, state.level()).is_some() => Some(AutoscaleState::Unsupported),
         _ => state.app_deployments(app).next().map(|_| AutoscaleState::Deploying),
     };
+    let step =
+        |to, cause| Command::Autoscale { app: app.clone(), version: row.version, from: instances, to, cause };
+    let has_rested = memory.raised_at.is_none_or(|at| now >= at + STEP_INTERVAL);
     if let Some(reason) = reason_to_rest {
         memory.record(instances, policy.cooldown(), now);
-        return Some((AutoscaleStatus { state: reason, ..status }, None));
+        let can_rise = reason == AutoscaleState::Deploying && has_rested && state.can_grow_in_canary(app);
+        let raised = needed.map(|(needed, cause)| (policy.limit(needed), cause));
+        let raised = raised.filter(|(to, _)| can_rise && *to > instances);
+        memory.raised_at = raised.map(|_| now).or(memory.raised_at);
+        return Some((
+            AutoscaleStatus { state: reason, ..status },
+            raised.map(|(to, cause)| step(to, cause)),
+        ));
     }
     let limits = ScaleCause::Limits { min: policy.min, max: policy.max };
     let (needed, cause) = needed.unwrap_or((instances, limits));
     let desired = policy.limit(if is_complete { needed } else { needed.max(instances) });
     let peak = policy.limit(memory.record(desired, policy.cooldown(), now));
     let is_held = desired > instances && memory.lowered_by_user_at.is_some();
-    let can_rise = !is_held && memory.raised_at.is_none_or(|at| now >= at + STEP_INTERVAL);
+    let can_rise = !is_held && has_rested;
     let (to, cause) = match policy.limit(instances) {
         limited if limited != instances => (limited, limits),
         _ if desired > instances && can_rise => {
@@ -147,6 +188,5 @@ pub fn autoscale(
         desired if desired < to => AutoscaleState::CoolingDown,
         _ => AutoscaleState::Steady,
     };
-    let step = || Command::Autoscale { app: app.clone(), version: row.version, from: instances, to, cause };
-    Some((AutoscaleStatus { state: reason, ..status }, (to != instances).then(step)))
+    Some((AutoscaleStatus { state: reason, ..status }, (to != instances).then(|| step(to, cause))))
 }

@@ -5,7 +5,7 @@ use crate::state::{AdvanceRollout, ClusterState, Command};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Intent {
-    /// Create instances of an app's current version.
+    /// Create instances of an app's current version, or of the old one beside a canary.
     Create { app: AppId, version: SpecVersion, ids: Vec<InstanceId> },
     /// Set the instance count of an app that runs on every agent to the number of matching agents.
     SetInstances { app: AppId, version: SpecVersion, instances: u32 },

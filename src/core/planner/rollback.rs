@@ -1,26 +1,27 @@
-//! Detects failed upgrades, and restores the version that ran before.
+//! Detects failed upgrades, and holds those that cannot be judged yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Intent;
 use super::advance::advance;
-use super::every_agent::fit_to_agents;
+use super::restore::roll_back;
 use super::rollout::rollout_counts;
 use super::unready::unready_reason;
-use super::{Intent, SpecSource, change_app, next_version, plan_deployment};
 use crate::domain::{
-    AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Rollout, RolloutPhase, SpecVersion, TaskState,
+    AppId, AppVersion, DeploymentId, FAILURES_MIN, InstanceId, Level, Rollout, RolloutPhase, TaskState,
     Timestamp, VersionErrorRates,
 };
-use crate::state::{
-    AppRow, ClusterState, Command, DeploymentRow, GroupChanges, InstanceRow, StartDeployment,
-};
+use crate::state::{AppRow, ClusterState, Command, DeploymentRow, InstanceRow};
 
 /// Grace period for a restarting instance to become ready during the canary and bake phases.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Interval at which the requests of an upgrade are judged.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A new leader judges the requests of a phase for so long before it ends it.
+const JUDGE_TIME_MIN: Duration = Duration::from_secs(15);
 
 /// Creates ids for the planner.
 pub trait NewIds {
@@ -44,29 +45,38 @@ pub fn advance_deployments(
         error_rates.get(app).filter(|rates| rates.is_failure(options))
     };
     for deployment in state.deployments.values() {
-        let failures = deployment.plan.upgraded_apps().map(|app| {
+        let failure = |app: &AppId| {
             let due = rollout_failure(state, app, now, leading_since)?;
             failed_requests(app).map_or(Ok(due), |rates| Err(rates.to_string()))
-        });
+        };
         let mut deadline = None;
         let mut rollback = None;
-        for failure in failures {
-            match failure {
+        for app in deployment.plan.upgraded_apps() {
+            match failure(app) {
                 Ok(due) => deadline = deadline.into_iter().chain(due).min(),
                 Err(reason) if rollback.is_none() => {
-                    rollback = roll_back(state, deployment, &reason, ids.deployment(), now);
+                    rollback = roll_back(state, deployment, app, &reason, ids, now);
                 }
                 Err(_) => {}
             }
         }
         if let Some(rollback) = rollback {
-            commands.push(Command::StartDeployment(Box::new(rollback)));
+            commands.push(rollback);
             continue;
         }
         let mut advanced = advance(state, deployment, now, &mut |app| ids.instance(app));
         // A version that fails its requests and is not rolled back gets no further.
-        let is_held = |intent: &Intent| matches!(intent, Intent::AdvanceRollout(it) if failed_requests(&it.app).is_some());
-        advanced.intents.retain(|intent| !is_held(intent));
+        let is_held = |app: &AppId| {
+            failed_requests(app).is_some()
+                || lacks_evidence(state, app, error_rates.get(app), now, leading_since)
+        };
+        advanced.intents.retain(
+            |intent| !matches!(intent, Intent::AdvanceRollout(it) if it.to != it.from && is_held(&it.app)),
+        );
+        let upgrades = deployment.plan.upgraded_apps();
+        commands.extend(
+            upgrades.filter_map(|app| record_baseline(state, deployment, app, error_rates.get(app)?)),
+        );
         let judged_at = deployment
             .plan
             .upgraded_apps()
@@ -77,6 +87,40 @@ pub fn advance_deployments(
             [next_check_at, deadline, judged_at, advanced.next_check_at].into_iter().flatten().min();
     }
     (commands, next_check_at)
+}
+
+/// Whether a phase has to go on until more requests are known.
+fn lacks_evidence(
+    state: &ClusterState,
+    app: &AppId,
+    rates: Option<&VersionErrorRates>,
+    now: Timestamp,
+    leading_since: Timestamp,
+) -> bool {
+    let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
+    let Some((rollout, AppVersion { spec, .. })) = rollout.zip(state.current(app)) else { return false };
+    let is_new_leader = rollout.phase_since < leading_since && now < leading_since.plus(JUDGE_TIME_MIN);
+    let missing = rates.copied().unwrap_or_default().missing_requests(&spec.upgrade.options);
+    (is_new_leader || rollout.phase == RolloutPhase::Canary && missing > 0)
+        && is_judged(state, app)
+        && spec.has_counted_requests(state.level())
+}
+
+/// During a bake the old version has no requests, so a later leader could not measure it.
+fn record_baseline(
+    state: &ClusterState,
+    deployment: &DeploymentRow,
+    app: &AppId,
+    rates: &VersionErrorRates,
+) -> Option<Command> {
+    let rollout = state.apps.get(app)?.rollout.as_ref()?;
+    let is_due =
+        rollout.phase == RolloutPhase::Baking && rollout.baseline.is_none() && rates.old.requests > 0;
+    (is_due && state.level() >= Level::V0_3).then(|| Command::RecordBaseline {
+        app: app.clone(),
+        deployment: deployment.id.clone(),
+        rate: rates.old,
+    })
 }
 
 fn is_judged(state: &ClusterState, app: &AppId) -> bool {
@@ -178,60 +222,4 @@ fn grace_period_end(row: &InstanceRow, now: Timestamp) -> Option<Timestamp> {
 
 fn progress_since(rollout: &Rollout, leading_since: Timestamp) -> Timestamp {
     rollout.progress_at.max(leading_since)
-}
-
-/// The version that is restored if a deployment fails: the latest one that was deployed successfully. `None` if there is
-/// none, if the app forbids it, or if the deployment changes several apps or is a rollback itself.
-pub fn rollback_target<'a>(
-    state: &'a ClusterState,
-    deployment: &DeploymentRow,
-) -> Option<(SpecVersion, &'a AppVersion)> {
-    let [change] = deployment.changes.as_slice() else { return None };
-    let (app, current) = (&change.app, state.current(&change.app)?);
-    if deployment.is_rollback || !current.spec.upgrade.options.has_auto_rollback() {
-        return None;
-    }
-    let good = state.apps.get(app)?.last_good?;
-    let earlier = state.versions.get(&(app.clone(), good))?;
-    (earlier.last_config_change != current.last_config_change).then_some((good, &**earlier))
-}
-
-fn roll_back(
-    state: &ClusterState,
-    failed: &DeploymentRow,
-    reason: &str,
-    id: DeploymentId,
-    now: Timestamp,
-) -> Option<StartDeployment> {
-    let (good, earlier) = rollback_target(state, failed)?;
-    let app = &earlier.app;
-    let version = next_version(state, now);
-    let mut spec = earlier.spec.clone();
-    if let Some(current) =
-        state.current(app).filter(|_| state.apps.get(app).is_some_and(|row| row.autoscaling.is_some()))
-    {
-        spec.instances = current.spec.instances; // The load has not gone back with the version.
-    }
-    fit_to_agents(state, &mut spec);
-    let mut change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
-    if let Some((restored, current)) = change.content.as_mut().zip(state.current(app)) {
-        // A key that was corrected while the upgrade was failing is deployed after the rollback.
-        restored.keys_index = current.keys_index.max(earlier.keys_index);
-    }
-    let force_replace = true;
-    let plan =
-        plan_deployment(state, &[(app.clone(), Some((spec, force_replace)))], &GroupChanges::new()).ok()?;
-    Some(StartDeployment {
-        id,
-        version,
-        plan,
-        changes: vec![change],
-        groups: GroupChanges::new(),
-        assigned_ports: Vec::new(),
-        force: true,
-        request: None,
-        origin: None,
-        is_rollback: true,
-        failed: Some((failed.id.clone(), reason.to_owned())),
-    })
 }

@@ -97,6 +97,9 @@ impl StepPlanner<'_> {
         if mode == RolloutMode::BlueGreen {
             self.create(app, app_version.spec.instances.saturating_sub(counts.new));
         }
+        if self.state.can_grow_in_canary(app) && self.grow_beside_canary(rollout, app_version, counts) {
+            return false;
+        }
         let required = required_ready(self.deployment, rollout, app_version, counts);
         let is_due = match rollout.phase {
             RolloutPhase::Starting => match mode {
@@ -117,6 +120,33 @@ impl StepPlanner<'_> {
             self.fall_back_to_rolling(rollout, app_version, counts);
         }
         false
+    }
+
+    /// Gives the old version the instances that the autoscaler has added. Returns whether the upgrade becomes a rolling one,
+    /// because those of the new version do not fit.
+    fn grow_beside_canary(
+        &mut self,
+        rollout: &Rollout,
+        app_version: &AppVersion,
+        counts: RolloutCounts,
+    ) -> bool {
+        let (state, app, target) = (self.state, &app_version.app, app_version.spec.instances);
+        let is_blue_green = rollout.mode(&app_version.spec.upgrade) == RolloutMode::BlueGreen;
+        let (old, new): (Vec<&InstanceRow>, Vec<&InstanceRow>) =
+            state.app_instances(app).filter(|row| row.is_counted()).partition(|row| state.is_outdated(row));
+        if let Some(latest) = old.iter().filter(|row| state.has_traffic(row)).max_by_key(|row| row.version) {
+            let needed = if is_blue_green { target } else { target.saturating_sub(counts.new) };
+            self.create_like(latest, needed.saturating_sub(count(&old)));
+        }
+        if !is_blue_green || counts.new_ready == 0 || !self.lacks_capacity(app, app_version) {
+            return false;
+        }
+        let pending = new.iter().filter(|row| row.is_pending()).map(|row| row.id.clone()).collect();
+        self.decommission(app, pending, None, "no room beside the canary");
+        let same = advance_to(self.deployment, rollout, app_version, rollout.phase, rollout.traffic.clone());
+        let fallback = Some(Fallback::no_capacity());
+        self.intents.push(Intent::AdvanceRollout(Box::new(AdvanceRollout { fallback, ..same })));
+        true
     }
 
     /// Turns a blue-green upgrade into a rolling one. If the app has a canary, the new instances that fit are the canary.

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use crate::domain::{AppId, Level, SpecVersion};
-use crate::state::{ClusterState, Command, DeploymentOutcome};
+use crate::state::{ClusterState, Command, DeploymentOutcome, EndedDeployment};
 
 /// The versions of the app whose deployment failed or was cancelled.
 pub fn unsuccessful_versions(state: &ClusterState, app: &AppId) -> BTreeSet<SpecVersion> {
@@ -29,5 +29,21 @@ pub fn record_unsuccessful(state: &ClusterState) -> Option<Command> {
 
 fn recent(state: &ClusterState) -> impl Iterator<Item = (&AppId, SpecVersion)> {
     let ended = state.ended_deployments.values().filter(|it| it.outcome != DeploymentOutcome::Succeeded);
-    ended.flat_map(|it| &it.deployment.changes).filter_map(|change| Some((&change.app, change.after?)))
+    let changes = ended.flat_map(move |it| {
+        let continued = continued_apps(state, it);
+        it.deployment.changes.iter().filter(move |change| !continued.contains(&change.app))
+    });
+    changes.filter_map(|change| Some((&change.app, change.after?)))
+}
+
+/// The apps whose changes a rollback has left to go on, as a deployment with the same version and fewer changes.
+fn continued_apps<'a>(state: &'a ClusterState, ended: &EndedDeployment) -> BTreeSet<&'a AppId> {
+    let whole = &ended.deployment;
+    if whole.changes.len() < 2 {
+        return BTreeSet::new();
+    }
+    let running = state.deployments.values().map(|row| &**row);
+    let all = running.chain(state.ended_deployments.values().map(|it| &it.deployment));
+    let parts = all.filter(|row| row.version == whole.version && row.changes.len() < whole.changes.len());
+    parts.flat_map(|row| &row.changes).map(|change| &change.app).collect()
 }

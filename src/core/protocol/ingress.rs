@@ -20,6 +20,12 @@ pub struct Exposure {
     /// Set by the agent if a task on its host has the service port as its host port. The proxy serves only `hosts`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,
+    /// A running deployment has given the port a host name, and it has no instance. Other routes that match come first.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_awaited: bool,
+    /// Routes that a running deployment has taken from the port. They serve only in place of one that is awaited.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_hosts: Vec<HostRoute>,
 }
 
 /// Changes that belong to no single service port. A full table of routes keeps what is not mentioned here.

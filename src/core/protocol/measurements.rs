@@ -8,15 +8,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DURATION_BOUNDS_MICROS, DurationHistogram};
+use super::{DURATION_BOUNDS_MICROS, DurationHistogram, RequestResult};
 use crate::domain::{AppId, ErrorRate, Scalar, TaskId};
 
 /// The shortest and the longest interval of the reports about all apps.
 pub const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(120);
-
-/// The results of requests, in the order of [`RequestTotals::results`].
-pub const REQUEST_RESULTS: [&str; 6] = ["1xx", "2xx", "3xx", "4xx", "5xx", "failed"];
 
 /// What the leader wants to know. Each connection begins with the default.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +101,9 @@ pub struct UsageTotals {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RequestTotals {
-    /// See [`REQUEST_RESULTS`].
-    pub results: [u64; REQUEST_RESULTS.len()],
+    /// In the order of [`RequestResult::ALL`]. Release 0.2 reads exactly six, so the others have a field of their own.
+    pub results: [u64; 6],
+    pub further_results: [u64; 4],
     /// Responses by [`DURATION_BOUNDS_MICROS`], and those that took longer.
     pub durations: [u64; DURATION_BOUNDS_MICROS.len() + 1],
     pub sum_micros: u64,
@@ -118,16 +116,29 @@ impl RequestTotals {
 
     /// Replaces each count with `operation` of it and the count of `other`.
     pub fn combine(&mut self, other: &Self, operation: fn(u64, u64) -> u64) {
-        let own = self.results.iter_mut().chain(&mut self.durations).chain([&mut self.sum_micros]);
-        for (own, other) in own.zip(other.results.iter().chain(&other.durations).chain([&other.sum_micros])) {
+        let own = self.results.iter_mut().chain(&mut self.further_results).chain(&mut self.durations);
+        let others = other.results.iter().chain(&other.further_results).chain(&other.durations);
+        for (own, other) in own.zip(others).chain([(&mut self.sum_micros, &other.sum_micros)]) {
             *own = operation(*own, *other);
         }
     }
 
+    pub fn by_result(&self) -> impl Iterator<Item = (RequestResult, u64)> {
+        RequestResult::ALL.into_iter().zip(self.results.into_iter().chain(self.further_results))
+    }
+
+    pub fn set_results(&mut self, count: impl Fn(RequestResult) -> u64) {
+        let own = self.results.iter_mut().chain(&mut self.further_results);
+        own.zip(RequestResult::ALL).for_each(|(own, result)| *own = count(result));
+    }
+
     pub fn error_rate(&self) -> ErrorRate {
-        let [.., server_errors, failed] = self.results;
-        let requests = self.results.into_iter().fold(0, u64::saturating_add);
-        ErrorRate { requests, errors: server_errors.saturating_add(failed) }
+        let sum = |is_counted: fn(RequestResult) -> bool| {
+            let counted = self.by_result().filter(|(result, _)| is_counted(*result));
+            counted.map(|(_, count)| count).fold(0, u64::saturating_add)
+        };
+        let (requests, errors) = (sum(|_| true), sum(RequestResult::is_error));
+        ErrorRate { requests, errors, abandoned: sum(|it| it == RequestResult::Abandoned), ended: requests }
     }
 
     pub fn histogram(&self) -> DurationHistogram {

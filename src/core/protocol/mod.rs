@@ -14,6 +14,7 @@ mod datacenters;
 mod exec;
 mod ingress;
 mod measurements;
+mod request_result;
 mod resolver;
 mod routes;
 mod traffic;
@@ -37,8 +38,9 @@ pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use ingress::{AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport};
 pub use measurements::{
     MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
-    REQUEST_RESULTS, RequestTotals, UsageTotals, Watch,
+    RequestTotals, UsageTotals, Watch,
 };
+pub use request_result::RequestResult;
 pub use resolver::{
     ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
     resolver_socket,

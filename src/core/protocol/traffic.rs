@@ -35,7 +35,7 @@ pub struct Traffic {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceTraffic {
     pub service_port: u16,
-    /// Request counts by result: the class of the status code, such as `2xx`; `connected` in TCP mode; or `failed`.
+    /// Request counts by result: the name of a [`RequestResult`](super::RequestResult), or `connected` in TCP mode.
     pub results: Vec<(String, u64)>,
     pub retries: u64,
     /// Requests, or connections in TCP mode, that have not ended.
@@ -68,8 +68,10 @@ pub struct AppTraffic {
     pub app: String,
     /// Including `errors`.
     pub requests: u64,
-    /// Responses with status 5xx, and requests to which no instance responded.
+    /// See [`RequestResult::is_error`](super::RequestResult::is_error).
     pub errors: u64,
+    #[serde(default)]
+    pub abandoned: u64,
     /// New connections in TCP mode.
     pub connections: u64,
     pub durations: DurationHistogram,

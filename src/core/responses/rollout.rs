@@ -16,7 +16,12 @@ const LISTED_MAX: usize = 200;
 impl Deployment {
     pub fn running(state: &ClusterState, row: &DeploymentRow, now: Timestamp) -> Self {
         Self {
-            rolls_back_to: rollback_target(state, row).map(|version| version.to_string()),
+            rolls_back_to: row
+                .changes
+                .first()
+                .filter(|_| row.changes.len() == 1)
+                .and_then(|change| rollback_target(state, row, &change.app))
+                .map(|version| version.to_string()),
             apps: current_actions(row).map(|action| AppDeployment::of(state, row, action, now)).collect(),
             ..Self::of(row, DeploymentStatus::Running)
         }
@@ -89,6 +94,7 @@ impl AppDeployment {
             failure_count: progress.failures,
             max_error_percent: None,
             has_too_many_errors: false,
+            missing_requests: None,
         });
         Self {
             app: app.to_string(),
@@ -121,6 +127,7 @@ fn deployed_version(
         share,
         requests: None,
         errors: None,
+        abandoned: None,
         instances: instances.take(LISTED_MAX).collect(),
     }
 }

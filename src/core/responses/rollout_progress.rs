@@ -80,9 +80,9 @@ fn waits_for(
     }
 }
 
-/// The version that is restored if the deployment fails.
-pub fn rollback_target(state: &ClusterState, deployment: &DeploymentRow) -> Option<SpecVersion> {
-    planner::rollback_target(state, deployment).map(|(version, _)| version)
+/// The version that is restored if the upgrade of the app fails.
+pub fn rollback_target(state: &ClusterState, deployment: &DeploymentRow, app: &AppId) -> Option<SpecVersion> {
+    planner::rollback_target(state, deployment, app).map(|(version, _)| version)
 }
 
 /// Share of an app's requests that instances of its current version get, 0 to 1.

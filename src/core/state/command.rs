@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::domain::{
     AgentConditions, AgentId, AgentInfo, AppId, AppVersion, AutoscalePolicy, ClusterId, DeploymentId,
-    Evidence, Fallback, Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId, Level,
-    PinnedImages, Plan, PortRanges, Quota, Reserved, Resources, RolloutPhase, RunCause, RunId, ScaleCause,
-    Schedule, SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
+    ErrorRate, Evidence, Fallback, Goal, GroupSettings, ImageDigests, InstanceId, JobDefinition, JobId,
+    Level, PinnedImages, Plan, PortRanges, Quota, Reserved, Resources, RolloutPhase, RunCause, RunId,
+    ScaleCause, Schedule, SpecVersion, StoredVolume, TaskId, TaskStatus, Timestamp, Traffic,
 };
 use crate::state::{
     AuthorityRow, DataKey, KvOperation, Origin, ReleaseReason, SecretChange, Session, TokenRow,
@@ -309,6 +309,11 @@ pub enum Command {
     /// Changes certificates of host names, and orders for them. Proposed by `service` and `controllers::certificates`, from
     /// [`Level::INGRESS`] on. Refused as a whole if a key is encrypted with an earlier data key.
     ChangeCertificates { changes: Vec<super::certificates::CertificateChange> },
+    /// Stores the requests of the old version for the bake of an upgrade. Proposed by `controllers::deployments`, from
+    /// level 6, like the next one. Ignored if the upgrade has ended.
+    RecordBaseline { app: AppId, deployment: DeploymentId, rate: ErrorRate },
+    /// Starts a rollback, and lets the failed deployment's changes of `apps` go on as the deployment `rest`.
+    RollBackPartly { rollback: Box<StartDeployment>, rest: DeploymentId, apps: Vec<AppId> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -492,6 +497,8 @@ impl Command {
             Self::RelocateInstances { .. } => "relocate_instances",
             Self::CancelRelocation { .. } => "cancel_relocation",
             Self::ResetDelay { .. } => "reset_delay",
+            Self::RecordBaseline { .. } => "record_baseline",
+            Self::RollBackPartly { .. } => "roll_back_partly",
             Self::RecordUnsuccessful { .. } => "record_unsuccessful",
             Self::CollectGarbage { .. } => "collect_garbage",
             Self::ChangeKeys { .. } => "change_keys",

@@ -140,6 +140,7 @@ impl AppBuilder {
             delay: Duration::from_secs(15),
             ignore_http_1xx: false,
             ipv6: false,
+            headers: std::collections::BTreeMap::new(),
         };
         self.with(|spec| spec.health_checks.push(check))
     }

@@ -22,6 +22,7 @@ pub struct TestCluster {
     now: Timestamp,
     /// What upgrades are judged by.
     pub error_rates: std::collections::BTreeMap<AppId, crate::domain::VersionErrorRates>,
+    pub leading_since: Timestamp,
     placement_index: PlacementIndex,
     reconciler: Reconciler,
 }
@@ -243,7 +244,7 @@ impl TestCluster {
     pub fn plan(&mut self) -> usize {
         let mut ids = TestIds(self.ids_created);
         let (mut commands, _) =
-            advance_deployments(&self.state, &self.error_rates, self.now, Timestamp::default(), &mut ids);
+            advance_deployments(&self.state, &self.error_rates, self.now, self.leading_since, &mut ids);
         let ids_before = ids.0;
         let of_all = reconcile(&self.state, self.now, &mut |app| ids.instance(app));
         ids.0 = ids_before;

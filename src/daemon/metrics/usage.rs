@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::apps::{APPS_MAX, OTHER};
 use crate::domain::AppId;
 use crate::measurements::{AppTotals, Measurements};
-use crate::protocol::REQUEST_RESULTS;
 use crate::state::ClusterState;
 use crate::store::StateStore;
 use crate::telemetry::{SampledHistogram, Samples, Source, metrics};
@@ -71,8 +70,8 @@ fn set(app: &str, totals: &AppTotals, has_requests: bool, samples: &mut Samples)
     samples.set(&metrics::APP_THROTTLED, &[app], seconds(totals.throttled_micros));
     samples.set_count(&metrics::APP_MEMORY, &[app], totals.memory_bytes);
     if has_requests {
-        for (result, count) in REQUEST_RESULTS.into_iter().zip(totals.requests.results) {
-            samples.set_count(&metrics::APP_REQUESTS, &[app, result], count);
+        for (result, count) in totals.requests.by_result() {
+            samples.set_count(&metrics::APP_REQUESTS, &[app, result.as_str()], count);
         }
         let times = totals.requests.histogram();
         let histogram = SampledHistogram::of_micros(&times.buckets, times.beyond, times.sum_micros);

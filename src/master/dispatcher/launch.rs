@@ -43,7 +43,7 @@ pub(super) fn launch(
         container, fetch, user, limits, upgrade,
         // Read by the functions that are called here.
         cmd: _, args: _, env_secrets: _, secrets: _, networks: _, port_definitions: _, health_checks: _,
-        readiness_checks: _, kill_grace: _, tty: _,
+        readiness_checks: _, kill_grace: _, tty: _, checks_name_host: _,
         // Added by the callers.
         env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
         // Not sent to agents.
@@ -187,9 +187,18 @@ fn checks(spec: &RunSpec, ports: &[u16], is_pod: bool) -> Vec<LaunchCheck> {
                 indexed.get(at).copied().unwrap_or_default()
             }
         };
-        LaunchCheck { index, check: HealthCheck { port, ..check.clone() }, host_port }
+        let mut headers = check.headers.clone();
+        if check.protocol.is_http() && !headers.keys().any(|name| name.eq_ignore_ascii_case("host")) {
+            headers.extend(checked_host(spec, ports, host_port).map(|host| ("Host".to_owned(), host)));
+        }
+        LaunchCheck { index, check: HealthCheck { port, headers, ..check.clone() }, host_port }
     };
     (0u32..).zip(&spec.health_checks).map(launch).collect()
+}
+
+fn checked_host(spec: &RunSpec, ports: &[u16], host_port: Option<u16>) -> Option<String> {
+    let port = spec.ports().find(|port| host_port.is_some() && port.bound(ports) == host_port)?;
+    spec.checked_host(port.index)
 }
 
 fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck> {
@@ -198,7 +207,8 @@ fn readiness_check(spec: &RunSpec, ports: &[u16]) -> Option<LaunchReadinessCheck
         Some(_) => 0,
         None => *ports.get(spec.host_port_index(&check.port_name)?)?,
     };
-    Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port })
+    let host_name = checked_host(spec, ports, Some(host_port));
+    Some(LaunchReadinessCheck { check: check.clone(), host_port, container_port, host_name })
 }
 
 #[cfg(test)]

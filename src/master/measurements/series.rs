@@ -34,6 +34,7 @@ pub struct Rates {
     pub memory_bytes: u64,
     pub requests: u64,
     pub errors: u64,
+    pub abandoned: u64,
 }
 
 impl Rates {
@@ -49,6 +50,7 @@ impl Rates {
             memory_bytes: operation(self.memory_bytes, other.memory_bytes),
             requests: operation(self.requests, other.requests),
             errors: operation(self.errors, other.errors),
+            abandoned: operation(self.abandoned, other.abandoned),
         };
     }
 }
@@ -139,8 +141,12 @@ impl AllSeries {
         let record = |(app, requests): &(AppId, RequestTotals)| {
             let counts = requests.error_rate();
             let rate = |count: u64| count.saturating_mul(1_000_000) / millis.max(1);
-            let rates =
-                Rates { requests: rate(counts.requests), errors: rate(counts.errors), ..Rates::default() };
+            let rates = Rates {
+                requests: rate(counts.requests),
+                errors: rate(counts.errors),
+                abandoned: rate(counts.abandoned),
+                ..Rates::default()
+            };
             self.add(app.as_str(), rates, state, |series| {
                 series.totals.requests.add(requests);
                 series.step_requests.add(requests);
@@ -229,7 +235,10 @@ impl AllSeries {
     pub(super) fn recent_errors(&self, period: Duration, now: Instant) -> Vec<(AppId, ErrorRate)> {
         let rates =
             self.apps.iter().map(|(app, series)| (app, series.errors.sum(Duration::ZERO..period, now)));
-        rates.filter(|(_, rate)| rate.errors > 0).map(|(app, rate)| (app.clone(), rate)).collect()
+        rates
+            .filter(|(_, rate)| rate.errors > 0 || rate.abandoned > 0)
+            .map(|(app, rate)| (app.clone(), rate))
+            .collect()
     }
 }
 

@@ -45,6 +45,8 @@ struct JudgedUpgrade {
     old_in_canary: ErrorWindow,
     new_in_canary: ErrorWindow,
     new_in_bake: ErrorWindow,
+    /// Since the start of the phase, for a canary that gets too few requests within [`JUDGED_PERIOD`].
+    whole_canary: VersionErrorRates,
 }
 
 #[derive(Default)]
@@ -125,7 +127,10 @@ impl WatchedApps {
         now: Instant,
     ) {
         let mut loaded = BTreeSet::new();
+        // Earlier proxies report requests only once they have a response.
+        let counts_late = state.agents.get(agent).is_some_and(|row| row.info.level < Level::V0_3);
         for (task, rate) in tasks {
+            let rate = &if counts_late { ErrorRate { ended: rate.requests, ..*rate } } else { *rate };
             // The task may have ended with these requests, and its instance may have another one already.
             let Some(instance) = task.parts().and_then(|(id, _)| state.instances.get(&id)) else { continue };
             let app = &instance.app;
@@ -154,12 +159,22 @@ impl WatchedApps {
         let config = state.current(app)?.last_config_change;
         let upgrade = self.judged.get(app).filter(|upgrade| upgrade.config == config)?;
         let recent = |window: &ErrorWindow| window.sum(Duration::ZERO..JUDGED_PERIOD, now);
-        let (old, new) = match phase(state, app)? {
-            RolloutPhase::Canary => (recent(&upgrade.old_in_canary), recent(&upgrade.new_in_canary)),
-            RolloutPhase::Baking => (upgrade.old.sum_of_last(JUDGED_PERIOD), recent(&upgrade.new_in_bake)),
-            RolloutPhase::Starting | RolloutPhase::Replacing => return None,
-        };
-        Some(VersionErrorRates { old, new })
+        let rollout = state.apps.get(app)?.rollout.as_ref()?;
+        match rollout.phase {
+            RolloutPhase::Canary => {
+                let rates = VersionErrorRates {
+                    old: recent(&upgrade.old_in_canary),
+                    new: recent(&upgrade.new_in_canary),
+                };
+                let has_enough = rates.missing_requests(&state.current(app)?.spec.upgrade.options) == 0;
+                Some(if has_enough { rates } else { upgrade.whole_canary })
+            }
+            RolloutPhase::Baking => {
+                let old = rollout.baseline.unwrap_or_else(|| upgrade.old.sum_of_last(JUDGED_PERIOD));
+                Some(VersionErrorRates { old, new: recent(&upgrade.new_in_bake) })
+            }
+            RolloutPhase::Starting | RolloutPhase::Replacing => None,
+        }
     }
 
     pub(super) fn all_version_errors(
@@ -210,8 +225,12 @@ impl JudgedUpgrade {
             (RolloutPhase::Canary, false) => {
                 add(&mut self.old);
                 add(&mut self.old_in_canary);
+                self.whole_canary.old = self.whole_canary.old.plus(rate);
             }
-            (RolloutPhase::Canary, true) => add(&mut self.new_in_canary),
+            (RolloutPhase::Canary, true) => {
+                add(&mut self.new_in_canary);
+                self.whole_canary.new = self.whole_canary.new.plus(rate);
+            }
             (RolloutPhase::Baking, true) => add(&mut self.new_in_bake),
             _ => {}
         }

@@ -10,8 +10,8 @@ use super::service_ports::FreePorts;
 use super::{Caller, ClusterService, Edit, ServiceError, StartedDeployment, WriteOptions, service_ports};
 use platformd_core::domain::group::enclosing_groups;
 use platformd_core::domain::{
-    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Plan, RunSpec, SpecChange, SpecVersion, Violation,
-    validate,
+    ANY_ROLE, Access, AppId, AppVersion, InstanceId, Level, Plan, RunSpec, SpecChange, SpecVersion,
+    Violation, validate,
 };
 use platformd_core::planner::{self, SpecSource, TargetApp, change_app, replaces_instances};
 use platformd_core::state::{AppChange, ClusterState, GroupChanges, RequestKey, RequestResult, RequestRow};
@@ -149,6 +149,8 @@ pub(super) fn plan(
             continue;
         };
         definition_check.check(app, &spec)?;
+        // Before anything compares the definition with the current one.
+        service_ports::keep(state, app, &mut spec, service_ports);
         if !matches!(edit, Edit::Scale(_) | Edit::ScaleDown(_)) {
             planner::resolve_secrets(state, app, source, &mut spec);
         }
@@ -163,9 +165,18 @@ pub(super) fn plan(
             return Err(invalid(app, violations, edits));
         }
         let is_upgrade = |current: &AppVersion| spec.diff(&current.spec) == SpecChange::Replace;
-        if source == SpecSource::Edited && current.is_some_and(is_upgrade) {
+        let is_upgrade = current.is_some_and(is_upgrade);
+        if source == SpecSource::Edited && is_upgrade {
             planner::take_current_values(state, &mut spec);
         }
+        spec.checks_name_host = match (source, current) {
+            (SpecSource::Edited, Some(current)) if !is_upgrade => current.spec.checks_name_host,
+            (SpecSource::Edited, _) => state.level() >= Level::V0_3 && !spec.port_hosts().is_empty(),
+            (SpecSource::PutBack(version), _) => {
+                state.versions.get(&(app.clone(), version)).is_some_and(|it| it.spec.checks_name_host)
+            }
+            (SpecSource::Restored(_) | SpecSource::Restarted, _) => spec.checks_name_host,
+        };
         let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
         let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
@@ -195,7 +206,7 @@ pub(super) fn plan(
                 keys_index: 0,
             });
         }
-        planned.assigned_ports.extend(service_ports::assign(state, app, &mut spec, &mut free_ports)?);
+        planned.assigned_ports.extend(service_ports::assign(state, &mut spec, &mut free_ports)?);
         planned.created |= current.is_none();
         let change = change_app(state, app, spec.clone(), version, source);
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));

@@ -22,5 +22,6 @@ fn level(spec: &RunSpec) -> Level {
     let patterns = spec.patterns().filter_map(|text| Some(Pattern::parse(text).ok()?.level()));
     let labels = spec.has_ingress_labels().then_some(Level::INGRESS);
     let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
+    let judging = judging.into_iter().chain(spec.upgrade.options.min_requests().map(|_| Level::V0_3));
     patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
 }

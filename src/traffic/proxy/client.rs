@@ -1,13 +1,11 @@
 //! A client's connection in HTTP/1 or HTTP/2, and the limits of its time.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use hyper::header::HeaderValue;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -20,7 +18,7 @@ use super::ingress::IngressConnection;
 use super::listener::PortFrontend;
 use super::slots::Slot;
 use super::workers::Shared;
-use super::{http, upload};
+use super::{grpc, http, upload};
 use platformd_base::transport::{AcceptedStream, Io};
 
 /// Time for a header of the PROXY protocol, and for the TLS handshake or else the first bytes.
@@ -32,6 +30,8 @@ const STREAMS_MAX: u32 = 100;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
 const STREAM_SEND_BYTES_MAX: usize = 128 << 10;
+/// Requests that a client has cancelled before the proxy has seen them. More end the connection.
+const EARLY_RESETS_MAX: usize = 1_000;
 
 /// Timeouts are multiples of this interval, so that one timer per connection suffices and requests need no timers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -104,7 +104,11 @@ impl Drop for ClientRequest {
 /// Serves a connection until it ends.
 pub async fn serve(stream: AcceptedStream, accepted: Accepted, destination: Destination) {
     if stream.is_http2 {
-        Box::pin(serve_http2(stream.stream, accepted, destination)).await;
+        let expects_calls = match &destination {
+            Destination::Port { is_grpc, .. } => *is_grpc,
+            Destination::Ingress(connection) => connection.expects_calls(stream.server_name.as_deref()),
+        };
+        Box::pin(serve_http2(stream.stream, accepted, destination, expects_calls)).await;
     } else {
         Box::pin(serve_http1(stream.stream, accepted, destination)).await;
     }
@@ -114,7 +118,7 @@ pub async fn serve_http1(stream: impl Io + 'static, accepted: Accepted, destinat
     let Some(client) = ClientConnection::new(accepted, destination) else { return };
     let closed = client.closed();
     let io = TokioIo::new(Monitored::new(stream, &client.activity));
-    let respond = service_fn(|request| http::respond(Arc::clone(&client), request).map(Ok::<_, Infallible>));
+    let respond = service_fn(|request| http::respond(Arc::clone(&client), request));
     let mut connection = hyper::server::conn::http1::Builder::new()
         // A client that closes its side has left. Its request is dropped, which closes the connection to the instance.
         .half_close(false)
@@ -154,16 +158,22 @@ pub async fn serve_http1(stream: impl Io + 'static, accepted: Accepted, destinat
 }
 
 /// HTTP/2 can tell a client to open another connection without losing a request, so this happens before each close.
-async fn serve_http2(stream: Box<dyn Io>, accepted: Accepted, destination: Destination) {
+async fn serve_http2(stream: Box<dyn Io>, accepted: Accepted, destination: Destination, expects_calls: bool) {
     let Some(client) = ClientConnection::new(accepted, destination) else { return };
     let (closed, replaced) = (client.closed(), client.accepted.shared.replaced.child_token());
     let io = TokioIo::new(Monitored::new(stream, &client.activity));
-    let respond = service_fn(|request| http::respond(Arc::clone(&client), request).map(Ok::<_, Infallible>));
+    let respond = service_fn(|request| http::respond(Arc::clone(&client), request));
+    let (stream_window, connection_window) = if expects_calls {
+        (grpc::STREAM_WINDOW_BYTES, grpc::CONNECTION_WINDOW_BYTES)
+    } else {
+        (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES)
+    };
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
+        .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
         .max_send_buf_size(STREAM_SEND_BYTES_MAX)
         .serve_connection(io, respond);
     let mut connection = pin!(connection);

@@ -13,6 +13,8 @@ pub enum Failure {
     Connect(io::Error),
     /// The instance closed the connection before the head of a response was complete.
     Closed,
+    /// The instance has not processed the request, and has said so in HTTP/2.
+    Refused,
     /// The instance's host stopped answering.
     HostLost,
     /// The host answers, but the instance does not.
@@ -27,6 +29,8 @@ impl From<hyper::Error> for Failure {
     fn from(error: hyper::Error) -> Self {
         if error.is_user() {
             Self::InvalidRequestBody
+        } else if error.source().and_then(|source| source.downcast_ref()).is_some_and(is_refusal) {
+            Self::Refused
         } else if error.is_parse() {
             Self::InvalidResponse(error)
         } else if error.source().and_then(|source| source.downcast_ref()).is_some_and(is_host_lost) {
@@ -35,6 +39,11 @@ impl From<hyper::Error> for Failure {
             Self::Closed
         }
     }
+}
+
+/// A stream gets the error of a GOAWAY only if it is above the last one that is processed. Source: RFC 9113, section 8.7.
+fn is_refusal(error: &h2::Error) -> bool {
+    error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
 }
 
 impl Failure {
@@ -47,7 +56,7 @@ impl Failure {
     pub fn is_caused_by_instance(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            Self::NoInstance | Self::HostLost | Self::InvalidRequestBody => false,
+            Self::NoInstance | Self::Refused | Self::HostLost | Self::InvalidRequestBody => false,
             Self::Closed
             | Self::Stalled
             | Self::InvalidResponse(_)
@@ -58,7 +67,7 @@ impl Failure {
 
     pub fn status(&self) -> StatusCode {
         match self {
-            Self::NoInstance => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoInstance | Self::Refused => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect(error) if error.kind() == io::ErrorKind::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::HostLost | Self::Stalled => StatusCode::GATEWAY_TIMEOUT,
             Self::InvalidRequestBody => StatusCode::BAD_REQUEST,
@@ -75,6 +84,7 @@ impl Failure {
             Self::NoInstance => format!("{app} has no healthy instance; run 'platformd explain {app}'"),
             Self::Connect(error) => format!("cannot connect to {app}: {error}"),
             Self::Closed => format!("{app} closed the connection without a response"),
+            Self::Refused => format!("{app} refused the request"),
             Self::HostLost => format!("the host of an instance of {app} stopped responding"),
             Self::Stalled => format!("{app} did not respond in time"),
             Self::InvalidResponse(error) if error.is_parse_too_large() => {

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use futures_util::future::Either;
-use hyper::body::{Body as _, Incoming};
+use http_body_util::{Either as BodyKind, Empty};
+use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
@@ -17,8 +18,9 @@ use tokio::time::Instant;
 use super::client::ClientConnection;
 use super::failure::Failure;
 use super::grpc::CallSender;
-use super::service::Service;
-use super::upload::RequestBody;
+use super::outcome::Tally;
+use super::replay::Recording;
+use super::upload::{RequestBody, Upload};
 use super::upstream::{OpenRequest, RequestSender, Upstream};
 use platformd_base::env;
 
@@ -54,26 +56,24 @@ impl Sender {
 
 pub async fn forward(
     client: &ClientConnection,
-    service: &Service,
+    tally: &mut Tally,
     is_grpc: bool,
-    mut request: Request<RequestBody>,
-    started_at: Instant,
+    request: Request<Option<Upload>>,
 ) -> Result<Exchange, Failure> {
     let mut tried: Vec<Arc<Upstream>> = Vec::new();
     // The instance that closed the connection gets the request again only if no other one accepts it. It may just
     // have closed an idle connection.
     let mut last_resort: Option<Arc<Upstream>> = None;
     let mut failure = Failure::NoInstance;
-    // A request that was sent may have had an effect. It is repeated only if it is idempotent, and only once, because
-    // it may be what makes instances fail.
-    let mut repeat = repeatable_copy(&request);
+    let (mut request, mut repeat) = Repeat::of(request, is_grpc);
     let worker = client.accepted.worker;
     for attempt in 0..ATTEMPTS_MAX {
-        let chosen = service.begin_request(&tried).or_else(|| last_resort.take()?.begin());
+        let chosen = tally.service.begin_request(&tried).or_else(|| last_resort.take()?.begin());
         let Some(upstream) = chosen else { break };
-        let mut now = started_at;
+        tally.attempt(&upstream);
+        let mut now = tally.started_at;
         if attempt > 0 {
-            service.counts.count_retry();
+            tally.service.counts.count_retry();
             now = Instant::now();
         }
         let idle = if is_grpc { None } else { upstream.take_idle(worker, now) };
@@ -86,7 +86,9 @@ pub async fn forward(
                     tracing::debug!(task = %upstream.endpoint.task, %error, "connect failed");
                     tried.push(Arc::clone(&upstream));
                     let unconnected = Failure::Connect(error);
-                    count_failure(&upstream, &unconnected);
+                    if unconnected.is_caused_by_instance() {
+                        tally.fail_attempt();
+                    }
                     // The failure of a request that was sent says more.
                     if !failure.is_loss() {
                         failure = unconnected;
@@ -100,33 +102,21 @@ pub async fn forward(
             Poll::Pending if client.is_stalled.load(Ordering::Relaxed) => Poll::Ready(Err(Failure::Stalled)),
             sent => sent.map(Ok),
         });
-        let mut error = match sent.await.inspect_err(|failure| count_failure(&upstream, failure))? {
-            Ok(response) => {
-                upstream.attempts.count(response.status().is_server_error());
-                return Ok(Exchange { response, sender, upstream });
-            }
+        let mut error = match sent.await? {
+            Ok(response) => return Ok(Exchange { response, sender, upstream }),
             Err(error) => error,
         };
         let unsent = error.take_message();
-        failure = Failure::from(error.into_error());
-        if unsent.is_none() {
-            count_failure(&upstream, &failure);
+        failure = if repeat.is_body_unsent() { Failure::Refused } else { Failure::from(error.into_error()) };
+        if unsent.is_none() && failure.is_caused_by_instance() {
+            tally.fail_attempt();
         }
-        request = match unsent.or_else(|| repeat.take_if(|_| failure.is_loss())) {
-            Some(request) => request,
-            None => break,
-        };
+        let Some(next) = unsent.or_else(|| repeat.after(&failure)) else { break };
+        request = next;
         tried.push(Arc::clone(&upstream));
-        last_resort = matches!(failure, Failure::Closed).then(|| Arc::clone(&upstream));
+        last_resort = matches!(failure, Failure::Closed | Failure::Refused).then(|| Arc::clone(&upstream));
     }
     Err(failure)
-}
-
-/// It counts for this instance even if another one then responds, so that retries do not hide a bad version.
-fn count_failure(upstream: &Upstream, failure: &Failure) {
-    if failure.is_caused_by_instance() {
-        upstream.attempts.count(true);
-    }
 }
 
 async fn connect(upstream: &Upstream, worker: usize, is_grpc: bool) -> io::Result<Sender> {
@@ -149,17 +139,46 @@ async fn connect(upstream: &Upstream, worker: usize, is_grpc: bool) -> io::Resul
     Ok(Sender::Http1(sender))
 }
 
-/// Copies a request for a retry. `None` unless the request is idempotent and has no body.
-fn repeatable_copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    if !request.method().is_idempotent() || !request.body().is_end_stream() {
-        return None;
+/// What it takes to send a request again.
+struct Repeat {
+    /// `None` if the request is never repeated.
+    head: Option<Request<()>>,
+    body: Option<Recording>,
+    /// A lost request may have had an effect. It is repeated only if it is idempotent and has no body, and only once,
+    /// because it may be what makes instances fail.
+    may_repeat_loss: bool,
+}
+
+impl Repeat {
+    /// Also returns the request for the first attempt.
+    fn of(request: Request<Option<Upload>>, is_grpc: bool) -> (Request<RequestBody>, Self) {
+        let (parts, upload) = request.into_parts();
+        let may_repeat_loss = parts.method.is_idempotent() && upload.is_none();
+        let head = (may_repeat_loss || is_grpc).then(|| Request::from_parts(parts.clone(), ()));
+        let (body, recording) = match upload {
+            None => (RequestBody::Right(Empty::new()), None),
+            Some(upload) if is_grpc => {
+                let (recording, first) = Recording::new(upload);
+                (RequestBody::Left(BodyKind::Right(first)), Some(recording))
+            }
+            Some(upload) => (RequestBody::Left(BodyKind::Left(upload)), None),
+        };
+        (Request::from_parts(parts, body), Self { head, body: recording, may_repeat_loss })
     }
-    let mut copy = Request::new(RequestBody::Right(http_body_util::Empty::new()));
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.version_mut() = request.version();
-    *copy.headers_mut() = request.headers().clone();
-    // They contain the case of the header names.
-    *copy.extensions_mut() = request.extensions().clone();
-    Some(copy)
+
+    /// Whether the attempt has ended before the instance could get a message, as while it waited for a free stream.
+    fn is_body_unsent(&self) -> bool {
+        self.body.as_ref().is_some_and(|body| !body.is_read())
+    }
+
+    fn after(&mut self, failure: &Failure) -> Option<Request<RequestBody>> {
+        let is_safe = matches!(failure, Failure::Refused)
+            || failure.is_loss() && std::mem::take(&mut self.may_repeat_loss);
+        let head = self.head.as_ref().filter(|_| is_safe)?.clone();
+        let body = match &self.body {
+            Some(recording) => RequestBody::Left(BodyKind::Right(recording.replay()?)),
+            None => RequestBody::Right(Empty::new()),
+        };
+        Some(head.map(|()| body))
+    }
 }

@@ -12,6 +12,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::uri::{Authority, Scheme};
 use hyper::{HeaderMap, Request, Uri, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -23,10 +24,17 @@ use platformd_base::env;
 pub const CONTENT_TYPE: &str = "application/grpc";
 /// Further calls get another connection, also if the instance allows fewer.
 const CALLS_MAX: usize = 100;
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-/// More than the windows of all calls, so that a client that does not read cannot hold up the others.
-const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+pub const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// More than the windows of all calls, so that a client that does not read cannot hold up the others. Half of it is
+/// also what the HTTP/2 library lets small frames cost while they wait, at 256 bytes each, before it ends the connection.
+pub const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The status `UNAVAILABLE` of gRPC, and the characters that its messages escape.
+const UNAVAILABLE: &str = "14";
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+/// UNKNOWN, `DEADLINE_EXCEEDED`, INTERNAL, UNAVAILABLE and `DATA_LOSS`. The other codes describe the request.
+const SERVER_FAULTS: [&str; 5] = ["2", "4", "13", UNAVAILABLE, "15"];
 
 /// The connections of one worker to one instance.
 #[derive(Default)]
@@ -88,6 +96,8 @@ impl Channel {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(HEAD_BYTES_MAX)
+            // Late frames of cancelled calls count as such errors.
+            .max_local_error_reset_streams(None)
             .handshake(io);
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let calls_max = Arc::clone(&self.calls_max);
@@ -105,6 +115,25 @@ pub fn is_call(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     let subtype = content_type.and_then(|it| it.strip_prefix(CONTENT_TYPE.as_bytes()));
     matches!(subtype, Some([] | [b'+' | b';', ..]))
+}
+
+/// Of the trailers of a call, or of its head if it has no messages.
+pub fn status(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get("grpc-status")
+}
+
+pub fn is_server_fault(status: &HeaderValue) -> bool {
+    SERVER_FAULTS.iter().any(|code| status == code)
+}
+
+/// The fields that end a call with a status on which clients try again.
+pub fn unavailable(reason: &str) -> HeaderMap {
+    let mut fields = HeaderMap::new();
+    fields.insert("grpc-status", HeaderValue::from_static(UNAVAILABLE));
+    if let Ok(message) = utf8_percent_encode(reason, ESCAPED).to_string().try_into() {
+        fields.insert("grpc-message", message);
+    }
+    fields
 }
 
 /// Changes a request from the form of HTTP/1.1 to that of HTTP/2. `None` if it has no valid host.

@@ -8,22 +8,24 @@ use hyper::header::{self, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
-use tokio::time::Instant;
 
 use super::client::{ClientConnection, ClientRequest, Destination};
 use super::failure::Failure;
 use super::forward::{Exchange, forward};
+use super::outcome::Tally;
 use super::response_body::{Content, Reply, ResponseBody};
-use super::service::Service;
+use super::upload::Upload;
 use super::upstream::OpenRequest;
-use super::{grpc, headers, tunnel, upload};
+use super::{grpc, headers, tunnel};
 use platformd_base::env;
-use platformd_core::protocol::TrafficMode;
+use platformd_core::protocol::{RequestResult, TrafficMode};
 
+/// # Errors
+/// The reason with which the stream of HTTP/2 is reset.
 pub async fn respond(
     client: Arc<ClientConnection>,
     mut request: Request<Incoming>,
-) -> Response<ResponseBody> {
+) -> Result<Response<ResponseBody>, h2::Error> {
     let mut open = ClientRequest::begin(client, !request.body().is_end_stream());
     let client = &open.client;
     let (is_head, is_http2) = (request.method() == Method::HEAD, request.version() == Version::HTTP_2);
@@ -32,11 +34,10 @@ pub async fn respond(
             Ok(upgrade) => upgrade,
             Err(reply) => break 'result Err(reply),
         };
-        let routed;
         let (service, is_grpc) = match &client.destination {
-            Destination::Port { port, is_grpc } => (&port.service, *is_grpc),
+            Destination::Port { port, is_grpc } => (Arc::clone(&port.service), *is_grpc),
             Destination::Ingress(connection) => {
-                routed = match connection.route(&request) {
+                let routed = match connection.route(&request) {
                     Ok(service) => service,
                     Err(reply) => break 'result Err(reply),
                 };
@@ -45,7 +46,8 @@ pub async fn respond(
                 } else {
                     connection.slot.assign(routed.port);
                 }
-                (&routed, routed.mode() == TrafficMode::Grpc)
+                let is_grpc = routed.mode() == TrafficMode::Grpc;
+                (routed, is_grpc)
             }
         };
         let is_call = is_grpc && grpc::is_call(request.headers());
@@ -55,25 +57,32 @@ pub async fn respond(
         if is_grpc && grpc::prepare(&mut request).is_none() {
             break 'result Err(Reply::error(StatusCode::BAD_REQUEST, "expected a valid Host header"));
         }
-        let started_at = Instant::now();
-        let request = request.map(|body| upload::request_body(body, client));
-        let exchange = forward(client, service, is_grpc, request, started_at).await;
+        let mut tally = Tally::begin(service);
+        let request = request.map(|body| Upload::of(body, client));
+        let exchange = forward(client, &mut tally, is_grpc, request).await;
         let response = exchange.and_then(|exchange| {
-            service.response_times.record(started_at.elapsed());
-            pass_on(exchange, upgrade, client, service)
+            tally.service.response_times.record(tally.started_at.elapsed());
+            pass_on(exchange, upgrade, client)
         });
-        response.map_err(|failure| {
-            service.counts.count_failure();
-            let reason = failure.reason(&service.routes().app);
-            if is_call { Reply::FailedCall(reason) } else { Reply::error(failure.status(), &reason) }
-        })
+        let failure = match response {
+            Ok(response) => break 'result Ok(Content::counted(response, tally, is_call && is_http2)),
+            Err(failure) => failure,
+        };
+        let is_clients_fault = matches!(failure, Failure::InvalidRequestBody);
+        tally.end(if is_clients_fault { RequestResult::Cancelled } else { RequestResult::Failed });
+        if is_http2 && matches!(failure, Failure::Refused) {
+            // Clients repeat such a request.
+            return Err(h2::Reason::REFUSED_STREAM.into());
+        }
+        let reason = failure.reason(&tally.service.routes().app);
+        Err(if is_call { Reply::FailedCall(reason) } else { Reply::error(failure.status(), &reason) })
     };
     // In HTTP/2, hyper would send the body of a response to HEAD.
     let mut response = result.unwrap_or_else(|reply| reply.into_response(!(is_head && is_http2)));
     if !is_http2 && is_last(client, response.status()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    response.map(|content| ResponseBody::new(content, open))
+    Ok(response.map(|content| ResponseBody::new(content, open)))
 }
 
 /// Whether to close the connection after this response: if a new proxy has taken over, so that the client reconnects to that
@@ -137,7 +146,6 @@ fn pass_on(
     exchange: Exchange,
     upgrade: Option<OnUpgrade>,
     client: &Arc<ClientConnection>,
-    service: &Service,
 ) -> Result<Response<Content>, Failure> {
     let Exchange { mut response, sender, upstream } = exchange;
     let protocol =
@@ -145,11 +153,9 @@ fn pass_on(
     // The instance's HTTP version does not apply to the client's connection.
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        service.counts.count_response(response.status().as_u16());
         return Ok(response.map(|body| Content::forwarded(body, sender, upstream)));
     }
     let (client_side, protocol) = upgrade.zip(protocol).ok_or(Failure::UnrequestedUpgrade)?;
-    service.counts.count_response(response.status().as_u16());
     headers::set_upgrade(response.headers_mut(), protocol);
     env::spawn(join(client_side, hyper::upgrade::on(&mut response), Arc::clone(client), upstream));
     Ok(response.map(|_| Content::text(String::new())))

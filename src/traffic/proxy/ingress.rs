@@ -104,6 +104,11 @@ impl Ingress {
 }
 
 impl IngressConnection {
+    /// Whether a connection in HTTP/2 is likely to be used for gRPC. Browsers speak it only with TLS.
+    pub fn expects_calls(&self, server_name: Option<&str>) -> bool {
+        server_name.and_then(host_name).is_none_or(|host| self.ingress.router.read().has_grpc(&host))
+    }
+
     /// Chooses the app for a request that has its forwarding headers, or else the proxy's own response.
     pub fn route<B>(&self, request: &Request<B>) -> Result<Arc<Service>, Reply> {
         let (names, path) = (self.ingress.router.read(), request.uri().path());

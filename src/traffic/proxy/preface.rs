@@ -68,7 +68,7 @@ impl Preface {
     /// Finds out which version of HTTP a client speaks without TLS. The caller limits the time.
     pub async fn detect_version(mut self) -> io::Result<AcceptedStream> {
         let is_http2 = self.starts_with(HTTP2_PREFACE).await?;
-        Ok(AcceptedStream { stream: self.into_stream(), is_http2 })
+        Ok(AcceptedStream { stream: self.into_stream(), is_http2, server_name: None })
     }
 
     /// The connection, from the first byte that was not consumed.

@@ -1,23 +1,20 @@
 //! Bodies of responses. When the body of an instance's response ends, its connection can serve the next request.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{self, HeaderValue};
-use hyper::{Response, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use hyper::{HeaderMap, Response, StatusCode};
 
 use super::client::ClientRequest;
 use super::forward::Sender;
 use super::grpc;
+use super::outcome::Tally;
 use super::upstream::OpenRequest;
-
-/// The status `UNAVAILABLE` of gRPC, and the characters that its messages escape.
-const UNAVAILABLE: &str = "14";
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+use platformd_core::protocol::RequestResult;
 
 /// A response of the proxy itself.
 pub enum Reply {
@@ -47,10 +44,7 @@ impl Reply {
             }
             Self::FailedCall(reason) => {
                 headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));
-                headers.insert("grpc-status", HeaderValue::from_static(UNAVAILABLE));
-                if let Ok(message) = utf8_percent_encode(&reason, ESCAPED).to_string().try_into() {
-                    headers.insert("grpc-message", message);
-                }
+                headers.extend(grpc::unavailable(&reason));
                 (StatusCode::OK, String::new())
             }
         };
@@ -63,15 +57,43 @@ pub struct Content {
     body: Either<Incoming, Full<Bytes>>,
     /// The instance's connection, if the response is forwarded.
     source: Option<(Sender, OpenRequest)>,
+    tally: Option<Tally>,
+    /// Set for a call of gRPC until its status has been passed on.
+    awaits_status: bool,
 }
 
 impl Content {
     pub fn text(text: String) -> Self {
-        Self { body: Either::Right(Full::from(text)), source: None }
+        Self { body: Either::Right(Full::from(text)), source: None, tally: None, awaits_status: false }
     }
 
     pub fn forwarded(body: Incoming, sender: Sender, request: OpenRequest) -> Self {
-        Self { body: Either::Left(body), source: Some((sender, request)) }
+        Self { body: Either::Left(body), source: Some((sender, request)), tally: None, awaits_status: false }
+    }
+
+    /// Lets the body of an instance's response decide the result of its request.
+    pub fn counted(mut response: Response<Self>, mut tally: Tally, is_call: bool) -> Response<Self> {
+        let status = grpc::status(response.headers()).filter(|_| is_call);
+        tally.set_head(match status {
+            Some(status) if grpc::is_server_fault(status) => RequestResult::GrpcError,
+            _ => RequestResult::of_status(response.status().as_u16()),
+        });
+        let awaits_status = is_call && status.is_none() && response.status() == StatusCode::OK;
+        (response.body_mut().tally, response.body_mut().awaits_status) = (Some(tally), awaits_status);
+        response
+    }
+
+    fn end(&mut self, result: RequestResult) {
+        if let Some(tally) = &mut self.tally {
+            tally.end(result);
+        }
+    }
+
+    fn end_call(&mut self, trailers: &HeaderMap) {
+        if std::mem::take(&mut self.awaits_status) && grpc::status(trailers).is_none_or(grpc::is_server_fault)
+        {
+            self.end(RequestResult::GrpcError);
+        }
     }
 }
 
@@ -95,14 +117,25 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let frame = Pin::new(&mut self.content.body).poll_frame(cx);
-        // Trailers are the last frame. hyper does not poll again after them.
-        self.has_ended = match &frame {
-            Poll::Ready(None) => true,
-            Poll::Ready(Some(Ok(frame))) => frame.is_trailers(),
-            Poll::Ready(Some(Err(_))) | Poll::Pending => false,
-        };
-        frame
+        let frame = ready!(Pin::new(&mut self.content.body).poll_frame(cx));
+        match &frame {
+            // Trailers are the last frame. hyper does not poll again after them.
+            Some(Ok(frame)) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    self.content.end_call(trailers);
+                    self.has_ended = true;
+                }
+            }
+            // A reset would reach the client as INTERNAL, on which it does not reconnect.
+            None | Some(Err(_)) if self.content.awaits_status => {
+                self.content.end(RequestResult::Broken);
+                let trailers = grpc::unavailable("the instance ended the call without a status");
+                return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+            }
+            Some(Err(_)) => self.content.end(RequestResult::Broken),
+            None => self.has_ended = true,
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -118,9 +151,13 @@ impl Drop for ResponseBody {
     fn drop(&mut self) {
         // hyper does not poll again after the last byte of a body with known length.
         let has_ended = self.has_ended || self.content.body.is_end_stream();
-        if let Some((Sender::Http1(sender), upstream)) = self.content.source.take()
-            && has_ended
-        {
+        if !has_ended {
+            return;
+        }
+        if let Some(tally) = &mut self.content.tally {
+            tally.complete();
+        }
+        if let Some((Sender::Http1(sender), upstream)) = self.content.source.take() {
             upstream.put_idle(self.request.client.accepted.worker, sender);
         }
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::certificates::Certificate;
 use super::service::Service;
 use platformd_base::transport::ServerCertificate;
-use platformd_core::protocol::{AcmeChallenge, HostRoute};
+use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, TrafficMode};
 
 /// Source: RFC 8555, section 8.3.
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -33,6 +33,8 @@ pub struct Names {
 struct PathRoute {
     path: String,
     redirects: bool,
+    /// See [`Exposure::former_hosts`].
+    is_former: bool,
     service: Arc<Service>,
 }
 
@@ -61,9 +63,21 @@ impl Router {
 impl Names {
     /// `host` is a result of [`host_name`].
     pub fn route(&self, host: &str, path: &str) -> Option<Match> {
-        let mut routes = keys(host).filter_map(|key| self.routes.get(key)).flatten();
-        let route = routes.find(|route| is_below(path, &route.path))?;
+        let matching = || self.routes_of(host).filter(|route| is_below(path, &route.path));
+        let is_awaited = |route: &PathRoute| route.service.routes().is_awaited;
+        let mut route = matching().find(|route| !route.is_former)?;
+        if is_awaited(route) {
+            route = matching().find(|route| !is_awaited(route)).unwrap_or(route);
+        }
         Some(Match { service: Arc::clone(&route.service), redirects: route.redirects })
+    }
+
+    pub fn has_grpc(&self, host: &str) -> bool {
+        self.routes_of(host).any(|route| route.service.mode() == TrafficMode::Grpc)
+    }
+
+    fn routes_of<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a PathRoute> {
+        keys(host).filter_map(|key| self.routes.get(key)).flatten()
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
@@ -75,18 +89,20 @@ impl Names {
         self.challenges.get(path.strip_prefix(CHALLENGE_PATH)?).map(String::as_str)
     }
 
-    pub fn add_routes(&mut self, service: &Arc<Service>, hosts: &[HostRoute]) {
-        for HostRoute { host, path, redirects } in hosts {
+    pub fn add_routes(&mut self, service: &Arc<Service>, exposure: &Exposure) {
+        let current = exposure.hosts.iter().map(|route| (route, false));
+        let all = current.chain(exposure.former_hosts.iter().map(|route| (route, true)));
+        for (HostRoute { host, path, redirects }, is_former) in all {
             let routes = self.routes.entry(key(host).to_owned()).or_default();
             let path = path.trim_end_matches('/').to_owned();
-            routes.push(PathRoute { path, redirects: *redirects, service: Arc::clone(service) });
+            routes.push(PathRoute { path, redirects: *redirects, is_former, service: Arc::clone(service) });
             // The port decides between equal routes, so that all proxies choose the same.
             routes.sort_by_key(|route| (std::cmp::Reverse(route.path.len()), route.service.port));
         }
     }
 
-    pub fn remove_routes(&mut self, service_port: u16, hosts: &[HostRoute]) {
-        for route in hosts {
+    pub fn remove_routes(&mut self, service_port: u16, exposure: &Exposure) {
+        for route in exposure.hosts.iter().chain(&exposure.former_hosts) {
             remove_from(&mut self.routes, &route.host, |route| route.service.port == service_port);
         }
     }

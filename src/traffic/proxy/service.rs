@@ -30,6 +30,8 @@ pub struct ActiveRoutes {
     pub app: AppId,
     pub mode: TrafficMode,
     pub is_private: bool,
+    /// Whether its host names yield to other routes, because it has had no instance yet.
+    pub is_awaited: bool,
     pub balancer: Balancer,
 }
 

@@ -4,32 +4,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use platformd_core::domain::ErrorRate;
-use platformd_core::protocol::{DURATION_BOUNDS_MICROS, DurationHistogram};
+use platformd_core::protocol::{DURATION_BOUNDS_MICROS, DurationHistogram, RequestResult};
 
 /// Results of the requests to one service port, or of its connections in TCP mode.
 #[derive(Default)]
 pub struct RequestCounts {
-    /// Responses of instances, by the first digit of the status code. Index 0 counts connections in TCP mode.
-    responses: [AtomicU64; 6],
-    /// Requests or connections to which no instance responded.
-    failures: AtomicU64,
+    /// In the order of [`RequestResult::ALL`].
+    results: [AtomicU64; RequestResult::ALL.len()],
+    connections: AtomicU64,
     /// Further attempts, with other instances or new connections.
     retries: AtomicU64,
 }
 
 impl RequestCounts {
-    pub fn count_response(&self, status: u16) {
-        if let Some(count) = self.responses.get(usize::from(status / 100)) {
+    pub fn count(&self, result: RequestResult) {
+        if let Some(count) = self.results.get(result as usize) {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     pub fn count_connection(&self) {
-        self.count_response(0);
+        self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn count_failure(&self) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.count(RequestResult::Failed);
     }
 
     pub fn count_retry(&self) {
@@ -38,11 +37,10 @@ impl RequestCounts {
 
     /// Counts by result. Omits counts of 0.
     pub fn results(&self) -> Vec<(String, u64)> {
-        let names = ["connected", "1xx", "2xx", "3xx", "4xx", "5xx", "failed"];
-        let counts = self.responses.iter().chain([&self.failures]).map(|count| count.load(Ordering::Relaxed));
+        let names = ["connected"].into_iter().chain(RequestResult::ALL.map(RequestResult::as_str));
+        let counts = [&self.connections].into_iter().chain(&self.results);
         names
-            .into_iter()
-            .zip(counts)
+            .zip(counts.map(|count| count.load(Ordering::Relaxed)))
             .filter(|(_, count)| *count > 0)
             .map(|(name, n)| (name.to_owned(), n))
             .collect()
@@ -56,21 +54,40 @@ impl RequestCounts {
 /// Results of the attempts to get a response from one instance.
 #[derive(Default)]
 pub struct Attempts {
+    begun: AtomicU64,
     successes: AtomicU64,
     errors: AtomicU64,
+    abandoned: AtomicU64,
+}
+
+#[derive(Clone, Copy)]
+pub enum AttemptEnd {
+    Success,
+    Error,
+    Abandoned,
 }
 
 impl Attempts {
-    pub fn count(&self, is_error: bool) {
-        let count = if is_error { &self.errors } else { &self.successes };
+    pub fn begin(&self) {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn end(&self, end: AttemptEnd) {
+        let count = match end {
+            AttemptEnd::Success => &self.successes,
+            AttemptEnd::Error => &self.errors,
+            AttemptEnd::Abandoned => &self.abandoned,
+        };
         count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Those since the previous call, if there were any.
+    /// Those that have begun or ended since the previous call, if there were any.
     pub fn take(&self) -> Option<ErrorRate> {
-        let [successes, errors] =
-            [&self.successes, &self.errors].map(|count| count.swap(0, Ordering::Relaxed));
-        Some(ErrorRate { requests: successes + errors, errors }).filter(|rate| rate.requests > 0)
+        let [successes, errors, abandoned, requests] =
+            [&self.successes, &self.errors, &self.abandoned, &self.begun]
+                .map(|count| count.swap(0, Ordering::Relaxed));
+        let rate = ErrorRate { requests, errors, abandoned, ended: successes + errors + abandoned };
+        (rate != ErrorRate::default()).then_some(rate)
     }
 }
 
@@ -110,11 +127,11 @@ mod tests {
     fn counts_results_and_times() {
         let counts = RequestCounts::default();
         for status in [200, 204, 404, 999] {
-            counts.count_response(status);
+            counts.count(RequestResult::of_status(status));
         }
         counts.count_connection();
         counts.count_failure();
-        let expected = [("connected", 1), ("2xx", 2), ("4xx", 1), ("failed", 1)];
+        let expected = [("connected", 1), ("2xx", 2), ("4xx", 1), ("5xx", 1), ("failed", 1)];
         assert_eq!(counts.results(), expected.map(|(name, count)| (name.to_owned(), count)));
 
         let times = ResponseTimes::default();

@@ -16,7 +16,7 @@ use super::workers::{Shared, Workers};
 use platformd_base::env;
 use platformd_core::domain::TaskId;
 use platformd_core::protocol::{
-    ClosedPort, ContainerNetwork, DurationHistogram, Fence, HostRoute, Routes, RoutesApplied, ServiceRoutes,
+    ClosedPort, ContainerNetwork, DurationHistogram, Exposure, Fence, Routes, RoutesApplied, ServiceRoutes,
     ServiceTraffic, Traffic, TrafficMode,
 };
 
@@ -158,7 +158,7 @@ impl RoutingTable {
             }
             let hosts = previous.map(host_routes).unwrap_or_default();
             if hosts != host_routes(&service) {
-                earlier_hosts.entry(service.service_port).or_insert_with(|| hosts.to_vec());
+                earlier_hosts.entry(service.service_port).or_insert(hosts);
             }
             self.update(service).await;
         }
@@ -170,16 +170,16 @@ impl RoutingTable {
     }
 
     /// Changes all host names at once, so that one that moves to another port is never unknown.
-    fn update_hosts(&self, earlier_hosts: &BTreeMap<u16, Vec<HostRoute>>, removed: &BTreeSet<u16>) {
+    fn update_hosts(&self, earlier_hosts: &BTreeMap<u16, Exposure>, removed: &BTreeSet<u16>) {
         let mut names = self.ingress.router().write();
         names.has_table = true;
         for port in removed.iter().filter_map(|port| self.ports.get(port)) {
-            names.remove_routes(port.service.port, host_routes(&port.routes));
+            names.remove_routes(port.service.port, &host_routes(&port.routes));
         }
         for (port, earlier) in earlier_hosts.iter().filter_map(|(port, it)| Some((self.ports.get(port)?, it)))
         {
             names.remove_routes(port.service.port, earlier);
-            names.add_routes(&port.service, host_routes(&port.routes));
+            names.add_routes(&port.service, &host_routes(&port.routes));
         }
     }
 
@@ -411,11 +411,16 @@ fn active_routes(routes: &ServiceRoutes, balancer: Balancer) -> ActiveRoutes {
         app: routes.app.clone(),
         mode: routes.mode,
         is_private: routes.exposure.is_private,
+        is_awaited: routes.exposure.is_awaited,
         balancer,
     }
 }
 
 /// Requests cannot be passed on as datagrams.
-fn host_routes(routes: &ServiceRoutes) -> &[HostRoute] {
-    if routes.mode == TrafficMode::Udp { &[] } else { &routes.exposure.hosts }
+fn host_routes(routes: &ServiceRoutes) -> Exposure {
+    if routes.mode == TrafficMode::Udp {
+        return Exposure::default();
+    }
+    let Exposure { hosts, former_hosts, .. } = &routes.exposure;
+    Exposure { hosts: hosts.clone(), former_hosts: former_hosts.clone(), ..Exposure::default() }
 }

@@ -13,13 +13,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::timeout;
 
 use super::client::ClientConnection;
+use super::replay::Replay;
 
 /// Limits for [`discard_rest`]: in total, and without data.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
 const DISCARD_IDLE_MAX: Duration = Duration::from_secs(5);
 const DISCARD_BUFFER_BYTES: usize = 64 << 10;
 
-pub type RequestBody = Either<Upload, Empty<Bytes>>;
+pub type RequestBody = Either<Either<Upload, Replay>, Empty<Bytes>>;
 
 /// A body that tells the client's connection when it has been read completely.
 pub struct Upload {
@@ -27,11 +28,11 @@ pub struct Upload {
     client: Arc<ClientConnection>,
 }
 
-pub fn request_body(body: Incoming, client: &Arc<ClientConnection>) -> RequestBody {
-    if body.is_end_stream() {
-        return Either::Right(Empty::new());
+impl Upload {
+    /// `None` if the request has no body.
+    pub fn of(body: Incoming, client: &Arc<ClientConnection>) -> Option<Self> {
+        (!body.is_end_stream()).then(|| Self { body, client: Arc::clone(client) })
     }
-    Either::Left(Upload { body, client: Arc::clone(client) })
 }
 
 impl Body for Upload {

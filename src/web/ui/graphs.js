@@ -6,7 +6,7 @@ import { formatMemory, formatMillis, formatNumber, formatTime } from './format.j
 import { html } from './html.js';
 
 /**
- * @typedef {'requestsPerSecond' | 'errorsPerSecond' | 'p50Millis' | 'p99Millis' | 'cpus' | 'throttled' | 'mem'} Measure
+ * @typedef {'requestsPerSecond' | 'errorsPerSecond' | 'abandonedPerSecond' | 'p50Millis' | 'p99Millis' | 'cpus' | 'throttled' | 'mem'} Measure
  * @typedef {{ time: string } & Record<Measure, number | null>} Point
  * @typedef {{ time: string, app: string, kind: string, status: string }} Mark
  * @typedef {{ from: string, to: string, stepSeconds: number, points: Point[], deployments: Mark[] }} History
@@ -28,7 +28,7 @@ const formatRate = (rate) => formatNumber(rate, rate < 10 ? 1 : 0);
 /** @type {Record<string, Graph>} `min` is the lowest top of the axis, so that noise stays flat. */
 const GRAPHS = {
   requests: { title: 'Requests per second', min: 1, format: formatRate, lines: [['requestsPerSecond', '']] },
-  errors: { title: 'Errors per second', kind: 'errors', min: 1, format: formatRate, lines: [['errorsPerSecond', '']] },
+  errors: { title: 'Errors per second', kind: 'errors', min: 1, format: formatRate, lines: [['errorsPerSecond', 'failed'], ['abandonedPerSecond', 'abandoned']] },
   time: { title: 'Response time', min: 2, format: formatMillis, lines: [['p50Millis', 'median'], ['p99Millis', '99%']] },
   cpus: { title: 'CPUs', min: 0.1, format: (cpus) => formatNumber(cpus, 2), lines: [['cpus', 'used'], ['throttled', 'throttled']] },
   mem: { title: 'Memory', min: 16, format: formatMemory, lines: [['mem', '']] },
@@ -95,7 +95,7 @@ const hasFailed = ({ status }) => status === 'failed';
  * @param {Window} shown
  */
 function plot(graph, shown) {
-  const top = topOf(graph, shown), isCalm = graph.kind === 'errors' && !shown.points.some((point) => point.errorsPerSecond);
+  const top = topOf(graph, shown), isCalm = graph.kind === 'errors' && !shown.points.some((point) => point.errorsPerSecond || point.abandonedPerSecond);
   return html`${shown.marks.map((mark) => html`<path class="mark ${hasFailed(mark) && 'failed'}" d="M${shown.x(mark).toFixed(2)} 0v100"/>`)}
     ${graph.lines.map(([measure], at) => html`<path class="series ${at ? 'second' : isCalm ? 'none' : graph.kind}" d="${pathOf(measure, top, shown)}"/>`).reverse()}`;
 }

@@ -125,7 +125,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         // Written by `inputs`.
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
-        secret_revisions: _,
+        secret_revisions: _, checks_name_host: _,
     } = spec;
     let Backoff { initial, factor, max } = *backoff;
     let mut map = into_map(json!({
@@ -304,8 +304,9 @@ pub(crate) fn read_options(fields: &mut Fields) -> RolloutOptions {
         let share = inner.integer("share", 1, 99);
         let share = inner.required("share", share);
         let duration = seconds(&mut inner, "seconds");
+        let min_requests = inner.integer("minRequests", 1, INT_MAX);
         inner.finish();
-        Some(Canary { share: share?, duration })
+        Some(Canary { share: share?, duration, min_requests })
     });
     RolloutOptions {
         deadline: seconds(fields, "deadlineSeconds"),

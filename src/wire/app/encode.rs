@@ -68,9 +68,11 @@ pub(crate) fn upgrade(strategy: &UpgradeStrategy) -> Value {
         "maximumOverCapacity": millionths(maximum_over_capacity),
     }));
     let seconds = |duration: Option<Duration>| duration.map(|duration| json!(duration.as_secs()));
-    let canary = canary.map(|Canary { share, duration }| match duration {
-        Some(duration) => json!({"share": share, "seconds": duration.as_secs()}),
-        None => json!({"share": share}),
+    let canary = canary.map(|Canary { share, duration, min_requests }| {
+        let mut canary = into_map(json!({"share": share}));
+        canary.extend(seconds(duration).map(|seconds| ("seconds".to_owned(), seconds)));
+        canary.extend(min_requests.map(|count| ("minRequests".to_owned(), json!(count))));
+        Value::Object(canary)
     });
     let written = [
         ("deadlineSeconds", seconds(deadline)),

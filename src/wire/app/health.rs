@@ -1,5 +1,6 @@
 //! Decodes and encodes health checks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -15,6 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(20);
 const DELAY: Duration = Duration::from_secs(15);
 const FAILURES: u32 = 3;
+const HEADERS_MAX: usize = 20;
+const HEADER_BYTES_MAX: usize = 4_096;
 
 /// Reads `healthChecks` and removes duplicates.
 pub(super) fn read_all(fields: &mut Fields) -> Vec<HealthCheck> {
@@ -46,6 +49,7 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
         command: read_command(&mut inner),
         ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
         ipv6: read_ipv6(&mut inner),
+        headers: read_headers(&mut inner, protocol),
         ..read_timing(&mut inner, protocol)
     };
     inner.finish();
@@ -67,6 +71,7 @@ pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> Heal
         delay: seconds(fields, "delaySeconds").unwrap_or(DELAY),
         ignore_http_1xx: false,
         ipv6: false,
+        headers: BTreeMap::new(),
     }
 }
 
@@ -76,6 +81,36 @@ fn read_command(fields: &mut Fields) -> Option<String> {
     let value = inner.required("value", value);
     inner.finish();
     value
+}
+
+fn read_headers(fields: &mut Fields, protocol: HealthProtocol) -> BTreeMap<String, String> {
+    let headers = fields.text_map("headers").unwrap_or_default();
+    if !headers.is_empty() && !protocol.is_http() {
+        fields.violation("headers", "only HTTP and HTTPS checks send headers; remove the field");
+    } else if headers.len() > HEADERS_MAX {
+        fields.violation("headers", format!("has {} entries; expected at most {HEADERS_MAX}", headers.len()));
+    }
+    for (name, value) in headers.iter().take(HEADERS_MAX) {
+        let is_name =
+            !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+        let problem = if !is_name {
+            "is no name of a header; use letters, digits and '-'"
+        } else if headers.keys().filter(|other| other.eq_ignore_ascii_case(name)).count() > 1 {
+            "is there twice, in different cases; remove one"
+        } else if name.eq_ignore_ascii_case("host") && (value.is_empty() || value.contains(' ')) {
+            "expects a host name, such as shop.example.com"
+        } else if ["content-length", "transfer-encoding"].iter().any(|it| name.eq_ignore_ascii_case(it)) {
+            "describes a body, and a check has none; remove it"
+        } else if name.len() + value.len() > HEADER_BYTES_MAX
+            || !value.bytes().all(|it| (b' '..=b'~').contains(&it))
+        {
+            "expects a value of printable ASCII characters, at most 4 KiB"
+        } else {
+            continue;
+        };
+        fields.violation("headers", format!("{name:?} {problem}"));
+    }
+    headers
 }
 
 fn read_ipv6(fields: &mut Fields) -> bool {
@@ -99,7 +134,7 @@ pub(crate) fn write_timing(check: &HealthCheck) -> Map<String, Value> {
 pub fn write(check: &HealthCheck) -> Value {
     #[rustfmt::skip]
     let HealthCheck {
-        protocol, ipv6, path, port, port_index, command, ignore_http_1xx,
+        protocol, ipv6, path, port, port_index, command, ignore_http_1xx, headers,
         // Written by `write_timing`.
         grace_period: _, interval: _, max_consecutive_failures: _, timeout: _, delay: _,
     } = check;
@@ -117,6 +152,9 @@ pub fn write(check: &HealthCheck) -> Value {
     }
     if let Some(command) = command {
         map.insert("command".to_owned(), json!({"value": command}));
+    }
+    if !headers.is_empty() {
+        map.insert("headers".to_owned(), json!(headers));
     }
     if supports_ignore_http_1xx(*protocol) {
         map.insert("ignoreHttp1xx".to_owned(), json!(ignore_http_1xx));

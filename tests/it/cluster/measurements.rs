@@ -113,11 +113,9 @@ fn rolls_back_versions_that_fail_requests() {
     let is_held = |it: &Value| it["deployments"][0]["apps"][0]["hasTooManyErrors"] == true;
     let held =
         &wait_for(&cluster, "/v1/deployments", "the upgrade is held", is_held)["deployments"][0]["apps"][0];
-    assert_eq!(
-        (&held["new"]["errors"], &held["old"]["errors"]),
-        (&held["new"]["requests"], &json!(0)),
-        "{held}"
-    );
+    // The one client may have had a request under way.
+    let [requests, errors] = ["requests", "errors"].map(|name| held["new"][name].as_u64().unwrap());
+    assert!(requests.abs_diff(errors) <= 1 && held["old"]["errors"] == 0, "{held}");
     assert_eq!((&held["phase"], &held["maxErrorPercent"]), (&json!("canary"), &json!(0.5)));
     let status = cluster.ask("/v1/status").unwrap().body;
     assert!(status.contains("its upgrade is held, because the new version failed "), "{status}");
@@ -218,4 +216,23 @@ fn decides_who_sets_the_number_of_autoscaled_instances() {
     run(&cluster, "autoscale web --off", 0);
     run(&cluster, "scale web 1 --detach", 0);
     cluster.running("/web", 1);
+}
+
+#[test]
+fn keeps_the_number_of_an_autoscaled_app_whose_file_names_no_port() {
+    let cluster = Cluster::start(1, 1, "process");
+    let app = |cmd: &str| {
+        json!({"cmd": cmd, "cpus": 0.1, "mem": 16, "instances": 1, "portDefinitions": [{"port": 0}],
+            "labels": {"PLATFORMD_0_MODE": "http"}, "upgradeStrategy": {"minReadySeconds": 0}})
+    };
+    apply(&cluster.http[0], "/web", &app("exec sleep 1000"));
+    cluster.running("/web", 1);
+    run(&cluster, "autoscale web --min 3 --max 5 --requests 100", 0);
+    cluster.running("/web", 3);
+    let upgrade = put(&cluster.http[0], "/web", &app("exec sleep 2000")).unwrap();
+    let warnings = format!("{:?}", upgrade.headers);
+    assert!(
+        warnings.contains("instances is 3 instead of 1") && !warnings.contains("not autoscaled"),
+        "{warnings}"
+    );
 }

@@ -79,7 +79,8 @@ fn task_with_readiness_check_is_ready_once_it_has_passed() {
         ready_statuses: vec![200],
         preserve_last_response: false,
     };
-    let readiness_check = Some(LaunchReadinessCheck { check, host_port: 31000, container_port: None });
+    let readiness_check =
+        Some(LaunchReadinessCheck { check, host_port: 31000, container_port: None, host_name: None });
     let checked = |result| Input::ReadinessChecked { task: TaskId::new("a"), result };
     let passed = ReadinessResult { is_ready: true, last_response: None };
 

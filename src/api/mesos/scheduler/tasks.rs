@@ -343,6 +343,7 @@ fn health_check(check: &mesos::HealthCheck) -> Result<HealthCheck, String> {
         delay: seconds(check.delay_seconds, "delay_seconds")?,
         ignore_http_1xx: false,
         ipv6: false,
+        headers: std::collections::BTreeMap::new(),
     };
     Ok(
         match check

@@ -114,7 +114,7 @@ fn check_after_lost_agent(new: &AppBuilder, expected: (RolloutPhase, usize)) {
 #[test]
 fn replaces_old_instances_of_lost_agent_only_while_upgrade_relies_on_them() {
     let with = |options| web(4).cmd("new").rollout(options);
-    let canary = Some(Canary { share: 10, duration: None });
+    let canary = Some(Canary { share: 10, duration: None, min_requests: None });
     check_after_lost_agent(&web(4).cmd("new"), (RolloutPhase::Starting, 4));
     check_after_lost_agent(
         &with(RolloutOptions { canary, auto_rollback: Some(false), ..Default::default() }),
@@ -274,7 +274,7 @@ fn replaces_app_that_never_listens_after_it_has_run_for_some_time() {
 
 #[test]
 fn sends_canary_its_share_until_promoted() {
-    let canary = Some(Canary { share: 10, duration: None });
+    let canary = Some(Canary { share: 10, duration: None, min_requests: None });
     let (mut cluster, old) = running(&web(2));
     let new = web(2).cmd("new").rollout(RolloutOptions { canary, ..Default::default() });
     let deployment = cluster.deploy(&new);
@@ -462,7 +462,7 @@ fn replaces_in_batches_without_room_for_second_set() {
 fn waits_for_promotion_of_canary_without_room_for_second_set() {
     let large = web(3).cpus(4.0);
     let (mut cluster, old) = running(&large);
-    let canary = Some(Canary { share: 10, duration: None });
+    let canary = Some(Canary { share: 10, duration: None, min_requests: None });
     let options = RolloutOptions { canary, ..Default::default() };
     let deployment = cluster.deploy(&large.clone().cmd("new").rollout(options));
     cluster.settle();
@@ -502,7 +502,11 @@ const STRATEGIES: [(f64, f64); 5] = [(1.0, 1.0), (1.0, 0.0), (0.5, 0.0), (0.5, 0
 fn random_app(a: u8, b: u8) -> AppBuilder {
     let (min, over) = STRATEGIES[usize::from(a) % STRATEGIES.len()];
     let options = RolloutOptions {
-        canary: a.is_multiple_of(3).then_some(Canary { share: 20, duration: Some(30 * SECOND) }),
+        canary: a.is_multiple_of(3).then_some(Canary {
+            share: 20,
+            duration: Some(30 * SECOND),
+            min_requests: None,
+        }),
         bake: a.is_multiple_of(4).then_some(20 * SECOND),
         ..Default::default()
     };

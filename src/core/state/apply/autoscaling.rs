@@ -3,9 +3,19 @@
 use std::sync::Arc;
 
 use super::Recorder;
-use crate::domain::{AppId, AutoscalePolicy, ScaleCause, SpecVersion};
+use crate::domain::{AppId, AutoscalePolicy, Level, RolloutPhase, ScaleCause, SpecVersion};
 use crate::state::event::{AppEvent, AppEventKind};
 use crate::state::{ClusterState, Event, Refusal};
+
+impl ClusterState {
+    /// Whether the app is autoscaled and in a canary phase, during which both of its versions may get more instances.
+    pub fn can_grow_in_canary(&self, app: &AppId) -> bool {
+        let row = self.apps.get(app).filter(|row| row.autoscaling.is_some());
+        let rollout = row.and_then(|row| row.rollout.as_ref());
+        rollout.is_some_and(|it| it.phase == RolloutPhase::Canary && it.paused.is_none())
+            && self.level() >= Level::V0_3
+    }
+}
 
 fn record_event(app: &AppId, version: SpecVersion, change: AppEventKind, record: &mut Recorder) {
     let user = record.user.clone();
@@ -41,7 +51,7 @@ pub(super) fn scale(
     let is_allowed = found == Some(version)
         && row.and_then(|row| row.autoscaling).is_some_and(|policy| policy.limit(to) == to)
         && state.current(app).is_some_and(|current| current.spec.instances == from)
-        && state.app_deployments(app).next().is_none();
+        && (state.app_deployments(app).next().is_none() || to > from && state.can_grow_in_canary(app));
     if is_allowed && let Some(current) = state.versions.get_mut(&(app.clone(), version)) {
         current.spec.instances = to;
         record_event(app, version, AppEventKind::Autoscaled { from, to, cause }, record);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
 use super::{Recorder, is_repeated};
-use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion};
+use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion, Step};
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
     AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment,
@@ -65,6 +65,56 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
     }
 }
 
+pub(super) fn roll_back_partly(
+    state: &mut ClusterState,
+    rollback: &StartDeployment,
+    rest: &DeploymentId,
+    apps: &[AppId],
+    record: &mut Recorder,
+) {
+    if let Err(refusal) = admit(state, rollback) {
+        return record.refuse(refusal);
+    }
+    let failed =
+        rollback.failed.as_ref().and_then(|(failed, _)| state.deployments.get(failed)).map(Arc::clone);
+    if let Some(failed) = failed {
+        continue_as(state, &failed, rest, &apps.iter().collect(), record);
+    }
+    start(state, rollback, record);
+}
+
+/// Copies the part of a deployment that concerns `apps` to a new one. Their upgrades keep their phases.
+fn continue_as(
+    state: &mut ClusterState,
+    row: &DeploymentRow,
+    id: &DeploymentId,
+    apps: &BTreeSet<&AppId>,
+    record: &mut Recorder,
+) {
+    let (mut steps, mut steps_done) = (Vec::new(), 0);
+    for (at, step) in (0u32..).zip(&row.plan.steps) {
+        let actions: Vec<_> =
+            step.actions.iter().filter(|action| apps.contains(&action.app)).cloned().collect();
+        if !actions.is_empty() {
+            steps.push(Step { actions });
+            steps_done += u32::from(at < row.steps_done);
+        }
+    }
+    for app in apps {
+        let Some(app) = state.apps.get_mut(*app) else { continue };
+        app.deployment = Some(id.clone());
+        app.rollout.iter_mut().for_each(|rollout| rollout.deployment = id.clone());
+    }
+    let changes = row.changes.iter().filter(|change| apps.contains(&change.app)).cloned().collect();
+    let rest = DeploymentRow { id: id.clone(), plan: Arc::new(Plan { steps }), steps_done, changes, ..*row };
+    record_deployment(&rest, DeploymentChange::Started, record);
+    let is_done = usize::try_from(steps_done).is_ok_and(|done| done >= rest.plan.steps.len());
+    state.deployments.insert(id.clone(), rest);
+    if is_done {
+        succeed(state, id, record);
+    }
+}
+
 /// Ends a deployment if it is running. `replaced_by` is the deployment that takes its place, if any.
 fn end(
     state: &mut ClusterState,
@@ -77,7 +127,9 @@ fn end(
     let is_upgraded_next =
         |app: &AppId| replaced_by.is_some_and(|next| next.plan.upgraded_apps().any(|other| other == app));
     for app in row.plan.upgraded_apps() {
-        if let Some(row) = state.apps.get_mut(app) {
+        let rollout = state.apps.get(app).and_then(|row| row.rollout.as_ref());
+        let is_continued = rollout.is_some_and(|it| state.deployments.contains(&it.deployment));
+        if !is_continued && let Some(row) = state.apps.get_mut(app) {
             row.rollout = row.rollout.take().filter(|_| is_upgraded_next(app));
             row.rollout.iter_mut().for_each(|rollout| rollout.paused = None);
         }
@@ -261,7 +313,11 @@ pub(super) fn finish_step(state: &mut ClusterState, id: &DeploymentId, step: u32
     if !is_done {
         return begin_step(state, id);
     }
-    let changes = row.changes.clone();
+    succeed(state, id, record);
+}
+
+fn succeed(state: &mut ClusterState, id: &DeploymentId, record: &mut Recorder) {
+    let changes = state.deployments.get(id).map(|row| row.changes.clone()).unwrap_or_default();
     for change in changes {
         if let Some(app) = state.apps.get_mut(&change.app).filter(|app| Some(app.version) == change.after) {
             app.last_good = change.after;

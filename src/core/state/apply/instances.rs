@@ -16,7 +16,9 @@ pub(super) fn create(
 ) {
     let row = state.apps.get(app);
     let found = row.map(|row| row.version);
-    let Some(row) = row.filter(|row| row.version == version) else {
+    let is_beside_canary =
+        || state.can_grow_in_canary(app) && state.versions.contains(&(app.clone(), version));
+    let Some(row) = row.filter(|row| row.version == version || is_beside_canary()) else {
         return record.refuse(Refusal::VersionConflict { app: app.clone(), expected: Some(version), found });
     };
     if state.is_paused(app) {

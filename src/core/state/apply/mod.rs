@@ -215,6 +215,12 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::RelocateInstances { instances } => instances::relocate(state, instances, record),
         Command::CancelRelocation { instances } => instances::cancel_relocation(state, instances, record),
         Command::ResetDelay { app } => deployments::reset_delay(state, app, record),
+        Command::RecordBaseline { app, deployment, rate } => {
+            rollouts::record_baseline(state, app, deployment, *rate);
+        }
+        Command::RollBackPartly { rollback, rest, apps } => {
+            deployments::roll_back_partly(state, rollback, rest, apps, record);
+        }
         Command::RecordUnsuccessful { versions } => deployments::record_unsuccessful(state, versions),
         Command::CollectGarbage { requests_before } => collect_garbage(state, *requests_before),
         Command::ChangeKeys { operations } => match state.kv.execute(operations, state.index, state.now) {

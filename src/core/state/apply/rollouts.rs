@@ -7,8 +7,8 @@ use super::Recorder;
 use super::deployments::record_deployment;
 use super::drains::return_to_service;
 use crate::domain::{
-    AppId, DeploymentId, Goal, InstanceId, Pause, Rollout, RolloutPhase, SpecVersion, Step, Timestamp,
-    Traffic,
+    AppId, DeploymentId, ErrorRate, Goal, InstanceId, Pause, Rollout, RolloutPhase, SpecVersion, Step,
+    Timestamp, Traffic,
 };
 use crate::state::event::DeploymentChange;
 use crate::state::{AdvanceRollout, ClusterState, DeploymentRow, InstanceRow, Refusal};
@@ -84,6 +84,7 @@ fn begin(state: &mut ClusterState, deployment: &DeploymentRow, app: &AppId) {
         traffic: Traffic { configs, canary: None },
         fallback: None,
         paused: None,
+        baseline: None,
     };
     if let Some(row) = state.apps.get_mut(app) {
         row.rollout = Some(rollout);
@@ -121,6 +122,18 @@ pub(super) fn advance(state: &mut ClusterState, change: &AdvanceRollout, record:
     }
     if let Some(row) = state.deployments.get(&change.deployment) {
         record_deployment(row, DeploymentChange::PhaseBegan(change.to), record);
+    }
+}
+
+pub(super) fn record_baseline(
+    state: &mut ClusterState,
+    app: &AppId,
+    deployment: &DeploymentId,
+    rate: ErrorRate,
+) {
+    let rollout = state.apps.get_mut(app).and_then(|row| row.rollout.as_mut());
+    if let Some(rollout) = rollout.filter(|rollout| rollout.deployment == *deployment) {
+        rollout.baseline = Some(rate);
     }
 }
 

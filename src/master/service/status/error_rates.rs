@@ -49,14 +49,15 @@ pub fn periods_around_upgrade(
 
 pub(super) fn problems(state: &ClusterState, errors: &RequestErrors) -> Vec<Problem> {
     let mut apps: Vec<&AppErrors> = errors.apps.iter().collect();
-    apps.order_by_key(|it| std::cmp::Reverse(it.recent.errors));
+    apps.order_by_key(|it| std::cmp::Reverse(it.recent.with_abandoned().errors));
     let problem = |AppErrors { app, recent, around_upgrade }: &AppErrors| {
         // The proxies answer for a stopped app with 503.
         let current = state.current(app).filter(|current| current.spec.instances > 0)?;
         let (points, config) = (current.spec.upgrade.options.max_error_percent(), current.last_config_change);
         let subject = Subject::App(app.to_string());
-        if let Some([before, after]) = *around_upgrade
-            && after.is_clearly_above(before, points)
+        let mut periods =
+            around_upgrade.iter().flat_map(|rates| [*rates, rates.map(ErrorRate::with_abandoned)]);
+        if let Some([before, after]) = periods.find(|[before, after]| after.is_clearly_above(*before, points))
             && is_upgrade(state, app, config)
         {
             let message = format!(
@@ -66,9 +67,17 @@ pub(super) fn problems(state: &ClusterState, errors: &RequestErrors) -> Vec<Prob
             let since = Some(config.to_string());
             return Some(Problem { since, ..Problem::new(ProblemCode::UpgradeErrors, subject, message) });
         }
+        let seconds = errors.period.as_secs();
+        if recent.abandoned > recent.errors && recent.with_abandoned().mostly_fails() {
+            let message = format!(
+                "clients gave up waiting for {} of {} requests in the last {seconds} s; it may hang or be overloaded, \
+                 which 'platformd top {app}' shows",
+                recent.abandoned, recent.requests
+            );
+            return Some(Problem::new(ProblemCode::AppErrors, subject, message));
+        }
         let is_high =
             recent.errors >= ERRORS_MIN && recent.percent() > points.max(MAX_ERROR_PERCENT).to_f64();
-        let seconds = errors.period.as_secs();
         let message = format!("{recent} failed in the last {seconds} s; 'platformd logs {app}' may show why");
         is_high.then(|| Problem::new(ProblemCode::AppErrors, subject, message))
     };
@@ -87,7 +96,7 @@ pub(super) fn problems(state: &ClusterState, errors: &RequestErrors) -> Vec<Prob
 /// Whether an upgrade fails its requests, and is not about to be rolled back.
 pub fn is_upgrade_held(state: &ClusterState, app: &AppId, rates: &VersionErrorRates) -> bool {
     state.current(app).is_some_and(|current| rates.is_failure(&current.spec.upgrade.options))
-        && state.app_deployments(app).all(|row| rollback_target(state, row).is_none())
+        && state.app_deployments(app).all(|row| rollback_target(state, row, app).is_none())
 }
 
 /// Whether the instances of `config` get requests, and a rollback would not return to a version that has failed.

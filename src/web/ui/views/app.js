@@ -89,7 +89,7 @@ function vitals({ usage, history }) {
   const isTcp = traffic?.connectionsPerSecond > 0 && !traffic.requestsPerSecond, rate = isTcp ? traffic.connectionsPerSecond : traffic?.requestsPerSecond;
   return html`<dl class="vitals usage" key="vitals">
     ${traffic && html`${fact(!isTcp && 'requests', isTcp ? 'Connections' : 'Requests', formatNumber(rate, rate < 10 ? 1 : 0), 'per second')}
-      ${!isTcp && fact('errors', 'Failed', rate ? `${formatNumber((traffic.errorsPerSecond / rate) * 100)}%` : '–', rate > 0 && '5xx or no response', traffic.errorsPerSecond > 0)}
+      ${!isTcp && fact('errors', 'Failed', rate ? `${formatNumber((traffic.errorsPerSecond / rate) * 100)}%` : '–', traffic.abandonedPerSecond > 0 ? `${formatNumber((traffic.abandonedPerSecond / rate) * 100)}% abandoned` : rate > 0 && '5xx or no response', traffic.errorsPerSecond > 0)}
       ${!isTcp && fact('time', 'Response time', traffic.p50Millis === null ? '–' : formatMillis(traffic.p50Millis), traffic.p99Millis !== null && `99% within ${formatMillis(traffic.p99Millis)}`)}`}
     ${fact('cpus', 'CPU', formatNumber(used.cpus, 2), `of ${formatNumber(totals.cpus, 2)}`)}
     ${fact('mem', 'Memory', formatMemory(used.mem), `of ${formatMemory(totals.mem)}`)}</dl>`;

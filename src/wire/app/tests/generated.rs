@@ -93,6 +93,7 @@ fn health_check() -> impl Strategy<Value = HealthCheck> {
                 delay,
                 ignore_http_1xx: ignores && matches!(protocol, HealthProtocol::Http | HealthProtocol::Https),
                 ipv6,
+                headers: std::collections::BTreeMap::new(),
             }
         },
     )

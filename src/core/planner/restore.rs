@@ -1,0 +1,134 @@
+//! Rolls back a failed deployment: which of its apps return to their last good version, and which stay.
+
+use std::collections::BTreeSet;
+
+use super::every_agent::fit_to_agents;
+use super::rollback::NewIds;
+use super::rollout::rollout_counts;
+use super::{SpecSource, change_app, next_version, plan_deployment};
+use crate::domain::{Action, AppId, AppVersion, Level, Plan, RunSpec, SpecVersion, Step, Timestamp};
+use crate::state::{AppChange, ClusterState, Command, DeploymentRow, GroupChanges, StartDeployment};
+
+/// The reason of a rollback names at most so many apps that stay.
+const NAMED_MAX: usize = 10;
+
+/// The version that is restored if the upgrade of `app` fails: the latest one that was deployed successfully. `None` if
+/// there is none, if the app forbids it, or if the deployment is a rollback itself.
+pub fn rollback_target<'a>(
+    state: &'a ClusterState,
+    deployment: &DeploymentRow,
+    app: &AppId,
+) -> Option<(SpecVersion, &'a AppVersion)> {
+    let is_possible = !deployment.is_rollback
+        && (deployment.changes.len() == 1 || state.level() >= Level::V0_3)
+        && state.current(app)?.spec.upgrade.options.has_auto_rollback()
+        && deployment.changes.iter().any(|change| change.app == *app);
+    last_good(state, app).filter(|_| is_possible)
+}
+
+fn last_good<'a>(state: &'a ClusterState, app: &AppId) -> Option<(SpecVersion, &'a AppVersion)> {
+    let good = state.apps.get(app)?.last_good?;
+    let earlier = state.versions.get(&(app.clone(), good))?;
+    (earlier.last_config_change != state.current(app)?.last_config_change).then_some((good, &**earlier))
+}
+
+/// `None` if the app that has failed cannot be rolled back.
+pub(super) fn roll_back(
+    state: &ClusterState,
+    failed: &DeploymentRow,
+    app: &AppId,
+    reason: &str,
+    ids: &mut dyn NewIds,
+    now: Timestamp,
+) -> Option<Command> {
+    rollback_target(state, failed, app)?;
+    let version = next_version(state, now);
+    let (change, mut actions) = restore(state, app, version)?;
+    let (mut changes, mut kept) = (vec![change], Vec::new());
+    let changed: BTreeSet<&AppId> = failed.changes.iter().map(|change| &change.app).collect();
+    let mut continued: BTreeSet<&AppId> = failed.actions().map(|action| &action.app).collect();
+    continued.remove(app);
+    for (at, step) in (0u32..).zip(&failed.plan.steps) {
+        for other in step.upgraded_apps().filter(|other| *other != app) {
+            let why = reason_to_keep(state, other, at < failed.steps_done, now);
+            let is_restored = why.is_none() && changed.contains(other);
+            let restored = is_restored.then(|| restore(state, other, version)).flatten();
+            // An upgrade that has not begun may depend on the one that has failed.
+            if restored.is_some() || at > failed.steps_done {
+                continued.remove(other);
+            }
+            if let Some((change, more)) = restored {
+                changes.push(change);
+                actions.extend(more);
+            } else {
+                let why = why.unwrap_or("it has no earlier version that worked");
+                kept.push(format!("; {other} keeps its new version, since {why}"));
+            }
+        }
+    }
+    let mut reason = if changed.len() > 1 { format!("{app} failed: {reason}") } else { reason.to_owned() };
+    let unnamed = kept.len().saturating_sub(NAMED_MAX);
+    reason.extend(kept.into_iter().take(NAMED_MAX));
+    reason.extend((unnamed > 0).then(|| format!("; so do {unnamed} other apps")));
+    let rollback = Box::new(StartDeployment {
+        id: ids.deployment(),
+        version,
+        // In one step, so that the app that has failed does not wait for its dependencies.
+        plan: Plan { steps: vec![Step { actions }] },
+        changes,
+        groups: GroupChanges::new(),
+        assigned_ports: Vec::new(),
+        force: true,
+        request: None,
+        origin: None,
+        is_rollback: true,
+        failed: Some((failed.id.clone(), reason)),
+    });
+    Some(if continued.is_empty() || state.level() < Level::V0_3 {
+        Command::StartDeployment(rollback)
+    } else {
+        let apps = continued.into_iter().cloned().collect();
+        Command::RollBackPartly { rollback, rest: ids.deployment(), apps }
+    })
+}
+
+/// Why an app that has not failed is not rolled back with the others.
+fn reason_to_keep(
+    state: &ClusterState,
+    app: &AppId,
+    is_upgraded: bool,
+    now: Timestamp,
+) -> Option<&'static str> {
+    let spec = &state.current(app)?.spec;
+    if !spec.upgrade.options.has_auto_rollback() {
+        return Some("it has autoRollback: false");
+    }
+    let new = state.app_instances(app).filter(|row| !state.is_outdated(row));
+    let was_ready = is_upgraded
+        || rollout_counts(state, app, now).new_ready > 0
+        || new.filter_map(|row| row.task.as_ref()).any(|task| task.ready_at.is_some());
+    (was_ready && has_data(spec)).then_some("that may have converted the data in its volume")
+}
+
+fn has_data(spec: &RunSpec) -> bool {
+    let mut volumes = spec.container.iter().flat_map(|container| &container.volumes);
+    spec.is_resident() || volumes.any(|volume| volume.is_host() && !volume.read_only)
+}
+
+fn restore(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<(AppChange, Vec<Action>)> {
+    let ((good, earlier), current) = (last_good(state, app)?, state.current(app)?);
+    let mut spec = earlier.spec.clone();
+    if state.apps.get(app)?.autoscaling.is_some() {
+        spec.instances = current.spec.instances; // The load has not gone back with the version.
+    }
+    fit_to_agents(state, &mut spec);
+    let mut change = change_app(state, app, spec.clone(), version, SpecSource::Restored(good))?;
+    if let Some(restored) = &mut change.content {
+        // A key that was corrected while the upgrade was failing is deployed after the rollback.
+        restored.keys_index = current.keys_index.max(earlier.keys_index);
+    }
+    let force_replace = true;
+    let plan =
+        plan_deployment(state, &[(app.clone(), Some((spec, force_replace)))], &GroupChanges::new()).ok()?;
+    Some((change, plan.steps.into_iter().flat_map(|step| step.actions).collect()))
+}

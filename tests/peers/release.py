@@ -1,0 +1,191 @@
+"""The checks of release.sh. Arguments: PLATFORMD INGRESS_PORT IMAGE CHECK..."""
+
+import contextlib
+import glob
+import http.client
+import json
+import os
+import pathlib
+import shlex
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Event
+from typing import Any
+
+import grpc
+
+PLATFORMD, INGRESS, IMAGE = sys.argv[1:4]
+PROGRAM = shlex.join([sys.executable, str(pathlib.Path(__file__).with_name("release_app.py").resolve())])
+FAULTS = ["500", "hang", "crash", "close", "cut", "grpc-status", "grpc-trailers", "grpc-hang"]
+DEADLINE_SECONDS = 120
+Json = dict[str, Any]
+
+
+def platformd(*arguments: str, definition: Json | None = None, code: int = 0) -> str:
+    command = [PLATFORMD, *arguments]
+    ended = subprocess.run(
+        command, input=json.dumps(definition), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    )
+    assert ended.returncode == code, f"{arguments} exited with {ended.returncode}:\n{ended.stdout}"
+    return ended.stdout
+
+
+def deploy(definition: Json, code: int = 0) -> str:
+    return platformd("deploy", "-", "--timeout", f"{DEADLINE_SECONDS}s", definition=definition, code=code)
+
+
+def an_app(name: str, cmd: str, mode: str = "http") -> Json:
+    check = {"protocol": "HTTP", "path": "/health"} if mode == "http" else {"protocol": "TCP"}
+    return {
+        "id": f"/release/{name}",
+        "cmd": cmd,
+        "cpus": 0.1,
+        "mem": 256,
+        "resourceLimits": {"cpus": "unlimited"},
+        "env": {"PYTHONPATH": os.environ["PYTHONPATH"]},
+        "labels": {"PLATFORMD_0_MODE": mode, "PLATFORMD_0_HOST": f"{name}.test"},
+        "healthChecks": [{**check, "intervalSeconds": 2, "timeoutSeconds": 1, "maxConsecutiveFailures": 0}],
+    }
+
+
+def get(host: str, seconds: float) -> str | None:
+    """`None` if the request fails."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(INGRESS), timeout=seconds)) as connection:
+        try:
+            connection.request("GET", "/", headers={"Host": host})
+            response = connection.getresponse()
+            return response.read().decode().strip() if response.status == 200 else None
+        except (OSError, http.client.HTTPException):
+            return None
+
+
+def channel_to(host: str) -> grpc.Channel:
+    # Without retries of the client, which would hide lost calls.
+    options = [("grpc.default_authority", host), ("grpc.enable_retries", 0), ("grpc.enable_http_proxy", 0)]
+    return grpc.insecure_channel(f"127.0.0.1:{INGRESS}", options)
+
+
+def call(channel: grpc.Channel, seconds: float) -> str | None:
+    try:
+        return str(channel.unary_unary("/Shop/Say")(b"ok", timeout=seconds).decode())
+    except grpc.RpcError:
+        return None
+
+
+def wait_for_answer(ask: Callable[[], str | None]) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while ask() is None:
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.1)
+
+
+@contextlib.contextmanager
+def load(ask: Callable[[], str | None]) -> Iterator[list[Future[str | None]]]:
+    """Ten requests per second, however long they take."""
+    wait_for_answer(ask)
+    answers: list[Future[str | None]] = []
+    is_done = Event()
+    with ThreadPoolExecutor(64) as pool:
+
+        def repeat() -> None:
+            while not is_done.wait(0.1):
+                answers.append(pool.submit(ask))
+
+        repeating = pool.submit(repeat)
+        try:
+            yield answers
+        finally:
+            is_done.set()
+            repeating.result()
+
+
+def check_version(fault: str) -> None:
+    mode, name = "grpc" if fault.startswith("grpc") else "http", f"fault-{fault}"
+    # The canary ends after 30 s, so a later verdict would let the version pass.
+    strategy = {"upgradeStrategy": {"canary": {"share": 10, "seconds": 30}}}
+    deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 none", mode) | strategy)
+    with channel_to(f"{name}.test") as channel, load(lambda: call(channel, 2) if mode == "grpc" else get(f"{name}.test", 2)):
+        started_at = time.monotonic()
+        output = deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 {fault}", mode) | strategy, code=6)
+        seconds = time.monotonic() - started_at
+    assert f"/release/{name} was rolled back" in output, output
+    print(f"ok: {fault}, {seconds:.0f} s after the command: {output.partition('rolled back, because ')[2].strip()}")
+
+
+def check_versions() -> None:
+    with ThreadPoolExecutor(len(FAULTS)) as pool:
+        list(pool.map(check_version, FAULTS))
+
+
+def check_nginx() -> None:
+    settings = (
+        "daemon off; master_process off; pid nginx.pid; events {} http { access_log off; keepalive_requests 50; "
+        "server { listen 127.0.0.1:$PORT0 http2; location / { grpc_pass 127.0.0.1:$PORT1; } } }"
+    )
+    cmd = f'echo "{settings}" >nginx.conf; nginx -e stderr -p . -c nginx.conf & exec {PROGRAM} grpc $PORT1 none'
+    app = an_app("nginx", cmd, "grpc") | {"portDefinitions": [{"port": 0}, {"port": 0}]}
+    app["healthChecks"].append({**app["healthChecks"][0], "portIndex": 1})
+    deploy(app)
+    with channel_to("nginx.test") as channel, ThreadPoolExecutor(16) as pool:
+        wait_for_answer(lambda: call(channel, DEADLINE_SECONDS))
+        answers = list(pool.map(lambda _: call(channel, DEADLINE_SECONDS), range(2_000)))
+    assert set(answers) == {"ok"}, f"{answers.count(None)} of {len(answers)} calls were lost"
+    print(f"ok: none of {len(answers)} calls through nginx with keepalive_requests 50 was lost")
+
+
+def check_django() -> None:
+    app = an_app("django", f"exec {PROGRAM} django $PORT0 django.test")
+    app["healthChecks"][0]["path"] = "/"
+    app |= {"portDefinitions": [{"port": 0, "name": "http"}], "readinessChecks": [{"path": "/", "portName": "http"}]}
+    deploy(app)
+    wait_for_answer(lambda: get("django.test", DEADLINE_SECONDS))
+    print("ok: Django with ALLOWED_HOSTS is ready")
+
+    app["cmd"], app["readinessChecks"] = f"exec {PROGRAM} django $PORT0 internal", []
+    app["healthChecks"][0]["headers"] = {"host": "internal"}
+    deploy(app)
+    print("ok: a header of the check replaces the host name")
+
+
+def a_shop(version: str, web_tag: str) -> Json:
+    def container(name: str, tag: str) -> Json:
+        app = an_app(f"shop-{name}", "test -e /settings && exec busybox httpd -f -p 80 -h /")
+        app["healthChecks"][0]["path"] = "/"
+        docker = {"type": "DOCKER", "docker": {"image": f"{IMAGE}:{tag}"}, "portMappings": [{"containerPort": 80, "hostPort": 0}]}
+        return app | {"id": name, "container": docker, "networks": [{"mode": "container/bridge"}], "dependencies": ["db"]}
+
+    programs = max(glob.glob("/usr/lib/postgresql/*/bin"))
+    start = f"[ -e data/db ] || {programs}/initdb -N data/db; exec {programs}/postgres -D data/db -k '' -h 127.0.0.1 -p $PORT0"
+    database = an_app("db", start, "tcp") | {
+        "id": "db",
+        "user": "postgres",
+        "labels": {"RELEASE": version},
+        "container": {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 200}}]},
+    }
+    return {"id": "/release/shop", "apps": [database, container("web", web_tag), container("worker", version)]}
+
+
+def is_deploying() -> bool:
+    with urllib.request.urlopen(f"{os.environ['PLATFORMD_URL']}/v2/deployments") as response:
+        return bool(json.load(response))
+
+
+def check_group() -> None:
+    deploy(a_shop("1", "1"))
+    with load(lambda: get("shop-web.test", DEADLINE_SECONDS)) as answers:
+        output = deploy(a_shop("2", "bad"), code=6)
+        wait_for_answer(lambda: None if is_deploying() else "the rollback has ended")
+    message = output.partition("error: ")[2].strip()
+    assert message.startswith("/release/shop/web and /release/shop/worker were rolled back, because /release/shop/web "), output
+    assert "/release/shop/db keeps its new version" in message, output
+    assert {answer.result() for answer in answers} == {"1"}, [answer.result() for answer in answers]
+    assert get("shop-worker.test", DEADLINE_SECONDS) == "1"
+    print(f"ok: none of {len(answers)} requests failed: {message}")
+
+
+for check in sys.argv[4:]:
+    {"versions": check_versions, "nginx": check_nginx, "django": check_django, "group": check_group}[check]()
