@@ -89,7 +89,6 @@ for name in stopped job lost renamed foreign; do
     create "$name" "$images/$name:1" '.container.docker.forcePullImage = ("'"$name"'" == "foreign")'
 done
 push good:live good
-good_digest=$digest
 run deploy "$(app good "$images/good:live")" >/dev/null
 for name in stopped job lost renamed foreign; do wait_for 30 "$name" answers "$name" 1 "$name"; done
 api /v2/apps/stopped?force=true -X PUT -d '{"instances": 0}' -o /dev/null
@@ -97,6 +96,8 @@ api /v1/jobs -o /dev/null -d "{\"id\": \"job\", \"run\": {\"cpus\": 0.1, \"mem\"
     \"docker\": {\"image\": \"$images/job:1\"}}}"
 registry "/v2/$project/lost/manifests/$lost_digest" -X DELETE
 docker tag "$images/renamed:1" "$project/renamed:mine"
+# In containerd's store, an image loses all of its names when its tag moves.
+good_id=$(docker image inspect -f '{{.Id}}' "$images/good:live")
 push good:live broken
 api /v2/apps/good -X PUT -o /dev/null -d "@$(app good "$images/good:live" '.container.docker.forcePullImage = true |
     .backoffSeconds = 300 | .upgradeStrategy = {minimumHealthCapacity: 0, maximumOverCapacity: 0, autoRollback: false}')"
@@ -129,7 +130,8 @@ keeps_lost_image() {
     is_cached lost:1
 }
 check "an image that its registry has lost stays" keeps_lost_image
-check "images of a stopped app, a last good version and a job stay" is_cached stopped:1 "good@$good_digest" good:live job:1
+keeps_needed_images() { is_cached stopped:1 good:live job:1 && docker image inspect -f '{{.Id}}' "$good_id"; }
+check "images of a stopped app, a last good version and a job stay" keeps_needed_images
 check "images that somebody else has pulled or named stay" is_cached foreign:1 renamed:1
 
 reports_pressure() {
