@@ -15,13 +15,9 @@ const LISTED_MAX: usize = 200;
 
 impl Deployment {
     pub fn running(state: &ClusterState, row: &DeploymentRow, now: Timestamp) -> Self {
+        let target = row.plan.upgraded_apps().find_map(|app| rollback_target(state, row, app));
         Self {
-            rolls_back_to: row
-                .changes
-                .first()
-                .filter(|_| row.changes.len() == 1)
-                .and_then(|change| rollback_target(state, row, &change.app))
-                .map(|version| version.to_string()),
+            rolls_back_to: target.map(|version| version.to_string()),
             apps: current_actions(row).map(|action| AppDeployment::of(state, row, action, now)).collect(),
             ..Self::of(row, DeploymentStatus::Running)
         }
