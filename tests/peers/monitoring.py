@@ -1,6 +1,6 @@
 """Each alert of examples/monitoring fires once for its real fault, and each query of its dashboards returns data.
 
-Arguments: the binary, a temporary directory, and 9 free ports. Only the address and the waits of the example are changed.
+Arguments: the binary, a temporary directory, and 10 free ports. Only the address and the waits of the example are changed.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ SMALL = {"cpus": 0.1, "mem": 64}
 SECONDS_MAX = 120
 
 platformd, directory = sys.argv[1], pathlib.Path(sys.argv[2])
-prometheus_port, good_port, bad_port, *master_ports = map(int, sys.argv[3:])
+prometheus_port, good_port, bad_port, stuck_port, *master_ports = map(int, sys.argv[3:])
 http_ports, cluster_ports = master_ports[:3], master_ports[3:]
 processes = {}
 fired = set()
@@ -115,6 +115,13 @@ def send_requests():
         time.sleep(0.1)
 
 
+def give_up_requests():
+    while True:
+        with contextlib.suppress(OSError):
+            urllib.request.urlopen(f"http://127.0.0.1:{stuck_port}/", timeout=1.5).close()
+        time.sleep(1)
+
+
 def run_job(name, command):
     api("POST", "/v1/jobs", {"id": name, "run": {**SMALL, "cmd": command, "disk": 0}})
     api("POST", f"/v1/jobs/{name}/runs", {})
@@ -134,6 +141,9 @@ def start_good_apps():
 def break_apps():
     api("PUT", "/v2/apps/web", {"cmd": "exit 1", "backoffSeconds": 0})
     api("PUT", "/v2/apps/errors", server(bad_port, False, env={"FAIL": "1"}))
+    api("PUT", "/v2/apps/stuck", server(stuck_port, False, env={"HANG": "1"}))
+    for _ in range(5):
+        threading.Thread(target=give_up_requests, daemon=True).start()
     api("PUT", "/v2/apps/crash", {**SMALL, "cmd": "exit 1", "backoffSeconds": 2, "backoffFactor": 1})
     api("PUT", "/v2/apps/big", {**SMALL, "cmd": "true", "cpus": 100})
     # No agent serves host names.
@@ -141,7 +151,7 @@ def break_apps():
     run_job("backup", "exit 1")
     expect(("PlatformdJobFailing", "backup"), ("PlatformdInstancesPending", "/big"), ("PlatformdAppDown", "/big"),
            ("PlatformdNeedsAttention", "host_not_served"), ("PlatformdAppCrashing", "/crash"), ("PlatformdUpgradeFailed", "/web"),
-           ("PlatformdAppErrors", "/errors"))
+           ("PlatformdAppErrors", "/errors"), ("PlatformdAppHangs", "/stuck"))
     innocent = {("PlatformdAppErrors", "/web"), ("PlatformdJobFailing", "report"), ("PlatformdAppDown", "/named")}
     assert not innocent & set(firing()), firing()
 

@@ -10,6 +10,6 @@ promtool test rules examples/monitoring/alerts.test.yml
 
 platformd=$(binary_under_test)
 ports=()
-for _ in $(seq 9); do ports+=("$(free_port)"); done
+for _ in $(seq 10); do ports+=("$(free_port)"); done
 export PLATFORMD_RESOURCES="cpus:4;mem:4096;$task_ports" PLATFORMD_SERVICE_PORTS=$service_ports
 python3 -B tests/peers/monitoring.py "$platformd" "$dir" "${ports[@]}" || { tail -n 20 "$dir"/*.log >&2; exit 1; }

@@ -153,10 +153,10 @@ def check_django() -> None:
 
 def a_shop(version: str, web_tag: str) -> Json:
     def container(name: str, tag: str) -> Json:
-        app = an_app(f"shop-{name}", "test -e /settings && exec busybox httpd -f -p 80 -h /")
+        app = an_app(f"shop-{name}", "test -e /settings && exec busybox httpd -f -p 127.0.0.1:$PORT0 -h /")
         app["healthChecks"][0]["path"] = "/"
-        docker = {"type": "DOCKER", "docker": {"image": f"{IMAGE}:{tag}"}, "portMappings": [{"containerPort": 80, "hostPort": 0}]}
-        return app | {"id": name, "container": docker, "networks": [{"mode": "container/bridge"}], "dependencies": ["db"]}
+        docker = {"type": "DOCKER", "docker": {"image": f"{IMAGE}:{tag}"}}
+        return app | {"id": name, "container": docker, "networks": [{"mode": "host"}], "dependencies": ["db"]}
 
     programs = max(glob.glob("/usr/lib/postgresql/*/bin"))
     start = f"[ -e data/db ] || {programs}/initdb -N data/db; exec {programs}/postgres -D data/db -k '' -h 127.0.0.1 -p $PORT0"

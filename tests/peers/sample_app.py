@@ -1,4 +1,4 @@
-"""An app that passes its health check and has metrics. With FAIL set, it answers all other requests with 500."""
+"""An app that passes its health check and has metrics. It answers other requests with 500 if FAIL is set, and never if HANG is."""
 
 import http.server
 import os
@@ -9,6 +9,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
+        if "HANG" in os.environ and self.path not in ("/health", "/metrics"):
+            self.rfile.read()
+            return
         fails = "FAIL" in os.environ and self.path not in ("/health", "/metrics")
         body = b"sample_answer 42\n"
         self.send_response(500 if fails else 200)
