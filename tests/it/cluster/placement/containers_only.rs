@@ -30,7 +30,9 @@ fn leaves_app_pod_and_job_without_image_pending_and_says_why() {
             get(api, path)?.body.contains("--runtime docker allows containers only").then_some(())
         });
     }
-    let explanation = get(api, "/v2/apps/app/explain").unwrap().json();
+    let explanation = eventually("the instance is created", || {
+        Some(get(api, "/v2/apps/app/explain")?.json()).filter(|it| it["pending"] == 1)
+    });
     let first = explanation["suggestions"][0].to_string();
     assert!(first.contains("Give the app an image"), "{explanation}");
 }
