@@ -35,6 +35,15 @@ groups:
           summary: "Agents of {{ $labels.cluster }} are not connected."
           action: platformd agents
 
+      # An agent is scraped through up to two masters, and one of them may be down.
+      - alert: PlatformdTargetDown
+        expr: count by (cluster, job) (max_over_time(up{job=~"platformd-(agents|apps)"}[1m]) == 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Targets of {{ $labels.job }} in {{ $labels.cluster }} that Prometheus cannot scrape: {{ $value }}."
+          action: platformd status; the page Status > Targets of Prometheus has the errors
+
       - alert: PlatformdBrakeOn
         expr: max by (cluster) (platformd_problems{code="brake_on"}) > 0
         for: 30s

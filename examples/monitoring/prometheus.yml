@@ -1,5 +1,5 @@
-# Scrapes a cluster whose master answers on 127.0.0.1:8080, as that of `platformd dev` does. For another cluster, see
-# docs/operations/monitoring.md. The rules and dashboards need the label `cluster`, and the name of the first job.
+# Scrapes a cluster whose master answers on 127.0.0.1:8080, as that of `platformd dev` does. For a cluster from
+# `platformd init`, use prometheus-cluster.yml. The rules and dashboards need the label `cluster`, and the names of the jobs.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -349,6 +349,11 @@ impl AgentCore {
                     batch.act(Effect::UpdateRoutes(routes));
                 }
             }
+            FromMaster::Settings { fence, settings } => {
+                if self.accept_fence(&fence, batch) {
+                    batch.act(Effect::ApplySettings(settings));
+                }
+            }
             FromMaster::SendCatalog => batch.act(Effect::SendCatalog),
             FromMaster::Catalog(changes) => {
                 if self.accept_fence(&changes.fence, batch) {

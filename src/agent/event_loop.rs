@@ -24,7 +24,9 @@ use super::view::AgentView;
 use super::{HostDns, HostProxy};
 use platformd_base::env::{self, Clock};
 use platformd_base::transport::Security;
-use platformd_core::domain::{AgentConditions, Level, PortRanges, TaskId, TaskState, Timestamp};
+use platformd_core::domain::{
+    AgentConditions, Level, MachineReport, PortRanges, Setting, TaskId, TaskState, Timestamp,
+};
 use platformd_core::protocol::{FromAgent, FromMaster, RoutesApplied};
 
 /// Capacity of the queue of operation results. Operations block while it is full.
@@ -63,6 +65,8 @@ pub(super) struct EventLoop {
     pub(super) volume_retention: Duration,
     /// Messages to the connected master.
     pub(super) outbox: Option<mpsc::Sender<FromAgent>>,
+    /// Since the latest registration.
+    pub(super) sent_machine: Option<MachineReport>,
     /// `None` in `platformd dev`.
     pub(super) traffic_copy: Option<Arc<TrafficCopy>>,
 }
@@ -169,12 +173,24 @@ impl EventLoop {
 
     async fn run_periodic_checks(&mut self) {
         self.exclude_task_ports_from_proxy();
+        self.report_machine();
         let proxy_ports = self.proxy.as_ref().map(|proxy| proxy.listening_ports()).unwrap_or_default();
         self.operations.scan_ports(self.port_ranges.minus(&self.core.task_ports()).minus(&proxy_ports));
         self.operations.check_runtime();
         self.operations.list_unused_images();
         self.save().await;
         self.operations.check_disk(self.saver.checkpoints());
+    }
+
+    fn report_machine(&mut self) {
+        let mut report = MachineReport { name: env::net::machine_name(), ..MachineReport::default() };
+        report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
+        let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
+        report.set_problem(Setting::TrustedNetworks, firewall.as_deref());
+        if self.core.can_send(Level::V0_3) && self.sent_machine.as_ref() != Some(&report) {
+            self.sent_machine = Some(report.clone());
+            self.send(FromAgent::Machine(report));
+        }
     }
 
     fn list_volumes(&mut self) {
@@ -204,7 +220,11 @@ impl EventLoop {
         let previous = self.core.conditions().clone();
         let has_volumes = |task| self.core.record(task).is_some_and(|it| it.launch.has_persistent_volumes());
         let may_have_new_volume = matches!(&input, Input::TaskStarted { task, .. } if has_volumes(task));
+        let is_start = matches!(input, Input::TaskStarted { .. });
         self.handle(input).await;
+        if is_start {
+            self.exclude_task_ports_from_proxy(); // The address of a container is known only now.
+        }
         if may_have_new_volume {
             self.list_volumes();
         }
@@ -239,8 +259,15 @@ impl EventLoop {
                     }
                 }
                 let is_welcome = matches!(message, FromMaster::Welcome { .. });
+                match &message {
+                    FromMaster::Refuse { reason } => self.view.set_refusal(Some(reason.clone())),
+                    _ if is_welcome => self.view.set_refusal(None),
+                    _ => {}
+                }
                 self.handle(Input::MessageReceived(message)).await;
                 if is_welcome {
+                    self.sent_machine = None;
+                    self.report_machine();
                     self.list_volumes();
                     let outbox = self.outbox.as_ref().filter(|_| self.core.can_send(Level::MEASUREMENTS));
                     self.reporter =
@@ -363,6 +390,10 @@ impl EventLoop {
                     proxy.update_routes(routes);
                     self.notify_traffic_copy();
                 }
+            }
+            Effect::ApplySettings(settings) => {
+                self.operations.set_logins(settings.logins);
+                self.view.set_log_sink(settings.log_sink);
             }
             Effect::SendCatalog => {
                 if let Some(copy) = self.dns.as_ref().and_then(|dns| dns.copy_catalog()) {

@@ -218,10 +218,6 @@ struct Session {
     messages: mpsc::Receiver<FromAgent>,
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "created one at a time and moved immediately; never stored in collections"
-)]
 enum SessionEvent {
     HeartbeatDue,
     Send(Option<FromAgent>),

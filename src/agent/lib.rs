@@ -11,6 +11,7 @@
 #[cfg(all(test, not(feature = "sim")))]
 #[expect(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod agent_tests;
+mod allow_advice;
 mod checks;
 mod core;
 pub mod driver;
@@ -58,6 +59,7 @@ use platformd_core::domain::{
 };
 use platformd_core::protocol::{CatalogChanges, RecentTraffic, RequestTotals, Routes, RoutesApplied};
 
+pub use self::allow_advice::AllowSource;
 pub use self::core::record::TaskRecord;
 pub use self::driver::KEPT_OUTPUT_BYTES;
 pub use self::executors::ExecutorHost;
@@ -67,7 +69,7 @@ pub use self::ingress_settings::IngressSettings;
 pub use self::log_sink::{LogSink, LogTarget};
 #[cfg(not(feature = "sim"))]
 pub use self::proxy::{
-    FirewallRules, ProxyClient, ProxySettings, RunningProxy, is_proxy_running, stop_proxy,
+    FirewallRules, ProxyClient, ProxySettings, RunningProxy, delete_firewall, is_proxy_running, stop_proxy,
 };
 pub use self::routes::{FromMaster, MetricsPage, router};
 #[cfg(not(feature = "sim"))]
@@ -149,6 +151,21 @@ pub enum Listener {
     Unknown,
 }
 
+/// What of the live tasks only the cluster's own hosts and containers may reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrivatePorts {
+    /// Of tasks with private ports.
+    pub always: PortsAndAddresses,
+    /// Private only in a cluster with the setting `trusted-networks`.
+    pub if_guarded: PortsAndAddresses,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortsAndAddresses {
+    pub host_ports: std::collections::BTreeSet<u16>,
+    pub containers: std::collections::BTreeSet<std::net::IpAddr>,
+}
+
 /// The traffic proxy of this host.
 pub trait HostProxy: Send + Sync + 'static {
     /// Applies a routing table or changes to it from the leader.
@@ -172,8 +189,11 @@ pub trait HostProxy: Send + Sync + 'static {
     /// Waits until no listener is left on `ports`, which must be task ports. Times out after a few seconds.
     fn wait_until_closed<'a>(&'a self, ports: &'a PortRanges) -> BoxFuture<'a, ()>;
 
-    /// Sets the host ports of tasks that only the cluster's own hosts and containers may reach.
-    fn set_private_ports(&self, ports: std::collections::BTreeSet<u16>);
+    fn set_private_ports(&self, ports: PrivatePorts);
+    /// Why ports that should be closed to other machines are open.
+    fn firewall_problem(&self) -> Option<String> {
+        None
+    }
 
     /// Returns once the ports of [`HostProxy::set_private_ports`] are closed to others.
     fn protect_private_ports(&self) -> BoxFuture<'_, std::io::Result<()>>;
@@ -302,6 +322,7 @@ impl Agent {
             stop_tasks_on_shutdown: settings.stop_tasks_on_shutdown,
             volume_retention: settings.volume_retention,
             outbox: None,
+            sent_machine: None,
             traffic_copy,
         };
         Ok(Self { event_loop, view })

@@ -154,6 +154,12 @@ impl Operations {
         });
     }
 
+    pub(super) fn set_logins(&self, logins: crate::driver::image_store::Logins) {
+        if let Some(images) = self.driver.images() {
+            images.set_logins(logins);
+        }
+    }
+
     pub(super) fn cancel_start(&mut self, task: &TaskId) {
         if let Some(cancellation) = self.start_cancellations.get(task) {
             cancellation.cancel();
@@ -417,12 +423,16 @@ fn ports_in_use(probe: &dyn PortProbe, ports: &PortRanges) -> Vec<PortInUse> {
     in_use.iter().map(|port| PortInUse { port, process: probe.process_on(port) }).collect()
 }
 
-/// A task does not start while its private ports would be open to all.
+/// A task does not start while ports that its definition marks as private would be open to all.
 async fn protect_private_ports(
     proxy: Option<&dyn HostProxy>,
     launch: &TaskLaunch,
 ) -> Result<(), DriverError> {
     match proxy {
+        Some(proxy) if launch.private_ports.is_empty() && !launch.guarded_ports.is_empty() => {
+            let _reported_as_problem = proxy.protect_private_ports().await;
+            Ok(())
+        }
         _ if launch.private_ports.is_empty() => Ok(()),
         None => Err(DriverError::Refused(
             "private ports need the proxy; remove --proxy off from this agent".to_owned(),

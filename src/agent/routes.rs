@@ -38,6 +38,7 @@ use platformd_base::env::fs::FileExt;
 use platformd_base::telemetry::RenderedMetrics;
 use platformd_base::transport::Security;
 use platformd_core::domain::{TaskId, Timestamp};
+use platformd_core::protocol::AgentNotReady;
 use platformd_core::protocol::EXEC_PROTOCOL;
 
 /// Maximum number of bytes of output per response.
@@ -97,12 +98,12 @@ pub fn router(
         })
 }
 
-async fn show_readiness(State(context): State<Context>) -> (StatusCode, &'static str) {
-    match context.view.is_registered() {
-        true => (StatusCode::OK, "ready\n"),
-        false => {
-            (StatusCode::SERVICE_UNAVAILABLE, "this agent is not registered with a leader; see its log\n")
-        }
+async fn show_readiness(State(context): State<Context>) -> Response {
+    let unavailable = StatusCode::SERVICE_UNAVAILABLE;
+    match context.view.refusal() {
+        _ if context.view.is_registered() => "ready\n".into_response(),
+        Some(refusal) => (unavailable, axum::Json(AgentNotReady { refusal: Some(refusal) })).into_response(),
+        None => (unavailable, "this agent is not registered with a leader; see its log\n").into_response(),
     }
 }
 
@@ -280,7 +281,8 @@ async fn read_file(
 /// Upgrades a master's connection to the exec protocol, which runs a command in a task.
 async fn run_command(State(context): State<Context>, mut request: Request) -> Response {
     let Some(commands) = context.commands else {
-        let text = "commands in tasks are not allowed; start the agent with --allow exec\n";
+        let text =
+            format!("commands in tasks are not allowed; {}\n", crate::allow_advice::allow_advice("exec"));
         return (StatusCode::FORBIDDEN, text).into_response();
     };
     if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != EXEC_PROTOCOL) {

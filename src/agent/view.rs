@@ -9,7 +9,7 @@ use super::core::AgentCore;
 use super::core::record::TaskRecord;
 use super::driver::TaskHandle;
 use platformd_base::telemetry::{Samples, metrics};
-use platformd_core::domain::{InstanceId, TaskId, TaskState};
+use platformd_core::domain::{FileContent, InstanceId, TaskId, TaskState};
 use platformd_core::protocol::Fence;
 
 /// Number of removed tasks whose executor is remembered.
@@ -25,6 +25,11 @@ pub struct AgentView {
     summary: RwLock<Summary>,
     /// Notified after an import.
     pub(super) volumes_changed: Notify,
+    /// The URL of the cluster's log sink, if it has one. `None` until a leader has sent the settings.
+    pub(super) log_sink: watch::Sender<Option<Option<FileContent>>>,
+    /// Why no output reaches the log sink.
+    pub(super) log_sink_problem: watch::Sender<Option<String>>,
+    refusal: RwLock<Option<String>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -184,6 +189,19 @@ impl AgentView {
             has_disk_pressure: core.conditions().disk_pressure.is_some(),
             closed_service_ports: core.closed_service_ports(),
         };
+    }
+
+    /// Why a leader has refused this agent since its last registration.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.refusal.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_refusal(&self, reason: Option<String>) {
+        *self.refusal.write().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    pub(super) fn set_log_sink(&self, url: Option<FileContent>) {
+        self.log_sink.send_if_modified(|current| current.replace(url.clone()) != Some(url));
     }
 
     pub(super) fn set_disconnected(&self) {

@@ -64,6 +64,8 @@ pub struct ApiState {
     pub links: Arc<Links>,
     /// Authenticates this master and the agents that it sends requests to.
     pub security: Security,
+    /// The agents that the leader cannot reach, each with the address that it has tried.
+    pub unreached_agents: watch::Sender<std::collections::BTreeMap<AgentId, String>>,
     pub web: Arc<dyn WebContent>,
 }
 

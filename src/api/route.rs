@@ -96,6 +96,8 @@ pub struct Route {
     pub(super) ignores_datacenter: bool,
     /// Whether Marathon's events report the path of the request.
     pub(super) is_reported: bool,
+    /// Whether the request may turn the audit log on.
+    pub(super) changes_settings: bool,
     /// Names of the query parameters.
     pub(super) query: Vec<&'static str>,
     /// Descriptions of those query parameters that only this route has.
@@ -133,6 +135,7 @@ where
         is_open_to_masters: false,
         ignores_datacenter: false,
         is_reported: false,
+        changes_settings: false,
         query: Vec::new(),
         parameters: Vec::new(),
         body: "",
@@ -205,6 +208,10 @@ impl Route {
 
     pub(super) fn reserved(self) -> Self {
         Self { is_reserved: true, ..self }
+    }
+
+    pub(super) fn changing_settings(self) -> Self {
+        Self { changes_settings: true, ..self }
     }
 
     pub(super) fn reported(self) -> Self {

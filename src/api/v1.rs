@@ -1,5 +1,6 @@
 //! Handlers of `/v1`, platformd's own API. It rejects unknown fields and query parameters.
 
+pub(super) mod agent_addresses;
 mod agent_client;
 pub(super) mod app_logs;
 mod apps;
@@ -32,6 +33,7 @@ pub(super) mod rebalance;
 pub(super) mod resilience;
 pub(super) mod routes;
 mod secrets;
+mod settings;
 pub(super) mod status;
 mod tokens;
 pub(super) mod usage;
@@ -130,6 +132,7 @@ fn agent(row: &AgentRow, status: &str, tasks: usize, drain: Option<Drain>, block
     Agent {
         id: row.info.id.to_string(),
         hostname: row.info.hostname.clone(),
+        machine: row.machine.as_ref().map(|report| report.name.clone()),
         http: row.info.http.clone(),
         status: status.to_owned(),
         unreachable_since: unreachable_since(row),
@@ -164,7 +167,11 @@ pub(super) async fn members(State(context): State<Context>) -> Result<Response, 
     let leader = leadership.leader.map(|leader| leader.node);
     let leader = leader.filter(|node| leadership.is_leader || *node != context.local_master.node);
     let millis = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
-    let members = context.members.list().await.into_iter().map(|member| Member {
+    let members = context.members.list().await;
+    let known = context.members.known();
+    let report = |node| known.iter().find(|it| it.master.node == node)?.report.as_ref();
+    let members = members.into_iter().map(|member| Member {
+        machine: report(member.master.node).map(|report| report.machine.name.clone()),
         id: member.master.node.to_string(),
         is_leader: member.is_reachable && Some(member.master.node) == leader,
         http: member.master.http,

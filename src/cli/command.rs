@@ -57,6 +57,12 @@ pub enum ClientCommand {
     /// Manage the certificates of host names
     #[command(subcommand)]
     Cert(commands::certificates::CertCommand),
+    /// Manage the settings of the cluster: ACME, backups, the audit log, the log sink, trusted networks
+    #[command(subcommand)]
+    Settings(commands::settings::SettingsCommand),
+    /// Manage the logins with which agents pull private images
+    #[command(subcommand)]
+    Registry(commands::registries::RegistryCommand),
     /// Manage API tokens
     #[command(subcommand)]
     Token(commands::tokens::TokenCommand),
@@ -92,6 +98,8 @@ impl ClientCommand {
             Self::Brake(command) => Box::pin(commands::brake::run(command)),
             Self::Quota(command) => Box::pin(commands::quotas::run(command)),
             Self::Cert(command) => Box::pin(commands::certificates::run(command)),
+            Self::Settings(command) => Box::pin(commands::settings::run(command)),
+            Self::Registry(command) => Box::pin(commands::registries::run(command)),
             Self::Token(command) => Box::pin(commands::tokens::run(command)),
             Self::Datacenters(command) => Box::pin(commands::datacenters::run(command)),
             Self::Members(command) => Box::pin(commands::members::run(command)),

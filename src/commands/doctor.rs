@@ -1,6 +1,7 @@
 //! `platformd doctor`: checks this machine and its cluster. It changes nothing.
 
 mod cluster;
+mod firewall;
 mod machine;
 mod network;
 
@@ -130,7 +131,10 @@ pub async fn doctor(
     let local = setup.clone();
     let mut findings = vec![first];
     findings.extend(
-        env::blocking(move || machine::check(&local).into_iter().chain(network::check(&local))).await,
+        env::blocking(move || {
+            machine::check(&local).into_iter().chain(network::check(&local)).chain(firewall::check(&local))
+        })
+        .await,
     );
     findings.extend(cluster::check(&setup, master).await);
     print(&findings.iter().map(format_finding).collect::<String>())?;

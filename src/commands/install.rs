@@ -1,4 +1,4 @@
-//! The commands that set up and check a machine: `init`, `join` and `doctor`.
+//! The commands that set up and check a machine: `init`, `join`, `leave` and `doctor`.
 //!
 //! `init` and `join` replace no file of anybody else, and continue where an earlier attempt has stopped.
 
@@ -6,6 +6,8 @@ mod caller;
 mod init;
 mod join;
 mod layout;
+mod leave;
+mod repeat;
 mod services;
 mod settings_text;
 
@@ -14,7 +16,9 @@ use std::path::PathBuf;
 use crate::cli::args::SecretArgument;
 use crate::cli::{ExitError, MasterAddress};
 
-pub(super) use self::services::find_local_master;
+pub(super) use self::services::{
+    COPY_ADVICE, Registration, find_local_master, registration, running_servers,
+};
 pub use self::{init::init, join::join};
 
 /// The settings file of the systemd units.
@@ -27,7 +31,7 @@ pub enum InstallCommand {
     /// Create a cluster: set up and start a master and an agent on this machine
     ///
     /// Writes settings, secrets and systemd units, logs you in, and prints the recovery key and the command that adds
-    /// other machines. Needs root. Repeating it changes nothing.
+    /// other machines. Needs root. If it is repeated, it changes only what --address and --allow ask for.
     Init {
         /// Name of this cluster among linked ones [default: dc1]
         #[arg(long, value_name = "NAME")]
@@ -47,6 +51,17 @@ pub enum InstallCommand {
         #[command(flatten)]
         machine: MachineFlags,
     },
+    /// Take this machine out of its cluster, and remove what platformd runs on it
+    ///
+    /// Drains the agent, removes agent and master from the cluster, and deletes the units, settings, keys, proxy,
+    /// containers, cgroups and firewall table. Persistent volumes and backups stay on disk. Needs root, and the login of
+    /// an admin.
+    Leave {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: LeaveFlags,
+    },
     /// Check this machine and its cluster, and show how to fix each finding
     ///
     /// Reads the settings in --config, or else in /etc/platformd.toml. Exits with 1 if something does not work, and with 7
@@ -58,6 +73,20 @@ pub enum InstallCommand {
         #[arg(skip)]
         settings: Option<PathBuf>,
     },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct LeaveFlags {
+    /// Also leave if instances cannot move; those with persistent volumes start elsewhere with empty ones
+    #[arg(long)]
+    pub force: bool,
+    /// Only clean this machine, and tell the cluster nothing; for the last machine, or one that was removed or copied.
+    /// The state of a master stays on disk
+    #[arg(long, conflicts_with = "force")]
+    pub local: bool,
+    /// The directory that 'init' or 'join' had as --root
+    #[arg(long, value_name = "DIR")]
+    pub root: Option<PathBuf>,
 }
 
 impl InstallCommand {
@@ -74,18 +103,21 @@ pub struct MachineFlags {
     /// IP address or name at which other machines reach this one [default: the address of its route to them]
     #[arg(long, value_name = "HOST")]
     pub address: Option<String>,
-    /// Port of a master's API for HTTPS
-    #[arg(long, value_name = "PORT", default_value_t = HTTPS_PORT, value_parser = port())]
-    pub https_port: u16,
-    /// Port of a master's API for plain HTTP, on loopback only
-    #[arg(long, value_name = "PORT", default_value_t = 8080, value_parser = port())]
-    pub http_port: u16,
-    /// Port of a master for agents and other masters
-    #[arg(long, value_name = "PORT", default_value_t = 5050, value_parser = port())]
-    pub cluster_port: u16,
-    /// Port of the agent, from which masters read logs
-    #[arg(long, value_name = "PORT", default_value_t = 5051, value_parser = port())]
-    pub agent_port: u16,
+    /// Port of a master's API for HTTPS [default: 8443]
+    #[arg(long, value_name = "PORT", value_parser = port())]
+    pub https_port: Option<u16>,
+    /// Port of a master's API for plain HTTP, on loopback only [default: 8080]
+    #[arg(long, value_name = "PORT", value_parser = port())]
+    pub http_port: Option<u16>,
+    /// Port of a master for agents and other masters [default: 5050]
+    #[arg(long, value_name = "PORT", value_parser = port())]
+    pub cluster_port: Option<u16>,
+    /// Port of the agent, from which masters read logs [default: 5051]
+    #[arg(long, value_name = "PORT", value_parser = port())]
+    pub agent_port: Option<u16>,
+    /// What the agent permits: exec,privileged,host-volumes=/srv,parameters [default: none]
+    #[arg(long, value_name = "LIST", value_parser = allow, conflicts_with = "no_agent")]
+    pub allow: Option<String>,
     /// Run only a master, so that this machine gets no tasks
     #[arg(long)]
     pub no_agent: bool,
@@ -95,6 +127,30 @@ pub struct MachineFlags {
     /// Keep all files, also the login, below this directory instead of /; implies --no-start
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
+}
+
+impl MachineFlags {
+    fn https_port(&self) -> u16 {
+        self.https_port.unwrap_or(HTTPS_PORT)
+    }
+
+    fn http_port(&self) -> u16 {
+        self.http_port.unwrap_or(8080)
+    }
+
+    fn cluster_port(&self) -> u16 {
+        self.cluster_port.unwrap_or(5050)
+    }
+
+    fn agent_port(&self) -> u16 {
+        self.agent_port.unwrap_or(5051)
+    }
+}
+
+fn allow(list: &str) -> Result<String, String> {
+    crate::settings::parse_allow(Some(list.to_owned()))
+        .map(|_| list.to_owned())
+        .map_err(|error| error.problem)
 }
 
 fn port() -> clap::builder::RangedI64ValueParser<u16> {
@@ -107,6 +163,7 @@ pub(super) async fn run(command: InstallCommand) -> Result<(), ExitError> {
             init(datacenter, &machine, crate::daemon::run_master_briefly).await
         }
         InstallCommand::Join { token, master, machine } => join(&token, master, &machine).await,
+        InstallCommand::Leave { master, flags } => leave::leave(master, &flags).await,
         InstallCommand::Doctor { master, settings } => {
             super::doctor::doctor(settings.as_deref(), master.connect()).await
         }

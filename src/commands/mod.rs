@@ -13,12 +13,14 @@ use std::path::{Path, PathBuf};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::agent::AllowSource;
 use crate::cli::args::other_tools;
 use crate::cli::output::print_bytes;
 use crate::cli::{ClientCommand, ExitError, disk_advice, exit_code};
 use crate::daemon::{self, Stop};
 use crate::settings::{
     AgentFlags, AgentSettings, DevFlags, DevSettings, MasterFlags, MasterSettings, ProxyFlags, SettingsFile,
+    find_key,
 };
 
 /// A command whose settings have been merged and checked.
@@ -116,13 +118,24 @@ pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Comma
     Ok(match parsed.command {
         CliCommand::Client(command) => Command::Client(command, parsed.config),
         CliCommand::Master(flags) => Command::Master(MasterSettings::from_flags(flags.or(file.master))?),
-        CliCommand::Agent(flags) => Command::Agent(AgentSettings::from_flags(flags.or(file.agent))?),
+        CliCommand::Agent(flags) => {
+            let source = parsed.config.filter(|_| flags.allow.is_none());
+            let allow_source = source.map(|path| allow_source(path, &file.agent));
+            Command::Agent(AgentSettings { allow_source, ..AgentSettings::from_flags(flags.or(file.agent))? })
+        }
         CliCommand::Dev(flags) => Command::Dev(DevSettings::from_flags(flags.or(file.dev))?),
         CliCommand::Local(LocalCommand::Install(command)) => {
             Command::Local(LocalCommand::Install(command.with_settings(parsed.config)))
         }
         CliCommand::Local(command) => Command::Local(command),
     })
+}
+
+fn allow_source(file: PathBuf, flags: &AgentFlags) -> AllowSource {
+    let text =
+        if file.is_file() { std::fs::read_to_string(&file).unwrap_or_default() } else { String::new() };
+    let line = find_key(&text, "agent", "allow").map(|index| index + 1);
+    AllowSource { file, line, value: flags.allow.clone().unwrap_or_default() }
 }
 
 /// Runs a command to its end; servers run until `stop` is requested.

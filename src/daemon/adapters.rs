@@ -100,6 +100,7 @@ impl api::Members for Members {
             master: Master { node, http: at.http, https: at.https, cluster: at.cluster_address },
             is_reachable,
             health: self.0.health(node),
+            report: self.0.report(node),
         };
         self.0.members().into_iter().map(known).collect()
     }

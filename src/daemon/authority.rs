@@ -56,7 +56,7 @@ pub(super) struct OwnCertificate {
 
 impl OwnCertificate {
     pub(super) fn new(acceptor: HttpsAcceptor, names: &[String]) -> Self {
-        let hostname = super::runtimes::hostname();
+        let hostname = crate::env::net::machine_name();
         let all = names.iter().map(String::as_str).chain([hostname.as_str()]).chain(LOOPBACK);
         let all = all.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         let mut names: Vec<String> = all.filter(|name| !name.is_empty() && name.is_ascii()).collect();

@@ -1,7 +1,7 @@
 //! Encodes backups for the API, and keeps the scheduled ones in their directory.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,11 +10,10 @@ use tokio::time::Instant;
 
 use crate::api;
 use crate::controllers::BackupDirectory;
-use crate::domain::{ClusterId, Timestamp};
+use crate::domain::{BackupSettings, ClusterId, Timestamp};
 use crate::env::{self, Clock, fs};
 use crate::planner::scheduled_backups::{file_name, newest_first};
 use crate::raft::backup;
-use crate::settings::BackupSettings;
 use crate::store::{StateStore, View};
 use crate::telemetry::{Samples, metrics};
 
@@ -61,7 +60,7 @@ impl Backups {
         }
     }
 
-    async fn write(&self, settings: &BackupSettings, cluster: &ClusterId) -> io::Result<()> {
+    async fn write_and_expire(&self, settings: &BackupSettings, cluster: &ClusterId) -> io::Result<()> {
         let now = self.now();
         let bytes = self.encode_at(self.store.snapshot(), now).await?;
         let (dir, path) = (settings.dir.clone(), settings.dir.join(file_name(cluster, now)));
@@ -89,33 +88,23 @@ impl Backups {
     }
 }
 
-/// The directory of `--backup-dir`.
-pub(super) struct Scheduled {
-    pub(super) backups: Arc<Backups>,
-    pub(super) settings: BackupSettings,
-}
-
-impl BackupDirectory for Scheduled {
-    fn interval(&self) -> Duration {
-        self.settings.every
-    }
-
-    fn open(&self, cluster: ClusterId) -> BoxFuture<'_, ()> {
-        let (dir, now) = (self.settings.dir.clone(), self.backups.now());
+impl BackupDirectory for Backups {
+    fn open(&self, dir: PathBuf, cluster: ClusterId) -> BoxFuture<'_, ()> {
+        let now = self.now();
         Box::pin(async move {
-            let latest = self.backups.in_directory(move || latest_intact(&dir, &cluster, now)).await;
-            self.backups.progress().latest = latest;
+            let latest = self.in_directory(move || latest_intact(&dir, &cluster, now)).await;
+            self.progress().latest = latest;
         })
     }
 
     fn latest(&self) -> Option<Timestamp> {
-        self.backups.progress().latest
+        self.progress().latest
     }
 
-    fn write(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>> {
+    fn write(&self, settings: BackupSettings, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let written = self.backups.write(&self.settings, &cluster).await;
-            let mut progress = self.backups.progress();
+            let written = self.write_and_expire(&settings, &cluster).await;
+            let mut progress = self.progress();
             progress.failure = written.as_ref().err().map(ToString::to_string);
             progress.failures += u64::from(written.is_err());
             written
@@ -123,7 +112,7 @@ impl BackupDirectory for Scheduled {
     }
 
     fn close(&self) {
-        let mut progress = self.backups.progress();
+        let mut progress = self.progress();
         *progress = Progress { failures: progress.failures, ..Progress::default() };
     }
 }
@@ -140,7 +129,7 @@ impl api::Backups for Backups {
         let latest = progress
             .latest
             .map_or("there is no good one".to_owned(), |at| format!("the last good one is of {at}"));
-        Some(format!("scheduled backups fail: {why}; {latest}; check --backup-dir"))
+        Some(format!("scheduled backups fail: {why}; {latest}; check backup-dir"))
     }
 }
 

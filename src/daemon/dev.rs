@@ -274,7 +274,7 @@ async fn delete_state(settings: &DevSettings, dir: &DevDir) -> Result<(), ExitEr
     for agent in dir.agents() {
         let agent_dir = AgentDataDir::open(&agent, &SystemClock).map_err(IntoExit::into_exit)?;
         let options = runtime_options(settings, &agent_dir, &agent, settings.first_address());
-        dir::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
+        super::leftovers::stop_tasks(&runtimes::connect(&options).await?.driver).await?;
     }
     dir.delete_state()
 }
@@ -332,8 +332,8 @@ async fn start_masters(
             raft_runtime: Some(raft_runtime.clone()),
             credentials: None,
             audit_log: None,
-            acme: None,
-            backups: None,
+            own_settings: Default::default(),
+            has_own_certificate: false,
             default_user: user.clone(),
             ready: Arc::clone(ready) as Arc<dyn api::Readiness>,
         };

@@ -1,7 +1,6 @@
-//! Opens the ports of a master's API, keeps the certificate of `--tls-cert` up to date, and sets up the client of ACME.
+//! Opens the ports of a master's API, keeps the certificate of `--tls-cert` up to date, and reads `--acme-ca-file`.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::authority::OwnCertificate;
@@ -11,9 +10,9 @@ use crate::cli::{ExitError, exit_code};
 use crate::domain::Timestamp;
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock as _, SystemClock, private_file};
-use crate::settings::{AcmeSettings, Address, CertificateFiles, HttpsSettings, ListenAddress};
+use crate::settings::{Address, CertificateFiles, HttpsSettings, ListenAddress};
 use crate::transport::{
-    AcmeClient, HttpsAcceptor, HttpsConnector, ServerCertificate, decode_pem_file, read_pem_file,
+    CA_FILE_BYTES_MAX, HttpsAcceptor, HttpsConnector, ServerCertificate, decode_pem_file, read_pem_file,
 };
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,18 +53,13 @@ pub(super) async fn open(
     })
 }
 
-pub(super) fn acme_client(settings: AcmeSettings) -> Result<Arc<AcmeClient>, ExitError> {
-    let AcmeSettings { email, directory, ca_file } = settings;
-    let connector = HttpsConnector::new(ca_file.as_deref()).map_err(|error| {
-        let problem = match ca_file {
-            Some(file) => format!("--acme-ca-file {}: {error}; expected certificates in PEM", file.display()),
-            None => {
-                format!("cannot load the system's authorities: {error}; install them, or pass --acme-ca-file")
-            }
-        };
+/// The content of `--acme-ca-file`.
+pub(super) fn acme_certificates(file: &std::path::Path) -> Result<String, ExitError> {
+    let pem = read_pem_file(file, CA_FILE_BYTES_MAX).map_err(std::io::Error::other);
+    pem.and_then(|pem| HttpsConnector::trusting(&pem).map(|_| pem)).map_err(|error| {
+        let problem = format!("--acme-ca-file {}: {error}; expected certificates in PEM", file.display());
         ExitError::new(exit_code::USAGE, problem)
-    })?;
-    Ok(Arc::new(AcmeClient { directory, email, connector }))
+    })
 }
 
 /// The socket and its advertised address.

@@ -50,7 +50,8 @@ pub(super) fn bind_error(flag: &str, address: &dyn Display, error: &io::Error) -
         io::ErrorKind::AddrInUse => {
             (exit_code::PORT, "stop the process that uses it, or choose another address")
         }
-        io::ErrorKind::AddrNotAvailable => (exit_code::USAGE, "use an address of this machine"),
+        // The address of a VPN may appear later, so systemd must start the server again.
+        io::ErrorKind::AddrNotAvailable => (exit_code::PORT, "use an address of this machine"),
         io::ErrorKind::PermissionDenied => {
             (exit_code::PORT, "ports below 1024 need root or CAP_NET_BIND_SERVICE; choose a higher port")
         }

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::backups::{Backups, Scheduled};
+use super::backups::Backups;
 use super::cluster_server::{ClusterServer, ConnectionLimits};
 use super::joined_agents::JoinedAgents;
 use super::metrics::apps::AppMetrics;
@@ -26,10 +26,9 @@ use crate::frameworks::{FrameworkLimits, Frameworks};
 use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
-use crate::settings::BackupSettings;
+use crate::state::OwnSettings;
 use crate::store::{Master, StateStore};
 use crate::telemetry::Registry;
-use crate::transport::AcmeClient;
 
 /// Longest wait for each of controllers, dispatcher and API to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -61,10 +60,9 @@ pub struct MasterConfig {
     pub raft_runtime: Option<Handle>,
     pub credentials: Option<Arc<api::Credentials>>,
     pub audit_log: Option<Arc<api::AuditLog>>,
-    /// `None` if this master orders no certificates.
-    pub acme: Option<Arc<AcmeClient>>,
-    /// `None` if this master writes no scheduled backups.
-    pub backups: Option<BackupSettings>,
+    pub own_settings: Arc<OwnSettings>,
+    /// Whether the certificate of `https` is from `--tls-cert`.
+    pub has_own_certificate: bool,
     /// The user that the event history records for requests without credentials.
     pub default_user: Option<Arc<str>>,
     pub ready: Arc<dyn api::Readiness>,
@@ -130,7 +128,14 @@ pub async fn start_for_hosts(
     let stats = Arc::clone(&leader_stats);
     registry.add_source(Box::new(move |samples| metrics::cluster::leader_metrics(&stats, samples)));
     let backups = Arc::new(Backups::new(Arc::clone(&store), Arc::clone(&clock)));
-    let scheduled = |settings| Arc::new(Scheduled { backups: Arc::clone(&backups), settings }) as _;
+    #[cfg(not(feature = "sim"))]
+    {
+        let (own, has_own_certificate) = (Arc::clone(&config.own_settings), config.has_own_certificate);
+        let reporter =
+            super::master_report::MasterReporter { membership: raft.membership(), own, has_own_certificate };
+        reporter.publish(&[]);
+        drop(env::spawn(shutdown.clone().run_until_cancelled_owned(reporter.run(Arc::clone(&store)))));
+    }
     let controllers = ControllerManager {
         store: Arc::clone(&store),
         clock: Arc::clone(&clock),
@@ -147,8 +152,8 @@ pub async fn start_for_hosts(
         keyring: keyring.clone(),
         datacenter: config.datacenter,
         dns_ttl: config.dns_ttl,
-        acme: config.acme,
-        backups: config.backups.map(scheduled),
+        own_settings: config.own_settings,
+        backups: Some(Arc::clone(&backups) as _),
     };
     let framework_agents = Arc::new(adapters::FrameworkAgents {
         eligibility: eligibility.clone(),
@@ -182,9 +187,14 @@ pub async fn start_for_hosts(
         links,
         security: security.clone(),
         web: Arc::new(crate::web::Embedded),
+        unreached_agents: watch::Sender::default(),
     };
     let context = Arc::new(api_state);
     context.metrics.add_source(api::problem_metrics(&context));
+    #[cfg(not(feature = "sim"))]
+    drop(env::spawn(
+        shutdown.clone().run_until_cancelled_owned(api::watch_agent_addresses(Arc::downgrade(&context))),
+    ));
     let router = api::with_default_user(api::router(context), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);
     let listeners = api::Listeners {

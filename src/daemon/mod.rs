@@ -18,8 +18,12 @@ mod dns;
 mod https;
 mod joined_agents;
 #[cfg(not(feature = "sim"))]
+mod leftovers;
+#[cfg(not(feature = "sim"))]
 mod listen;
 pub mod master;
+#[cfg(not(feature = "sim"))]
+mod master_report;
 mod metrics;
 #[cfg(not(feature = "sim"))]
 mod process;
@@ -32,6 +36,8 @@ mod secrets;
 #[cfg(not(feature = "sim"))]
 mod signals;
 
+#[cfg(not(feature = "sim"))]
+pub(crate) use leftovers::remove_leftovers;
 #[cfg(not(feature = "sim"))]
 pub(crate) use process::{
     main_runtime, run_master_briefly, serve_agent, serve_dev, serve_master, serve_proxy,

@@ -24,8 +24,10 @@ use crate::env::{self, SystemClock, open_files};
 use crate::exit::IntoExit;
 use crate::proxy;
 use crate::raft::RaftSettings;
-use crate::settings::{self, Address, DevSettings, LogSettings, MasterSettings, ProxyFlags};
+use crate::settings::{self, Address, DetectedAddress, DevSettings, LogSettings, MasterSettings, ProxyFlags};
 use crate::telemetry;
+
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn serve_master(settings: MasterSettings, stop: &Stop) -> Result<(), ExitError> {
     init_server_process(&settings.log)?;
@@ -35,6 +37,9 @@ pub(crate) fn serve_master(settings: MasterSettings, stop: &Stop) -> Result<(), 
 
 pub(crate) fn serve_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(), ExitError> {
     init_server_process(&settings.log)?;
+    if let Some(source) = settings.allow_source.clone() {
+        source.use_in_errors();
+    }
     run_then_exit(main_runtime()?, run_agent(settings, stop))
 }
 
@@ -141,7 +146,9 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     });
     let max_connections = settings.checked_max_connections(open_files::api_connections_max())?;
     let max_connections = max_connections.unwrap_or_else(open_files::api_connections_default);
-    let acme = settings.acme.map(|acme| super::https::acme_client(*acme)).transpose()?;
+    let mut own_settings = settings.own;
+    let certificates = settings.acme_ca_file.as_deref().map(super::https::acme_certificates).transpose()?;
+    own_settings.0.extend(certificates.map(|pem| (crate::domain::Setting::AcmeCaFile, pem)));
     let ports = super::https::open(settings.http.as_ref(), settings.https.as_deref()).await?;
     let mesos_http = match &settings.mesos_http {
         Some(address) => Some(bind("--mesos-http", address).await?.listener),
@@ -186,8 +193,8 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
         raft_runtime: Some(raft_runtime.clone()),
         credentials,
         audit_log,
-        acme,
-        backups: settings.backups,
+        own_settings: Arc::new(own_settings),
+        has_own_certificate: settings.https.is_some_and(|https| https.files.is_some()),
         default_user: None,
         ready: Arc::new(AlwaysReady),
     };
@@ -203,9 +210,10 @@ async fn run_master(settings: MasterSettings, raft_runtime: &Handle, stop: &Stop
     running.start_certificates(ports.certificate);
     let _dns = dns.map(|dns| dns.start(dns::catalog_of_master(&running)));
     let ended = tokio::select! {
-        () = stop.requested() => Ok(()),
-        reason = failed(&running) => Err(reason),
-    };
+            () = stop.requested() => Ok(()),
+            reason = failed(&running) => Err(reason),
+    reason = address_changed(settings.detected_address) => Err(reason),
+        };
     tracing::info!("master stopping");
     running.stop().await;
     ended
@@ -263,7 +271,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     }
     runtimes::warn_about_unusable_attributes(&settings.attributes);
     let masters = settings.masters.iter().map(ToString::to_string).collect();
-    let hostname = settings.hostname.clone().unwrap_or_else(runtimes::hostname);
+    let hostname = settings.hostname.clone().unwrap_or_else(env::net::machine_name);
     let agent_name = hostname.clone();
     let names = settings.http_hosts.iter().cloned().chain([hostname.clone()]).collect();
     let hosts = api::AllowedHosts::of_server(credentials.is_some(), names);
@@ -292,9 +300,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     // The proxy outlives this process, so nothing may fail after its start.
     let proxy = proxy.map(RunningProxy::start);
     let http_shutdown = CancellationToken::new();
-    if let Some(target) = settings.log_sink {
-        runtimes::start_log_sink(&running, target, agent_name, http_shutdown.clone());
-    }
+    runtimes::start_log_sink(&running, settings.log_sink, agent_name, http_shutdown.clone());
     let server = runtimes::serve(
         &running,
         http.listener,
@@ -303,14 +309,40 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         exec,
         http_shutdown.clone(),
     );
-    stop.requested().await;
+    let ended = tokio::select! {
+        () = stop.requested() => Ok(()),
+        reason = address_changed(settings.detected_address) => Err(reason),
+    };
     tracing::info!("agent stopping; its tasks keep running");
     running.stop().await;
     drop(proxy);
     http_shutdown.cancel();
     // The server has a time limit of its own.
     let _ = server.await;
-    Ok(())
+    ended
+}
+
+/// Waits until the machine has another address than the detected one that is in use. The next start takes the new one.
+async fn address_changed(detected: Option<DetectedAddress>) -> ExitError {
+    let Some(detected) = detected else { return std::future::pending().await };
+    let (stored, used) = (detected.stored, detected.used);
+    if used != stored {
+        tracing::info!(%stored, %used, "this machine has another address than at its installation");
+    }
+    let mut previous = used;
+    loop {
+        tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        let detected = detected.clone();
+        let current = env::blocking(move || detected.current()).await;
+        // An interface that restarts has no address for a moment.
+        if current != used && current == previous {
+            let text = format!(
+                "the address of this machine has changed from {used} to {current}; start again to use it"
+            );
+            return ExitError::new(exit_code::PORT, text);
+        }
+        previous = current;
+    }
 }
 
 /// Returns `--hostname` if it is an IP address, otherwise the local address from which this machine reaches the masters.

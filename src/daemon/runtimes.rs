@@ -22,9 +22,9 @@ use crate::agent::{
 };
 use crate::api;
 use crate::cli::{ExitError, disk_advice, exit_code};
-use crate::domain::{AgentId, Attributes, Reserved, Resources, Timestamp, role};
+use crate::domain::{AgentId, Attributes, Reserved, Resources, role};
+use crate::env::SystemClock;
 use crate::env::net::TcpListener;
-use crate::env::{Clock as _, SystemClock};
 use crate::settings::{Allow, ResourceSettings, Runtime, shadowed_attributes};
 use crate::transport::Security;
 
@@ -179,11 +179,6 @@ pub(super) fn warn_about_unusable_attributes(attributes: &Attributes) {
     }
 }
 
-/// Host name of this machine.
-pub(super) fn hostname() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
 /// Resources that are not reserved for a role: the configured amounts, or measured ones where none is set.
 pub(super) fn unreserved(settings: &ResourceSettings, data_dir: &Path) -> Result<Resources, ExitError> {
     let measured = resources::measure(data_dir)
@@ -251,10 +246,10 @@ pub(super) fn proxy_client(
     }))
 }
 
-/// Sends the output of the agent's tasks to `target` until `shutdown`.
+/// Sends the output of the agent's tasks to `own`, or else to the sink of the cluster, until `shutdown`.
 pub(super) fn start_log_sink(
     running: &RunningAgent,
-    target: LogTarget,
+    own: Option<LogTarget>,
     hostname: String,
     shutdown: CancellationToken,
 ) {
@@ -262,8 +257,8 @@ pub(super) fn start_log_sink(
     let sampled = sink.clone();
     running.registry.add_source(Box::new(move |samples| sampled.sample(samples)));
     let (view, driver) = (Arc::clone(&running.view), Arc::clone(&running.driver));
-    let now = Timestamp::from_millis(SystemClock.now_millis());
-    crate::env::spawn(sink.run(target, hostname, view, driver, now, shutdown));
+    let sending = sink.run(own, hostname, view, driver, Arc::new(SystemClock));
+    crate::env::spawn(shutdown.run_until_cancelled_owned(sending));
 }
 
 /// Serves task logs and metrics of an agent until `shutdown`. `exec` authenticates masters that run commands in tasks;

@@ -4,7 +4,7 @@
 //! restart on other ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::level::Release;
 use super::messages::{DiskReport, PeerInfo};
 use super::types::MasterNode;
-use platformd_core::domain::Timestamp;
+use platformd_core::domain::{MasterReport, Timestamp};
 
 /// Limits memory usage. Far more than any cluster has.
 const MASTERS_MAX: usize = 64;
@@ -48,6 +48,7 @@ struct KnownPeer {
     last_seen: Instant,
     disk: DiskReport,
     election_timeout: Option<Duration>,
+    report: Option<Arc<MasterReport>>,
     /// `None` until it has answered a query of this master.
     round_trip: Option<Duration>,
     /// `None` unless it was started with `--join`.
@@ -115,6 +116,7 @@ impl AddressBook {
             last_seen,
             disk,
             election_timeout,
+            report: peer_info.report.clone(),
             round_trip: None,
             joining,
         };
@@ -174,6 +176,11 @@ impl AddressBook {
             peer.joining == Some(JoinProgress::Ready) && peer.last_seen.elapsed() < PEER_EXPIRY
         };
         self.peers().get(&node).is_some_and(is_ready)
+    }
+
+    /// What a master reported last about its machine, however long ago.
+    pub(crate) fn report(&self, node: u64) -> Option<Arc<MasterReport>> {
+        self.peers().get(&node)?.report.clone()
     }
 
     /// The release that a master reported last, however long ago.

@@ -65,6 +65,12 @@ pub fn has_identity(dir: &Path) -> bool {
     fs::exists(&dir.join(IDENTITY))
 }
 
+/// The id of the master that uses the directory. `None` if the identity file is missing or unreadable.
+pub fn node_id(dir: &Path) -> Option<u64> {
+    let bytes = fs::read(dir.join(IDENTITY)).ok()?;
+    serde_json::from_slice::<IdentityFile>(&bytes).ok().map(|content| content.node)
+}
+
 /// Creates the directory if necessary, locks it, and reads or creates the node id.
 ///
 /// # Errors
@@ -115,8 +121,7 @@ impl LockedDir {
 
     /// `None` if the identity file is missing or unreadable.
     pub(super) fn node(&self) -> Option<u64> {
-        let bytes = fs::read(self.path.join(IDENTITY)).ok()?;
-        serde_json::from_slice::<IdentityFile>(&bytes).ok().map(|content| content.node)
+        node_id(&self.path)
     }
 }
 

@@ -115,6 +115,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
         raft: raft.clone(),
         disk: disk.clone(),
         election_timeout: settings.timing.election_timeout,
+        report: watch::Sender::default(),
         published: Arc::clone(&published),
         membership_status,
         leadership: leadership.clone(),

@@ -1,5 +1,6 @@
 //! How well the members work: their round trips and disks, and whether they keep up with the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -7,6 +8,7 @@ use tokio::time::sleep;
 
 use super::membership::Membership;
 use platformd_base::store::MasterHealth;
+use platformd_core::domain::MasterReport;
 
 /// A member lags if it lacks entries that the leader had this long ago.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -25,6 +27,20 @@ impl Membership {
             sync_time: disk.sync_micros.map(Duration::from_micros),
             is_disk_full: disk.is_full,
             is_lagging: self.address_book.lagging().contains(&node),
+        }
+    }
+
+    /// Sets what this master tells the others with its next query.
+    pub fn set_report(&self, report: MasterReport) {
+        self.local_node.report.send_replace(Some(Arc::new(report)));
+    }
+
+    /// `None` for a master of an earlier release, and for one that has not reported yet.
+    pub fn report(&self, node: u64) -> Option<Arc<MasterReport>> {
+        if node == self.local_node.node {
+            self.local_node.report.borrow().clone()
+        } else {
+            self.address_book.report(node)
         }
     }
 

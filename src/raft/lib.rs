@@ -51,7 +51,7 @@ mod way_back;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 
-pub use data_dir::has_identity;
+pub use data_dir::{has_identity, node_id};
 pub use handle::{RaftHandle, start};
 pub use level::{Release, TooNew};
 pub use membership::{Member, Membership, MembershipError, ReplaceOutcome};

@@ -28,6 +28,7 @@ pub(crate) struct LocalNode {
     pub(crate) raft: Raft,
     pub(crate) disk: DiskSpace,
     pub(crate) election_timeout: std::time::Duration,
+    pub(crate) report: watch::Sender<Option<Arc<platformd_core::domain::MasterReport>>>,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) membership_status: watch::Receiver<MembershipStatus>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -51,6 +52,7 @@ impl LocalNode {
             release: Release::own(),
             disk: self.disk.report(),
             election_timeout: Some(self.election_timeout),
+            report: self.report.borrow().clone(),
             epoch: view.cluster.clone().map(|cluster| (cluster, view.epoch)),
             is_ready: *self.membership_status.borrow() == MembershipStatus::Member,
         }

@@ -104,6 +104,9 @@ pub(crate) struct PeerInfo {
     pub(crate) disk: DiskReport,
     #[serde(default)]
     pub(crate) election_timeout: Option<std::time::Duration>,
+    /// From level 6 on.
+    #[serde(default)]
+    pub(crate) report: Option<std::sync::Arc<platformd_core::domain::MasterReport>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
-use super::{Address, AgentFlags, BadSetting, DnsSettings, LogSettings, ResourceSettings, dns, machine};
+use super::{
+    Address, AgentFlags, BadSetting, DetectedAddress, DnsSettings, LogSettings, ResourceSettings, dns,
+    machine,
+};
 use crate::agent::driver::image_store::IMAGE_GC_PERCENT;
-use crate::agent::{IngressSettings, KEPT_OUTPUT_BYTES, LogTarget};
+use crate::agent::{AllowSource, IngressSettings, KEPT_OUTPUT_BYTES, LogTarget};
 use crate::domain::{Attributes, VOLUME_RETENTION};
 
 const VOLUME_RETENTION_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -25,6 +28,9 @@ pub struct AgentSettings {
     pub resources: ResourceSettings,
     pub attributes: Attributes,
     pub allow: Allow,
+    /// `None` if `allow` is not from a settings file.
+    pub allow_source: Option<AllowSource>,
+    pub detected_address: Option<DetectedAddress>,
     /// Directory with the secrets of apps, one file each.
     pub secrets_dir: Option<PathBuf>,
     /// File with registry credentials.
@@ -81,7 +87,8 @@ pub enum Runtime {
 
 impl AgentSettings {
     /// Checks flags and adds defaults.
-    pub fn from_flags(flags: AgentFlags) -> Result<Self, BadSetting> {
+    pub fn from_flags(mut flags: AgentFlags) -> Result<Self, BadSetting> {
+        let detected_address = DetectedAddress::of_agent(&mut flags)?;
         let ingress = super::ingress::of_agent(&flags)?;
         let masters = values::masters(flags.masters.as_deref().unwrap_or("127.0.0.1:5050"))?;
         let http = values::address("--http", flags.http, "127.0.0.1:5051")?;
@@ -107,6 +114,8 @@ impl AgentSettings {
             resources: machine::resources(flags.resources)?,
             attributes: machine::attributes(flags.attributes)?,
             allow: allow(flags.allow)?,
+            allow_source: None,
+            detected_address,
             secrets_dir: flags.secrets_dir,
             docker_config: flags.docker_config,
             docker_socket: flags.docker_socket,
@@ -174,7 +183,7 @@ pub(super) fn proxy(given: Option<String>, default: Ipv4Addr) -> Result<Option<I
 }
 
 /// Parses `exec,privileged,host-volumes=/srv,parameters`.
-pub(super) fn allow(given: Option<String>) -> Result<Allow, BadSetting> {
+pub fn allow(given: Option<String>) -> Result<Allow, BadSetting> {
     let mut allow = Allow::default();
     let Some(raw) = given else { return Ok(allow) };
     for item in raw.split(',').map(str::trim).filter(|item| !item.is_empty()) {

@@ -107,3 +107,13 @@ fn describe_setting(text: &str, line: usize, message: &str) -> Option<String> {
 fn invalid_file(path: &Path, reason: &str) -> BadSetting {
     BadSetting::new("--config", path.display().to_string(), reason)
 }
+
+/// The index of the line that has `key` in `table`, or else of one that has it as a comment.
+pub fn find_key(text: &str, table: &str, key: &str) -> Option<usize> {
+    let lines = text.lines().map(str::trim).enumerate().skip_while(|(_, line)| *line != format!("[{table}]"));
+    let lines = lines.skip(1).take_while(|(_, line)| !line.starts_with('['));
+    let found = lines.filter(|(_, line)| {
+        line.split_once('=').is_some_and(|(name, _)| name.trim_matches(['#', ' ']) == key)
+    });
+    found.min_by_key(|(_, line)| line.starts_with('#')).map(|(index, _)| index)
+}

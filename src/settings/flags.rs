@@ -70,13 +70,16 @@ flags! {
         /// Cluster address that others connect to; required if --cluster is 0.0.0.0 [default: --cluster]
         #[arg(long, env = "PLATFORMD_ADVERTISE_CLUSTER", value_name = "HOST:PORT")]
         pub advertise_cluster: Option<String>,
+        /// Address that is replaced in the other flags if this machine no longer has it; 'init' and 'join' set it
+        #[arg(long, env = "PLATFORMD_DETECTED_ADDRESS", value_name = "ADDRESS")]
+        pub detected_address: Option<String>,
         /// File with the cluster secret from 'platformd secret create'; required beyond loopback
         #[arg(long, env = "PLATFORMD_CLUSTER_SECRET_FILE", value_name = "FILE")]
         pub cluster_secret_file: Option<PathBuf>,
         /// File with one line NAME:PASSWORD per API user; required beyond loopback
         #[arg(long, env = "PLATFORMD_HTTP_CREDENTIALS", value_name = "FILE")]
         pub http_credentials: Option<PathBuf>,
-        /// Append a JSON line to this file for every change and every refused request
+        /// Append a JSON line to this file for every change and every refused request [default: 'platformd settings']
         #[arg(long, env = "PLATFORMD_AUDIT_LOG", value_name = "FILE")]
         pub audit_log: Option<PathBuf>,
         /// Further names of this master, for its certificate and for browsers, such as '*.example.com'
@@ -86,7 +89,7 @@ flags! {
         #[arg(long, env = "PLATFORMD_INSECURE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
               default_missing_value = "true", value_parser = BoolishValueParser::new())]
         pub insecure: Option<bool>,
-        /// Order certificates for host names by ACME, with this contact; accepts the authority's terms [default: off]
+        /// Order certificates for host names by ACME, with this contact; accepts the CA's terms [default: 'platformd settings']
         #[arg(long, env = "PLATFORMD_ACME_EMAIL", value_name = "ADDRESS")]
         pub acme_email: Option<String>,
         /// Directory of the ACME server [default: Let's Encrypt]
@@ -95,7 +98,7 @@ flags! {
         /// File with the authorities (PEM) to trust for connections to the ACME server [default: those of the system]
         #[arg(long, env = "PLATFORMD_ACME_CA_FILE", value_name = "FILE")]
         pub acme_ca_file: Option<PathBuf>,
-        /// Directory for scheduled backups, which the leader writes [default: none are written]
+        /// Directory for scheduled backups, which the leader writes [default: 'platformd settings']
         #[arg(long, env = "PLATFORMD_BACKUP_DIR", value_name = "DIR")]
         pub backup_dir: Option<PathBuf>,
         /// Time between two scheduled backups [default: 1h]
@@ -162,6 +165,9 @@ flags! {
         /// are on loopback]
         #[arg(long, env = "PLATFORMD_HOSTNAME", value_name = "NAME")]
         pub hostname: Option<String>,
+        /// Address that is replaced in the other flags if this machine no longer has it; 'init' and 'join' set it
+        #[arg(long, env = "PLATFORMD_DETECTED_ADDRESS", value_name = "ADDRESS")]
+        pub detected_address: Option<String>,
         /// Resources for tasks, such as 'cpus:4;cpus(db):2;mem:8192;ports:[31000-32000]' [default: measured]
         #[arg(long, env = "PLATFORMD_RESOURCES", value_name = "RESOURCES")]
         pub resources: Option<String>,

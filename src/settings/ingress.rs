@@ -1,6 +1,6 @@
 //! Checks the settings for host names and service ports.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
 
@@ -8,7 +8,6 @@ use super::{AgentFlags, BadSetting};
 use crate::agent::IngressSettings;
 use crate::service::SERVICE_PORTS;
 
-const TRUSTED_PROXIES_MAX: usize = 256;
 const GROUP_BYTES_MAX: usize = 100;
 
 pub(super) fn of_agent(flags: &AgentFlags) -> Result<IngressSettings, BadSetting> {
@@ -53,17 +52,5 @@ fn group(raw: String) -> Result<String, BadSetting> {
 }
 
 fn trusted_proxies(raw: &str) -> Result<Vec<IpNet>, BadSetting> {
-    let invalid = |problem: String| BadSetting::new("--trusted-proxies", raw, problem);
-    let network = |text: &str| {
-        let parsed = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-        parsed.ok_or_else(|| {
-            invalid(format!("{text:?} is not a network; expected a list such as 10.0.0.0/24,10.0.1.7"))
-        })
-    };
-    let parts = raw.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let networks: Vec<IpNet> = parts.map(network).collect::<Result<_, _>>()?;
-    if networks.len() > TRUSTED_PROXIES_MAX {
-        return Err(invalid(format!("expected at most {TRUSTED_PROXIES_MAX} networks; use larger ones")));
-    }
-    Ok(networks)
+    crate::domain::parse_networks(raw).map_err(|problem| BadSetting::new("--trusted-proxies", raw, problem))
 }

@@ -6,13 +6,11 @@ use std::time::Duration;
 use super::api_addresses::{self, HttpsSettings, ListenAddress};
 use super::http_hosts::http_hosts;
 use super::values::{self, Exposure};
-use super::{
-    AcmeSettings, Address, BackupSettings, BadSetting, DnsSettings, LogSettings, MasterFlags, acme, backup,
-    dns,
-};
+use super::{Address, BadSetting, DetectedAddress, DnsSettings, LogSettings, MasterFlags, dns, shared};
 use crate::domain::{DatacenterName, Strategy};
 use crate::frameworks::FrameworkLimits;
 use crate::raft::RaftTiming;
+use crate::state::OwnSettings;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterSettings {
@@ -38,10 +36,10 @@ pub struct MasterSettings {
     pub audit_log: Option<PathBuf>,
     /// The names in `--http-hosts`, the advertised names, and those of the other masters.
     pub http_hosts: Vec<String>,
-    /// `None` if this master orders no certificates.
-    pub acme: Option<Box<AcmeSettings>>,
-    /// `None` if this master writes no scheduled backups.
-    pub backups: Option<BackupSettings>,
+    /// Without the content of `acme_ca_file`.
+    pub own: OwnSettings,
+    pub acme_ca_file: Option<PathBuf>,
+    pub detected_address: Option<DetectedAddress>,
     /// Unchecked, since the limit of open files is raised later; see [`Self::checked_max_connections`].
     max_connections: Option<usize>,
     pub timing: RaftTiming,
@@ -74,7 +72,9 @@ const BRAKE_TIME: Duration = Duration::from_secs(120);
 
 impl MasterSettings {
     /// Checks flags and adds defaults.
-    pub fn from_flags(flags: MasterFlags) -> Result<Self, BadSetting> {
+    pub fn from_flags(mut flags: MasterFlags) -> Result<Self, BadSetting> {
+        let detected_address = DetectedAddress::of_master(&mut flags)?;
+        let own_settings = shared::own_settings(&flags)?;
         let http = api_addresses::http(&flags)?;
         let cluster = values::address("--cluster", flags.cluster.clone(), "127.0.0.1:5050")?;
         let advertise_cluster =
@@ -132,8 +132,9 @@ impl MasterSettings {
             http_credentials: flags.http_credentials,
             audit_log: flags.audit_log,
             http_hosts,
-            acme: acme::acme(flags.acme_email, flags.acme_directory, flags.acme_ca_file)?,
-            backups: backup::backups(flags.backup_dir, flags.backup_every, flags.backup_keep)?,
+            own: own_settings,
+            acme_ca_file: flags.acme_ca_file,
+            detected_address,
             max_connections: flags.max_connections,
             timing: RaftTiming {
                 election_timeout: values::duration(

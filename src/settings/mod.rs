@@ -3,10 +3,9 @@
 //! In order of precedence: flag, environment variable, file, default. `from_flags` of
 //! [`MasterSettings`], [`AgentSettings`] and [`DevSettings`] checks the values.
 
-mod acme;
 mod agent;
 mod api_addresses;
-mod backup;
+mod detected_address;
 mod dev;
 mod dns;
 mod file;
@@ -16,16 +15,16 @@ mod ingress;
 mod machine;
 mod master;
 mod proxy;
+mod shared;
 mod values;
 
 pub use crate::domain::{Address, parse_duration, separator_warning};
-pub use acme::AcmeSettings;
-pub use agent::{AgentSettings, Allow, Runtime};
+pub use agent::{AgentSettings, Allow, Runtime, allow as parse_allow};
 pub use api_addresses::{CertificateFiles, HttpsSettings, ListenAddress};
-pub use backup::BackupSettings;
+pub use detected_address::{BEYOND_DEFAULT_ROUTE, DetectedAddress, replace_host, source_address};
 pub use dev::{AGENTS_MAX, DATACENTERS_MAX, DevSettings};
 pub use dns::DnsSettings;
-pub use file::{Roles, SettingsFile};
+pub use file::{Roles, SettingsFile, find_key};
 pub use flags::{AgentFlags, DevFlags, MasterFlags};
 pub use machine::{ResourceSettings, shadowed_attributes};
 pub use master::MasterSettings;

@@ -273,7 +273,7 @@ impl Agent {
                         | FromMaster::HeartbeatAck { .. }
                         | FromMaster::Routes(_)
                         | FromMaster::Catalog(_)
-                        | FromMaster::SendCatalog
+                        | FromMaster::SendCatalog | FromMaster::Settings { .. }
                         | FromMaster::ExecutorMessage { .. }
                         | FromMaster::RemoveImages { .. }
                         | FromMaster::RemoveVolumes { .. }

@@ -68,6 +68,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         "Operations",
         pages! {
             "install" "docs/operations/install.md"
+            "settings" "docs/operations/settings.md"
             "security" "docs/operations/security.md"
             "tls" "docs/operations/tls.md"
             "access" "docs/operations/access.md"
@@ -128,6 +129,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
     "examples/every-agent.json" "examples/notes.json" "examples/web.yaml"
     "examples/monitoring/alerts.test.yml" "examples/monitoring/alerts.yml" "examples/monitoring/prometheus.yml"
+    "examples/monitoring/prometheus-cluster.yml"
     "examples/monitoring/dashboards/app.json" "examples/monitoring/dashboards/cluster.json"
     "examples/framework/executor.py" "examples/framework/scheduler.py"
     "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"

@@ -123,6 +123,9 @@ pub struct JoinResponse {
     /// For masters only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<MasterFiles>,
+    /// For masters only: the HTTPS addresses of all members, also of those without a vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub https: Vec<String>,
 }
 
 /// The content of the files that all masters share.

@@ -153,3 +153,28 @@ fn reads_and_restores_backup_of_format_1() {
     let state = &restored.contents.state;
     assert_eq!((state.apps.len(), state.is_braked_after_restore()), (2, true));
 }
+
+#[test]
+fn reads_log_entry_about_settings_and_machines() {
+    use platformd::domain::{FileContent, MachineReport};
+    use platformd::state::{Sealed, SettingChange};
+    let (clear, encrypted) =
+        (Sealed::Clear(FileContent::new(b"pw")), Sealed::Encrypted { key: 7, bytes: FileContent::new(b"x") });
+    let changes = [
+        SettingChange::Set { text: "ci".to_owned(), secret: Some(clear.clone()) },
+        SettingChange::Encrypt { expected: clear, secret: encrypted },
+        SettingChange::Unset,
+    ];
+    let report = MachineReport {
+        name: "m1".to_owned(),
+        problems: [("log-sink".to_owned(), "refused".to_owned())].into(),
+    };
+    let changes = changes.map(|change| Command::ChangeSetting { key: "registry:ghcr.io".to_owned(), change });
+    check(
+        "entry-settings.bin",
+        changes
+            .into_iter()
+            .chain([Command::RecordMachine { agent: agent(1), report: report.into() }])
+            .collect(),
+    );
+}

@@ -2,7 +2,7 @@
 
 use std::process::Command as Process;
 
-use platformd::agent::FirewallRules;
+use platformd::agent::{FirewallRules, PortsAndAddresses};
 use platformd::domain::{AgentInfo, Level};
 use platformd::endpoints::{AppHosts, RoutingTable, ServiceRoutes, TrafficMode};
 use platformd::state::{ClusterState, Command};
@@ -38,6 +38,18 @@ fn host_has_instances_throughout_a_change_of_its_service_port() {
     check(&cluster.state);
     ports.dedup();
     assert_eq!(ports, [10_000, 10_001]);
+}
+
+#[test]
+fn routes_follow_an_agent_to_its_new_address() {
+    let mut cluster = cluster();
+    cluster.deploy(&an_app("/web").service_ports(&[10_000]));
+    cluster.settle();
+    let before = cluster.state.clone();
+    let mut table = RoutingTable::of(&before);
+    cluster.record(vec![an_agent("a1").with_proxy().hostname("192.0.2.9").register()]);
+    assert!(table.update(&before, &cluster.state));
+    assert_eq!(table.services().next().unwrap().endpoints[0].host, "192.0.2.9");
 }
 
 #[test]
@@ -116,11 +128,21 @@ fn firewall_admits_only_hosts_of_the_cluster_to_private_ports() {
     if !in_namespaces().arg("nft list tables && ip link").output().is_ok_and(|it| it.status.success()) {
         return not_run("firewall of private ports", "needs root, nft and ip");
     }
-    let addresses = Some(["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()].into());
-    let networks =
-        [platformd::protocol::ContainerNetwork { gateway: [172, 18, 0, 1].into(), prefix_length: 16 }];
-    let first = FirewallRules { ports: [31_000].into(), addresses, networks: networks.into() };
-    let after_restart = FirewallRules { ports: [31_000, 31_001].into(), ..FirewallRules::default() };
+    let trusted = Some(
+        ["192.0.2.2/32", "192.0.2.0/31", "192.0.2.1/32", "2001:db8::2/128"]
+            .map(|it| it.parse().unwrap())
+            .into(),
+    );
+    let private = |ports: &[u16]| PortsAndAddresses {
+        host_ports: ports.iter().copied().collect(),
+        ..Default::default()
+    };
+    let first = FirewallRules {
+        private: private(&[31_000]),
+        trusted,
+        networks: ["172.18.0.1/16".parse().unwrap()].into(),
+    };
+    let after_restart = FirewallRules { private: private(&[31_000, 31_001]), ..FirewallRules::default() };
     let scripts = [first, after_restart, FirewallRules::default()].map(|rules| rules.script("test"));
     let output =
         in_namespaces().arg(FIREWALL_SCRIPT).arg(crate::spawned::binary()).args(scripts).output().unwrap();

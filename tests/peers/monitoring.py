@@ -55,7 +55,8 @@ def has_value(expression, value):
 def firing():
     """The name of each alert, with the app, job or code that it is about."""
     alerts = [it["labels"] for it in send(prometheus_port, "GET", "/api/v1/alerts")["data"]["alerts"] if it["state"] == "firing"]
-    return sorted((it["alertname"], it.get("app") or it.get("job_id") or it.get("code") or it.get("cluster", "")) for it in alerts)
+    subjects = ["app", "job_id", "code", "job", "cluster"]
+    return sorted((it["alertname"], next((it[label] for label in subjects if label in it), "")) for it in alerts)
 
 
 def until(what, condition):
@@ -85,7 +86,7 @@ def start_prometheus():
     entry = re.compile(r" +- url: .*\n.*refresh_interval.*\n")
     config = entry.sub(lambda found: "".join(found[0].replace(":8080", f":{port}") for port in http_ports), config)
     (directory / "prometheus.yml").write_text(config)
-    (directory / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text()))
+    (directory / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text()).replace("[1m]", "[5s]"))
     start("prometheus", "prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data",
           f"--web.listen-address=127.0.0.1:{prometheus_port}")
 
@@ -172,7 +173,7 @@ def query_dashboards():
 def break_machines():
     for name in ["agent1", "agent2"]:
         processes[name].send_signal(signal.SIGSTOP)
-    expect(("PlatformdAgentUnavailable", "dc1"), ("PlatformdBrakeOn", "dc1"))
+    expect(("PlatformdAgentUnavailable", "dc1"), ("PlatformdBrakeOn", "dc1"), ("PlatformdTargetDown", "platformd-agents"))
     assert not {"PlatformdMasterDown", "PlatformdNoLeader"} & {name for name, _ in firing()}, firing()
     processes["master1"].kill()
     expect(("PlatformdMasterDown", "dc1"))

@@ -6,6 +6,7 @@ cd "$(dirname "$0")/../.."
 . tests/peers/prometheus.bash
 
 promtool check config examples/monitoring/prometheus.yml >/dev/null
+promtool check config --syntax-only examples/monitoring/prometheus-cluster.yml >/dev/null
 promtool test rules examples/monitoring/alerts.test.yml
 
 platformd=$(binary_under_test)

@@ -206,6 +206,8 @@ fn describe(effect: &Effect) -> String {
             format!("conditions {:?}", conditions.messages().collect::<Vec<_>>())
         }
         Effect::Send(FromAgent::Heartbeat { .. }) => "heartbeat".to_owned(),
+        Effect::Send(FromAgent::Machine(report)) => format!("{report:?}"),
+        Effect::ApplySettings(settings) => format!("{settings:?}"),
         Effect::Send(FromAgent::ExecutorMessage { .. }) => "executor message".to_owned(),
         Effect::Send(FromAgent::Measured(report)) => format!("{report:?}"),
         Effect::Send(FromAgent::OrphanedTasks { tasks }) => {

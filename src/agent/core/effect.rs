@@ -185,6 +185,7 @@ pub(crate) enum Effect {
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),
+    ApplySettings(platformd_core::protocol::SharedSettings),
     /// Passes changes of the service catalog on to the DNS server.
     UpdateCatalog(CatalogChanges),
     /// Sends the catalog of the DNS server to the leader.

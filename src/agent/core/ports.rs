@@ -1,8 +1,10 @@
 //! The host ports of the live tasks.
 
-use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use super::AgentCore;
+use super::record::TaskRecord;
+use crate::PrivatePorts;
 use platformd_core::domain::PortRanges;
 
 impl AgentCore {
@@ -14,7 +16,15 @@ impl AgentCore {
         }))
     }
 
-    pub(crate) fn private_ports(&self) -> BTreeSet<u16> {
-        self.live_tasks().flat_map(|task| task.record.launch.private_ports.iter().copied()).collect()
+    pub(crate) fn private_ports(&self) -> PrivatePorts {
+        let mut all = PrivatePorts::default();
+        for TaskRecord { launch, status, .. } in self.live_tasks().map(|task| &task.record) {
+            all.always.host_ports.extend(&launch.private_ports);
+            all.if_guarded.host_ports.extend(&launch.guarded_ports);
+            let part = if launch.private_ports.is_empty() { &mut all.if_guarded } else { &mut all.always };
+            let addresses = status.ip_addresses.iter().filter(|_| launch.needs_runtime());
+            part.containers.extend(addresses.filter_map(|address| address.parse::<IpAddr>().ok()));
+        }
+        all
     }
 }

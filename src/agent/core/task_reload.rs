@@ -15,6 +15,11 @@ const SIGNAL_DELAY: Duration = Duration::from_secs(5);
 impl Task {
     /// Does nothing unless `launch` is newer than every configuration received so far.
     pub(crate) fn reload(&mut self, launch: TaskLaunch, batch: &mut EffectBatch) {
+        // An earlier release has started the task.
+        if self.record.launch.guarded_ports != launch.guarded_ports {
+            self.record.launch.guarded_ports.clone_from(&launch.guarded_ports);
+            batch.save(self.record.task());
+        }
         let latest = self.newer_launch.as_deref().unwrap_or(&self.record.launch);
         if launch.reload_index > latest.reload_index {
             self.newer_launch = Some(Box::new(launch));

@@ -196,7 +196,10 @@ impl Fetcher {
         let allowed = self.allowed_dirs.iter().any(|dir| Path::new(path).starts_with(dir));
         let real = fs::canonicalize(path).map_err(|error| error.to_string())?;
         if !allowed || !self.allowed_dirs.iter().any(|dir| real.starts_with(dir)) {
-            return Err(format!("this agent does not allow it; start it with --allow host-volumes={path}"));
+            return Err(format!(
+                "this agent does not allow it; {}",
+                crate::allow_advice::allow_advice(&format!("host-volumes={path}"))
+            ));
         }
         download::copy(move || File::open(real).map_err(|error| error.to_string()), target, cancelled)
     }

@@ -209,6 +209,16 @@ impl TaskCgroups {
     }
 }
 
+/// Removes the groups that contain those of tasks. The kernel refuses this while any task has one.
+pub fn remove_empty_parents() {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    for line in mounts.lines() {
+        if let [_, point, "cgroup" | "cgroup2", ..] = line.split(' ').collect::<Vec<_>>().as_slice() {
+            let _may_be_in_use = fs::remove_dir(Path::new(point).join(TASKS_GROUP));
+        }
+    }
+}
+
 /// The value in a line such as `oom_kill 3`.
 pub(super) fn counter_in(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())

@@ -8,7 +8,13 @@ use platformd_core::domain::{PullProgress, UnusedImage};
 /// Source: `imageGCHighThresholdPercent` of Kubernetes.
 pub const IMAGE_GC_PERCENT: u8 = 85;
 
+/// The logins of the cluster, by registry.
+pub type Logins = std::collections::BTreeMap<String, platformd_core::domain::RegistryLogin>;
+
 pub trait ImageStore: Send + Sync + 'static {
+    /// Replaces all earlier ones.
+    fn set_logins(&self, logins: Logins);
+
     /// The pulls that tasks wait for now.
     fn pulls(&self) -> Vec<PullProgress>;
 

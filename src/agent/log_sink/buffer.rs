@@ -73,6 +73,10 @@ impl Buffer {
         self.filled.notify_one();
     }
 
+    pub(super) fn clear(&self) {
+        *self.lines() = Lines::default();
+    }
+
     pub(super) fn waiting_bytes(&self) -> usize {
         self.lines().bytes
     }

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, StatusCode, header};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 
@@ -82,13 +83,18 @@ struct BulkError {
     reason: Option<String>,
 }
 
-/// Never returns.
-pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
-    let mut is_available = true;
+/// Returns when there is no target. `problem` holds the first error since lines were last delivered.
+pub(super) async fn run(
+    mut targets: watch::Receiver<Option<LogTarget>>,
+    agent: &str,
+    buffer: &Buffer,
+    problem: &watch::Sender<Option<String>>,
+) {
     loop {
         let mut lines = buffer.take(BATCH_BYTES).await;
         let (mut delay, mut limited) = (RETRY_DELAY, 0);
         loop {
+            let Some(target) = &targets.borrow_and_update().clone() else { return };
             let sent = timeout(SEND_TIMEOUT, send(target, agent, &lines)).await;
             let timed_out = |_| Err(SendError::Unavailable(format!("no response within {SEND_TIMEOUT:?}")));
             let retry_reason = match sent.unwrap_or_else(timed_out) {
@@ -108,15 +114,18 @@ pub(super) async fn run(target: &LogTarget, agent: &str, buffer: &Buffer) {
                 }
                 Err(SendError::Unavailable(reason)) => Some(reason),
             };
-            let Some(reason) = retry_reason else { break };
-            if std::mem::take(&mut is_available) {
+            let Some(reason) = retry_reason else {
+                if problem.send_replace(None).is_some() {
+                    tracing::info!(?target, "log sink available again");
+                }
+                break;
+            };
+            if problem.borrow().is_none() && !targets.has_changed().unwrap_or(false) {
                 tracing::warn!(?target, reason, "log sink unavailable; retrying");
+                problem.send_replace(Some(reason));
             }
-            sleep(delay).await;
+            let _has_changed = timeout(delay, targets.changed()).await;
             delay = (delay * 2).min(RETRY_DELAY_MAX);
-        }
-        if !std::mem::replace(&mut is_available, true) {
-            tracing::info!(?target, "log sink available again");
         }
         if buffer.waiting_bytes() < BATCH_BYTES {
             sleep(BATCH_DELAY).await;
@@ -197,7 +206,7 @@ async fn connect(target: &LogTarget) -> io::Result<impl AsyncRead + AsyncWrite +
     let stream = TcpStream::connect(target.address.as_str()).await?;
     let Some(tls) = &target.tls else { return Ok(Either::Left(stream)) };
     let stream = tls.connector.connect(target.host(), stream).await.map_err(|error| {
-        io::Error::other(format!("TLS handshake failed: {error}; check the port and ca-file of --log-sink"))
+        io::Error::other(format!("TLS handshake failed: {error}; check the port and ca-file of log-sink"))
     })?;
     Ok(Either::Right(stream))
 }
@@ -229,7 +238,7 @@ async fn post(target: &LogTarget, path: &str, kind: &str, body: String) -> Resul
             Err(SendError::RejectedBatch(reason()))
         }
         StatusCode::UNAUTHORIZED if matches!(target.kind, Kind::Loki { tenant: None, .. }) => {
-            let advice = "if Loki has tenants, use --log-sink loki://HOST:PORT/TENANT";
+            let advice = "if Loki has tenants, set log-sink to loki://HOST:PORT/TENANT";
             Err(SendError::Unavailable(format!("{}; {advice}", reason())))
         }
         _ => Err(SendError::Unavailable(reason())),

@@ -1,4 +1,5 @@
-//! Keeps machines outside the cluster from the private host ports of containers, with a table of nftables.
+//! Keeps machines outside the cluster from private host ports and from the addresses of containers, with a table of
+//! nftables.
 //!
 //! The engine forwards published ports in the kernel, past the proxy. The table filters before that, and stays while the
 //! agent is down.
@@ -14,50 +15,61 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::lookup_host;
 use tokio::process::Command;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ResolverClient;
+use crate::{PortsAndAddresses, PrivatePorts};
+use platformd_base::env::bridges::container_bridges;
 use platformd_core::domain::fingerprint;
-use platformd_core::protocol::ContainerNetwork;
 
 /// Exists while the table may exist.
 const MARKER_FILE: &str = "proxy.firewall";
+/// Exists while the cluster guards assigned ports, so that an agent that restarts without a leader does not open them.
+const GUARD_FILE: &str = "proxy.guard";
 /// How often names are resolved and the table is written again, in case it was deleted.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest wait for `nft`, and for all names together.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS: usize = 16;
 
-/// What the table lets through to its ports, besides this host and the containers on Docker's default bridge.
+/// The table lets this host through, too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirewallRules {
-    pub ports: BTreeSet<u16>,
-    /// Of the cluster's hosts. `None` keeps those that the table has.
-    pub addresses: Option<BTreeSet<IpAddr>>,
-    pub networks: BTreeSet<ContainerNetwork>,
+    pub private: PortsAndAddresses,
+    /// The cluster's hosts and the trusted networks. `None` keeps those that the table has.
+    pub trusted: Option<BTreeSet<IpNet>>,
+    /// Networks of containers on this host.
+    pub networks: BTreeSet<Ipv4Net>,
 }
 
 impl FirewallRules {
-    /// One transaction for `nft -f`. Deletes the table if there are no ports.
+    /// One transaction for `nft -f`. Deletes the table if nothing is private.
     pub fn script(&self, table: &str) -> String {
         let table = format!("inet {table}");
         let mut script = format!("add table {table}\n");
-        if self.ports.is_empty() {
+        if self.is_empty() {
             return format!("{script}delete table {table}\n");
         }
-        let family = |is_v4: bool| {
-            let addresses = self.addresses.as_ref()?.iter().filter(|address| address.is_ipv4() == is_v4);
-            Some(addresses.map(ToString::to_string).collect::<Vec<_>>())
-        };
+        // The intervals of a set must not overlap.
+        let trusted = self.trusted.as_ref().map(|all| IpNet::aggregate(&all.iter().copied().collect()));
+        let trusted =
+            |is_v4: bool| Some(texts(trusted.as_ref()?.iter().filter(|it| it.addr().is_ipv4() == is_v4)));
+        let containers =
+            |is_v4: bool| Some(texts(self.private.containers.iter().filter(|it| it.is_ipv4() == is_v4)));
         let sets = [
-            ("private_ports", "inet_service", Some(self.ports.iter().map(ToString::to_string).collect())),
-            ("hosts_v4", "ipv4_addr", family(true)),
-            ("hosts_v6", "ipv6_addr", family(false)),
+            ("private_ports", "inet_service", Some(texts(self.private.host_ports.iter()))),
+            ("containers_v4", "ipv4_addr", containers(true)),
+            ("containers_v6", "ipv6_addr", containers(false)),
+            ("trusted_v4", "ipv4_addr; flags interval", trusted(true)),
+            ("trusted_v6", "ipv6_addr; flags interval", trusted(false)),
+            // Release 0.2.0 has the hosts in these.
+            ("hosts_v4", "ipv4_addr", self.trusted.as_ref().map(|_| Vec::new())),
+            ("hosts_v6", "ipv6_addr", self.trusted.as_ref().map(|_| Vec::new())),
         ];
         for (set, kind, elements) in sets {
             let _ = writeln!(script, "add set {table} {set} {{ type {kind}; }}");
@@ -70,114 +82,200 @@ impl FirewallRules {
         // After connection tracking (-200), and before the engine changes the destination (-100).
         let _ = writeln!(script, "add chain {table} guard {{ type filter hook prerouting priority -150; }}");
         let _ = writeln!(script, "flush chain {table} guard");
-        let networks = self.networks.iter().filter_map(|it| Ipv4Net::new(it.gateway, it.prefix_length).ok());
-        let allowed = [
+        let accepted = [
             "ct state established,related",
             "iifname { \"lo\", \"docker0\" }",
+            "ip saddr @trusted_v4",
+            "ip6 saddr @trusted_v6",
             "ip saddr @hosts_v4",
             "ip6 saddr @hosts_v6",
+            "ip6 saddr @containers_v6",
+            "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }",
         ];
-        for condition in allowed
-            .map(str::to_owned)
-            .into_iter()
-            .chain(networks.map(|it| format!("ip saddr {}", it.trunc())))
-        {
+        let networks = self.networks.iter().map(|network| format!("ip saddr {}", network.trunc()));
+        for condition in texts(accepted.iter()).into_iter().chain(networks) {
             let _ = writeln!(script, "add rule {table} guard {condition} accept");
         }
-        let private = "meta l4proto { tcp, udp } th dport @private_ports fib daddr type local";
-        format!("{script}add rule {table} guard {private} drop\n")
+        let dropped = [
+            "meta l4proto { tcp, udp } th dport @private_ports fib daddr type local",
+            // Before version 28, Docker accepts packets that a neighbour routes to a container.
+            "ip daddr @containers_v4",
+            "ip6 daddr @containers_v6",
+        ];
+        for condition in dropped {
+            let _ = writeln!(script, "add rule {table} guard {condition} drop");
+        }
+        script
     }
+
+    fn is_empty(&self) -> bool {
+        self.private == PortsAndAddresses::default()
+    }
+}
+
+fn texts(items: impl Iterator<Item = impl ToString>) -> Vec<String> {
+    items.map(|item| item.to_string()).collect()
+}
+
+/// Deletes the table of an agent that is not running. `dir` is its data directory.
+///
+/// # Errors
+/// If there may be a table, and `nft` fails.
+pub async fn delete_firewall(dir: &Path) -> io::Result<()> {
+    let marker = dir.join(MARKER_FILE);
+    let Ok(table) = std::fs::read_to_string(&marker) else { return Ok(()) };
+    run_nft(&FirewallRules::default().script(&table)).await?;
+    std::fs::remove_file(marker)
 }
 
 pub(super) struct Firewall {
     marker: PathBuf,
+    guard_file: PathBuf,
     /// Differs between the agents of one machine.
     table: String,
     resolver: Arc<ResolverClient>,
     state: Mutex<FirewallState>,
-    /// Held while `nft` runs, so that older rules cannot replace newer ones.
-    writing: tokio::sync::Mutex<()>,
+    /// The rules in the kernel. Held while `nft` runs, so that older rules cannot replace newer ones.
+    written: tokio::sync::Mutex<Option<FirewallRules>>,
     changed: Notify,
 }
 
 #[derive(Default)]
 struct FirewallState {
     /// `None` until the agent has loaded its tasks.
-    ports: Option<BTreeSet<u16>>,
-    /// Names and addresses. `None` until the leader has sent them.
+    ports: Option<PrivatePorts>,
+    /// Names, addresses and networks. `None` until the leader has sent them.
     hosts: Option<Vec<String>>,
-    addresses: Option<BTreeSet<IpAddr>>,
+    trusted: Option<BTreeSet<IpNet>>,
+    guards_ports: bool,
+    /// Of the latest attempt to write the table.
+    error: Option<String>,
 }
 
 impl Firewall {
     pub(super) fn new(dir: &Path, resolver: Arc<ResolverClient>) -> Self {
         let table = format!("platformd_{:x}", fingerprint(dir.as_os_str().as_encoded_bytes()));
-        let (state, writing, changed) = Default::default();
-        Self { marker: dir.join(MARKER_FILE), table, resolver, state, writing, changed }
+        let (marker, guard_file) = (dir.join(MARKER_FILE), dir.join(GUARD_FILE));
+        let state =
+            Mutex::new(FirewallState { guards_ports: guard_file.exists(), ..FirewallState::default() });
+        Self {
+            marker,
+            guard_file,
+            table,
+            resolver,
+            state,
+            written: Default::default(),
+            changed: Notify::new(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, FirewallState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_ports(&self, ports: BTreeSet<u16>) {
+    pub(super) fn set_ports(&self, ports: PrivatePorts) {
         if self.state().ports.replace(ports.clone()) != Some(ports) {
             self.changed.notify_one();
         }
     }
 
-    pub(super) fn set_hosts(&self, hosts: Vec<String>) {
-        self.state().hosts = Some(hosts);
+    pub(super) fn set_hosts(&self, hosts: Vec<String>, guards_ports: bool) {
+        let mut state = self.state();
+        (state.hosts, state.guards_ports) = (Some(hosts), guards_ports);
         self.changed.notify_one();
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let state = self.state();
+        let error = state.error.as_ref().filter(|_| state.guards_ports)?;
+        Some(format!(
+            "the ports of its tasks are open to all: {error}; install nftables, and run the agent as root"
+        ))
     }
 
     /// Keeps the table up to date.
     pub(super) async fn run(&self) -> Infallible {
         let mut resolved = BTreeMap::new();
-        let mut last_error = None;
+        let mut refresh_at = Instant::now();
         loop {
+            let is_due = Instant::now() >= refresh_at;
             let hosts = self.state().hosts.clone();
             if let Some(hosts) = hosts {
-                resolve(hosts, &mut resolved).await;
-                self.state().addresses = Some(resolved.values().flatten().copied().collect());
+                if is_due || !resolved.keys().eq(hosts.iter().collect::<BTreeSet<_>>()) {
+                    resolve(hosts, &mut resolved).await;
+                }
+                self.state().trusted = Some(resolved.values().flatten().copied().collect());
             }
-            let error = self.write().await.err().map(|error| error.to_string());
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::warn!(error, "failed to update the firewall of private ports");
+            if is_due {
+                (*self.written.lock().await, refresh_at) = (None, Instant::now() + REFRESH_INTERVAL);
             }
-            last_error = error;
-            tokio::select! {
-                () = self.changed.notified() => {}
-                () = sleep(REFRESH_INTERVAL) => {}
-            }
+            let _logged = self.write().await;
+            let _is_due = timeout_at(refresh_at, self.changed.notified()).await;
         }
     }
 
-    /// Writes the current rules to the kernel.
+    /// Writes the current rules to the kernel, unless it has them.
     pub(super) async fn write(&self) -> io::Result<()> {
-        let _writing = self.writing.lock().await;
-        let rules = {
-            let state = self.state();
-            let Some(ports) = state.ports.clone() else { return Ok(()) };
-            FirewallRules { ports, addresses: state.addresses.clone(), networks: self.resolver.networks() }
-        };
-        match (rules.ports.is_empty(), self.marker.exists()) {
-            (true, false) => return Ok(()),
-            (false, false) => std::fs::write(&self.marker, &self.table)?,
-            (_, true) => {}
+        let mut written = self.written.lock().await;
+        let Some((rules, guards_ports)) = self.rules() else { return Ok(()) };
+        if guards_ports != self.guard_file.exists() {
+            let file = &self.guard_file;
+            let _retried = if guards_ports { std::fs::write(file, "") } else { std::fs::remove_file(file) };
+            *written = None;
         }
-        timeout(TIMEOUT, run_nft(&rules.script(&self.table))).await??;
-        if rules.ports.is_empty() { std::fs::remove_file(&self.marker) } else { Ok(()) }
+        if written.as_ref() == Some(&rules) {
+            return Ok(());
+        }
+        let result = self.apply(&rules, guards_ports).await;
+        *written = result.is_ok().then_some(rules);
+        let error = result.as_ref().err().map(ToString::to_string);
+        let earlier = std::mem::replace(&mut self.state().error, error.clone());
+        if let Some(error) = error.filter(|error| earlier.as_ref() != Some(error)) {
+            tracing::warn!(error, "failed to update the firewall of private ports");
+        }
+        result
+    }
+
+    /// Also returns whether assigned ports are guarded.
+    fn rules(&self) -> Option<(FirewallRules, bool)> {
+        let state = self.state();
+        let PrivatePorts { always: mut private, if_guarded } = state.ports.clone()?;
+        if state.guards_ports {
+            private.host_ports.extend(if_guarded.host_ports);
+            private.containers.extend(if_guarded.containers);
+        }
+        let served = self.resolver.networks().into_iter();
+        let served =
+            served.filter_map(|it| Ipv4Net::new(it.gateway, it.prefix_length).ok().map(|it| it.trunc()));
+        let networks = container_bridges().into_iter().map(|(_, network)| network).chain(served).collect();
+        Some((FirewallRules { private, trusted: state.trusted.clone(), networks }, state.guards_ports))
+    }
+
+    /// A cluster that guards ports learns whether `nft` works before the first task needs it.
+    async fn apply(&self, rules: &FirewallRules, guards_ports: bool) -> io::Result<()> {
+        let is_marked = self.marker.exists();
+        if rules.is_empty() && !is_marked && !guards_ports {
+            return Ok(());
+        }
+        if !is_marked {
+            std::fs::write(&self.marker, &self.table)?;
+        }
+        let result = run_nft(&rules.script(&self.table)).await;
+        if (result.is_ok() && rules.is_empty()) || (result.is_err() && !is_marked) {
+            std::fs::remove_file(&self.marker)?;
+        }
+        result
     }
 }
 
 /// A name that cannot be resolved in time keeps its earlier addresses.
-async fn resolve(hosts: Vec<String>, resolved: &mut BTreeMap<String, Vec<IpAddr>>) {
+async fn resolve(hosts: Vec<String>, resolved: &mut BTreeMap<String, Vec<IpNet>>) {
     let mut earlier = std::mem::take(resolved);
     let mut names = Vec::new();
     for host in hosts {
-        let addresses = if let Ok(address) = host.parse() {
-            vec![address]
+        let addresses = if let Ok(network) = host.parse().or_else(|_| host.parse::<IpAddr>().map(IpNet::from))
+        {
+            vec![network]
         } else {
             names.push(host.clone());
             earlier.remove(&host).unwrap_or_default()
@@ -185,7 +283,8 @@ async fn resolve(hosts: Vec<String>, resolved: &mut BTreeMap<String, Vec<IpAddr>
         resolved.insert(host, addresses);
     }
     let look_up = |name: String| async move {
-        let addresses = lookup_host((name.as_str(), 0)).await.ok()?.map(|address| address.ip()).collect();
+        let addresses =
+            lookup_host((name.as_str(), 0)).await.ok()?.map(|address| IpNet::from(address.ip())).collect();
         Some((name, addresses))
     };
     let mut lookups = stream::iter(names).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS);
@@ -202,10 +301,13 @@ async fn run_nft(script: &str) -> io::Result<()> {
     command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let spawned = command.kill_on_drop(true).spawn();
     let mut process = spawned.map_err(|error| io::Error::other(format!("cannot run nft: {error}")))?;
-    if let Some(mut input) = process.stdin.take() {
-        let _reported_by_status = input.write_all(script.as_bytes()).await;
-    }
-    let output = process.wait_with_output().await?;
+    let output = async {
+        if let Some(mut input) = process.stdin.take() {
+            let _reported_by_status = input.write_all(script.as_bytes()).await;
+        }
+        process.wait_with_output().await
+    };
+    let output = timeout(TIMEOUT, output).await??;
     if output.status.success() {
         return Ok(());
     }

@@ -12,6 +12,7 @@ const CERTIFICATES_PER_MESSAGE_MAX: usize = 200;
 #[derive(Default)]
 pub(super) struct IngressState {
     pub(super) cluster_hosts: Option<Vec<String>>,
+    pub(super) guards_ports: bool,
     challenges: Option<Vec<AcmeChallenge>>,
     certificates: BTreeMap<String, HostCertificate>,
     /// The ids of all certificates.
@@ -25,10 +26,17 @@ pub(super) struct IngressState {
 
 impl IngressState {
     pub(super) fn merge(&mut self, changes: IngressChanges) {
-        let IngressChanges { cluster_hosts, certificates, removed_certificates, certificate_ids, challenges } =
-            changes;
+        let IngressChanges {
+            cluster_hosts,
+            guards_ports,
+            certificates,
+            removed_certificates,
+            certificate_ids,
+            challenges,
+        } = changes;
         if cluster_hosts.is_some() {
-            (self.cluster_hosts, self.has_unsent_hosts) = (cluster_hosts, true);
+            (self.cluster_hosts, self.guards_ports, self.has_unsent_hosts) =
+                (cluster_hosts, guards_ports, true);
         }
         if challenges.is_some() {
             (self.challenges, self.has_unsent_challenges) = (challenges, true);
@@ -58,6 +66,7 @@ impl IngressState {
     pub(super) fn copy(&self) -> IngressChanges {
         IngressChanges {
             cluster_hosts: self.cluster_hosts.clone(),
+            guards_ports: self.guards_ports,
             certificates: self.certificates.values().cloned().collect(),
             ..IngressChanges::default()
         }

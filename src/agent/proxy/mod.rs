@@ -9,7 +9,6 @@ mod recent_traffic;
 mod resolver;
 mod table;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::net::IpAddr;
@@ -29,7 +28,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
 use self::firewall::Firewall;
-pub use self::firewall::FirewallRules;
+pub use self::firewall::{FirewallRules, delete_firewall};
 use self::recent_traffic::TrafficHistory;
 pub use self::resolver::ResolverClient;
 use self::table::RouteTable;
@@ -398,8 +397,8 @@ impl ProxyClient {
             "serving the stored routes until a leader sends others"
         );
         table.merge(routes);
-        if let Some((firewall, hosts)) = self.firewall.as_ref().zip(table.cluster_hosts()) {
-            firewall.set_hosts(hosts);
+        if let Some((firewall, (hosts, guards_ports))) = self.firewall.as_ref().zip(table.cluster_hosts()) {
+            firewall.set_hosts(hosts, guards_ports);
         }
     }
 
@@ -429,9 +428,9 @@ impl HostProxy for ProxyClient {
         let has_hosts = routes.ingress.cluster_hosts.is_some();
         self.update(|table| table.merge(routes));
         if let Some(firewall) = self.firewall.as_ref().filter(|_| has_hosts)
-            && let Some(hosts) = self.table().cluster_hosts()
+            && let Some((hosts, guards_ports)) = self.table().cluster_hosts()
         {
-            firewall.set_hosts(hosts);
+            firewall.set_hosts(hosts, guards_ports);
         }
         self.changed.notify_one();
     }
@@ -464,7 +463,11 @@ impl HostProxy for ProxyClient {
         std::future::ready(()).boxed()
     }
 
-    fn set_private_ports(&self, ports: BTreeSet<u16>) {
+    fn firewall_problem(&self) -> Option<String> {
+        self.firewall.as_ref()?.problem()
+    }
+
+    fn set_private_ports(&self, ports: crate::PrivatePorts) {
         if let Some(firewall) = &self.firewall {
             firewall.set_ports(ports);
         }

@@ -56,8 +56,9 @@ impl RouteTable {
         Self { settings, ..Self::default() }
     }
 
-    pub(super) fn cluster_hosts(&self) -> Option<Vec<String>> {
-        self.ingress.cluster_hosts.clone()
+    /// With whether assigned ports are guarded.
+    pub(super) fn cluster_hosts(&self) -> Option<(Vec<String>, bool)> {
+        Some((self.ingress.cluster_hosts.clone()?, self.ingress.guards_ports))
     }
 
     /// Call it before [`Self::on_connected`].

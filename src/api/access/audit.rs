@@ -3,6 +3,7 @@
 //! The master that makes the change or refuses the request writes the line; one that forwards it writes none. A line
 //! has nothing of the body, the query or the headers.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -10,10 +11,12 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::context::{AuditLog, Context};
 use crate::error::Refused;
 use crate::route::{Resolved, Route};
+use platformd_core::domain::Setting;
 use platformd_core::domain::violation::truncated;
+use platformd_core::state::SettingRow;
 use platformd_master::service::{Caller, TOKEN_PREFIX};
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -49,13 +52,30 @@ pub(crate) struct AuditEntry {
     object: String,
     result: Outcome,
     status: Option<StatusCode>,
+    /// The cluster's `audit-log` before the request, which may change it.
+    earlier_file: Option<Arc<SettingRow>>,
+}
+
+fn file_of_cluster(context: &Context) -> Option<Arc<SettingRow>> {
+    context.store().snapshot().settings.get(Setting::AuditLog.name()).cloned()
+}
+
+/// Opens the file for each line, so that it can be rotated without a signal.
+fn write_to(file: &str, line: &str) {
+    match AuditLog::open_for_cluster(Path::new(file)) {
+        Ok(log) => log.write(line),
+        Err(error) => tracing::error!(%error, file, line, "failed to write to the audit log"),
+    }
 }
 
 impl AuditEntry {
-    /// `None` without an audit log.
+    /// `None` without an audit log, unless the request may turn one on.
     pub(crate) fn begin(context: &Context, request: &Request) -> Option<Box<Self>> {
-        context.access.audit_log.as_ref()?;
         let Resolved { route, resource } = request.extensions().get::<Resolved>()?;
+        let earlier_file = file_of_cluster(context);
+        if context.access.audit_log.is_none() && earlier_file.is_none() && !route.changes_settings {
+            return None;
+        }
         let object = match (resource.id.as_str(), resource.item.as_str()) {
             ("", _) => request.uri().path().to_owned(),
             (id, "") => id.to_owned(),
@@ -69,6 +89,7 @@ impl AuditEntry {
             object,
             result: Outcome::Unknown,
             status: None,
+            earlier_file,
         }))
     }
 
@@ -91,7 +112,7 @@ impl Drop for AuditEntry {
         let is_change = !self.route.is_read(&self.method)
             && !self.route.is_refusal()
             && !self.caller.notes.is_unchanged();
-        let Some(log) = self.context.access.audit_log.as_ref() else { return };
+
         if !is_change && self.result != Outcome::Denied {
             return;
         }
@@ -105,7 +126,17 @@ impl Drop for AuditEntry {
             result: self.result,
             status: self.status.map(|status| status.as_u16()),
         };
-        log.write(&without_controls(&serde_json::to_string(&line).unwrap_or_default()));
+        let line = without_controls(&serde_json::to_string(&line).unwrap_or_default());
+        if let Some(own) = &self.context.access.audit_log {
+            return own.write(&line);
+        }
+        // The line about a change of the file goes to the earlier one first, and then to the new one.
+        let earlier = self.earlier_file.as_ref().map(|row| row.text.as_str());
+        let current = file_of_cluster(&self.context).filter(|row| earlier != Some(&row.text));
+        earlier
+            .into_iter()
+            .chain(current.as_ref().map(|row| row.text.as_str()))
+            .for_each(|file| write_to(file, &line));
     }
 }
 

@@ -1,12 +1,13 @@
 //! The file of the audit log. `access::audit` decides what is written to it.
 
 use std::fs::{File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 const FILE_MODE: u32 = 0o600;
+const LINE_START: &[u8] = b"{\"time\":";
 
 pub struct AuditLog {
     path: PathBuf,
@@ -21,6 +22,27 @@ impl AuditLog {
     /// If the file cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self { path: path.to_owned(), file: Mutex::new((open_private(path)?, false)) })
+    }
+
+    /// Opens the file of the cluster's setting, and creates its directory. Nobody on this machine has chosen the path, so
+    /// a file with other content stays as it is.
+    ///
+    /// # Errors
+    /// If the file cannot be opened, or is not an audit log.
+    pub fn open_for_cluster(path: &Path) -> io::Result<Self> {
+        let is_foreign = match path.symlink_metadata() {
+            Ok(found) if found.is_file() => {
+                let mut start = Vec::new();
+                File::open(path)?.take(LINE_START.len() as u64).read_to_end(&mut start)?;
+                !LINE_START.starts_with(&start)
+            }
+            Ok(_) => true,
+            Err(_) => path.parent().map_or(Ok(()), std::fs::create_dir_all).map(|()| false)?,
+        };
+        if is_foreign {
+            return Err(io::Error::other("it exists, and is not an audit log; choose another file"));
+        }
+        Self::open(path)
     }
 
     pub fn path(&self) -> &Path {

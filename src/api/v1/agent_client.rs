@@ -281,8 +281,11 @@ pub(super) async fn wait_for<T>(
 }
 
 /// Address of the agent's HTTP server. An agent that listens on all interfaces is reached by its host name.
-fn http_address(agent: &AgentInfo) -> String {
+pub(super) fn http_address(agent: &AgentInfo) -> String {
     match agent.http.rsplit_once(':') {
+        Some(("0.0.0.0" | "[::]", port)) if agent.hostname.contains(':') => {
+            format!("[{}]:{port}", agent.hostname)
+        }
         Some(("0.0.0.0" | "[::]", port)) => format!("{}:{port}", agent.hostname),
         _ => agent.http.clone(),
     }

@@ -30,7 +30,10 @@ pub(super) async fn list(
                 .filter(|_| app.is_some())
                 .map(ToString::to_string)
                 .collect(),
-            private_ports: view.current(health.app).map(|it| it.spec.private_ports()).unwrap_or_default(),
+            private_ports: view
+                .current(health.app)
+                .map(|it| view.private_service_ports(&it.spec))
+                .unwrap_or_default(),
         });
         AppSummaries { index: view.index, apps: apps.collect() }
     };

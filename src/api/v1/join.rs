@@ -37,8 +37,20 @@ pub(crate) async fn create_token(
     }
     let view = context.read(/* stale */ false).await?;
     let fingerprint = view.authority().and_then(|authority| Fingerprint::of_pem(&authority.certificate));
-    let addresses: Vec<String> =
-        masters(&context).await.into_iter().filter_map(|master| master.https).collect();
+    // A machine that joins trusts only the cluster's own CA.
+    let known = context.members.known();
+    let has_own_certificate = |master: &Master| {
+        let report = known.iter().find(|it| it.master.node == master.node).and_then(|it| it.report.as_ref());
+        report.is_some_and(|report| report.has_own_certificate)
+    };
+    let (others, usable): (Vec<_>, Vec<_>) =
+        masters(&context).await.into_iter().partition(has_own_certificate);
+    let addresses: Vec<String> = usable.into_iter().filter_map(|master| master.https).collect();
+    if addresses.is_empty() && !others.is_empty() {
+        let text = "Machines can only join through a master whose certificate is from the cluster's own CA, but all have \
+                    tls-cert. Remove tls-cert and tls-key from one master until the machines have joined.";
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
     let Some(fingerprint) = fingerprint.filter(|_| !addresses.is_empty() && context.security.is_on()) else {
         let text = "Machines can only join masters that have --cluster-secret-file and --https. Set both.";
         return Err(ApiError::new(StatusCode::CONFLICT, text));
@@ -104,7 +116,13 @@ pub(crate) async fn join(
     context.service.join(&secret, machine).await?;
     tracing::info!(token, %role, %agent, hostname, "machine joined");
     let addresses = masters.into_iter().map(|master| master.cluster).collect();
-    Ok(Json(JoinResponse { masters: MasterList { addresses, keys: context.security.master_keys() }, files }))
+    let members = context.members.known().into_iter().filter(|_| role == JoinRole::Master);
+    let https = members.filter_map(|known| known.master.https).collect();
+    Ok(Json(JoinResponse {
+        masters: MasterList { addresses, keys: context.security.master_keys() },
+        files,
+        https,
+    }))
 }
 
 /// The voters, and this master first.

@@ -9,7 +9,7 @@ use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
 use crate::v1::{
-    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, volumes,
+    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, settings, volumes,
 };
 use platformd_core::api_types::volumes::TAR;
 
@@ -43,6 +43,14 @@ pub(crate) fn all() -> Vec<Route> {
             .body("DrainRequest")
             .ok("Agent"),
         route("DELETE /v1/agents/{agent}/drain", Admin, drain::end, "End a drain").ok("Agent"),
+        route(
+            "GET /v1/agents/{agent}/metrics",
+            View,
+            prometheus::agent_metrics,
+            "Read the metrics of an agent",
+        )
+        .ok(TEXT)
+        .served_by(AnyMaster),
         route("GET /v1/apps", View, apps::list, "Show how each app is doing")
             .scoped(Filtered)
             .query("app stale")
@@ -224,6 +232,11 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v1/prometheus/targets", View, prometheus::targets, "List what Prometheus can scrape")
             .scoped(Filtered)
             .parameter("kind", STRING, "Only targets of this kind: master, agent or app")
+            .parameter(
+                "via",
+                STRING,
+                "With master, agents are scraped through a master, with its credentials",
+            )
             .query("stale")
             .ok("PrometheusTargets"),
         route("GET /v1/quotas", View, quotas::list, "List quotas with what their roles use")
@@ -242,6 +255,14 @@ pub(crate) fn all() -> Vec<Route> {
             .body("DeprecatedMoveLimits")
             .ok("MovePlan"),
         route("DELETE /v1/rebalance", Admin, rebalance::cancel, "Cancel moves").ok("Cancelled"),
+        route("GET /v1/registries", Admin, settings::list_logins, "List the logins to registries")
+            .query("stale")
+            .ok("RegistryList"),
+        route("PUT /v1/registries/{registry}", Admin, settings::log_in, "Store the login to a registry")
+            .body("RegistryRequest")
+            .ok("Registry"),
+        route("DELETE /v1/registries/{registry}", Admin, settings::log_out, "Delete the login to a registry")
+            .ok("Registry"),
         route(
             "GET /v1/resilience",
             View,
@@ -272,6 +293,16 @@ pub(crate) fn all() -> Vec<Route> {
             .parameter("force", FLAG, "Delete it although apps or jobs use it")
             .ok("SecretResult")
             .scoped(Handler),
+        route("GET /v1/settings", Admin, settings::list, "List the settings of the cluster")
+            .query("stale")
+            .ok("SettingList"),
+        route("PUT /v1/settings/{setting}", Admin, settings::put, "Change a setting of the cluster")
+            .body("SettingRequest")
+            .ok("Setting")
+            .changing_settings(),
+        route("DELETE /v1/settings/{setting}", Admin, settings::delete, "Return a setting to its default")
+            .ok("Setting")
+            .changing_settings(),
         route("GET /v1/status", View, status::show, "Show what needs attention")
             .scoped(Filtered)
             .query("stale")

@@ -53,6 +53,7 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         linked_datacenters: context.links.describe(&context.service, context.now()),
         backup_problem: context.backups.problem(),
         is_keyring_locked: context.service.keyring().is_locked(&whole_state),
+        unreached_agents: context.unreached_agents.borrow().clone(),
         whole_state,
     }
 }

@@ -4,6 +4,7 @@
 //! clusters deterministically: with the feature `sim` the same names refer to the simulation. `tokio::time` is
 //! used directly, since the simulator controls it.
 
+pub mod bridges;
 pub mod client_socket;
 pub mod clock;
 pub mod credentials_file;

@@ -19,3 +19,11 @@ pub async fn peek_byte(stream: &mut TcpStream) -> std::io::Result<Option<u8>> {
     let read = stream.peek(&mut first).await?;
     Ok(first.first().copied().filter(|_| read > 0))
 }
+
+/// The host name of this machine.
+pub fn machine_name() -> String {
+    if cfg!(feature = "sim") {
+        return String::new();
+    }
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}

@@ -59,6 +59,20 @@ pub struct AcmeClient {
 }
 
 impl AcmeClient {
+    /// Trusts `certificates` (PEM), or else those of the system.
+    ///
+    /// # Errors
+    /// If there are none.
+    pub fn new(directory: String, email: String, certificates: Option<&str>) -> Result<Self, String> {
+        let connector = match certificates {
+            Some(pem) => HttpsConnector::trusting(pem).map_err(|error| format!("acme-ca-file: {error}")),
+            None => HttpsConnector::new(None).map_err(|error| {
+                format!("cannot load the system's CAs: {error}; install them, or set acme-ca-file")
+            }),
+        };
+        Ok(Self { directory, email, connector: connector? })
+    }
+
     /// Creates an account, and agrees to the terms of service. Returns its credentials, which include a private key.
     pub async fn register(&self) -> Result<Vec<u8>, AcmeError> {
         let (http, contact) = (self.http(), format!("mailto:{}", self.email));
@@ -166,7 +180,7 @@ impl Http {
         let stream = self.connector.connect(host, stream.map_err(|error| error.to_string())?).await;
         let stream = stream.map_err(|error| match HandshakeProblem::of(&error) {
             Some(HandshakeProblem::UnknownAuthority) => {
-                format!("{error}; pass its authority with --acme-ca-file")
+                format!("{error}; set acme-ca-file to its CA")
             }
             _ => error.to_string(),
         })?;
@@ -186,7 +200,7 @@ impl Http {
             Error::Api(problem) => problem,
             Error::Json(error) => {
                 let message =
-                    format!("the response is not that of an ACME server ({error}); check --acme-directory");
+                    format!("the response is not that of an ACME server ({error}); check acme-directory");
                 return AcmeError { retry_after, ..AcmeError::new(message) };
             }
             other => return AcmeError { retry_after, ..AcmeError::new(other) },

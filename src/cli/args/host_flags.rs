@@ -13,7 +13,8 @@ pub struct HostFlags {
     /// Replaces the names that the port has; '' removes them
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_host)]
     pub host: Vec<String>,
-    /// Accept only the cluster's own machines and containers at the ports; host names stay public
+    /// Accept only the cluster's own machines and containers at the ports; host names stay public. With false, the
+    /// ports are open to all, also in a cluster that closes assigned ports
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub private: Option<bool>,
 }
@@ -53,8 +54,9 @@ impl HostFlags {
         }
         if let Some(is_private) = self.private {
             labels.retain(|name, _| !(name.starts_with("PLATFORMD_") && name.ends_with("_PRIVATE")));
-            let private = (0..ports).filter(|_| is_private);
-            labels.extend(private.map(|index| (format!("PLATFORMD_{index}_PRIVATE"), json!("true"))));
+            labels.extend(
+                (0..ports).map(|index| (format!("PLATFORMD_{index}_PRIVATE"), json!(is_private.to_string()))),
+            );
         }
         Ok(())
     }

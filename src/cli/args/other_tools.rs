@@ -55,8 +55,20 @@ const EQUIVALENTS: [(&str, &str); 44] = [
 ];
 
 /// Commands that list something if no subcommand follows.
-const LIST_COMMANDS: &[&str] =
-    &["agents", "cert", "context", "datacenters", "frameworks", "members", "job", "kv", "quota", "volumes"];
+const LIST_COMMANDS: &[&str] = &[
+    "agents",
+    "cert",
+    "context",
+    "datacenters",
+    "frameworks",
+    "members",
+    "job",
+    "kv",
+    "quota",
+    "registry",
+    "settings",
+    "volumes",
+];
 
 /// Adds the omitted subcommand `list`. The first argument is the program's name.
 pub fn add_default_list_subcommand(arguments: &mut Vec<OsString>) {

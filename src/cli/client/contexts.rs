@@ -48,7 +48,11 @@ pub(crate) struct Contexts {
 impl Contexts {
     /// Empty if the user has no such file.
     pub(crate) fn load() -> Result<Self, ExitError> {
-        config_home().map_or(Ok(Self::default()), |home| Self::read(&file_in(&home)))
+        config_home().map_or(Ok(Self::default()), |home| Self::load_in(&home))
+    }
+
+    pub(crate) fn load_in(config_home: &Path) -> Result<Self, ExitError> {
+        Self::read(&file_in(config_home))
     }
 
     fn read(path: &Path) -> Result<Self, ExitError> {

@@ -101,6 +101,11 @@ impl Response {
         self.body.decode(master)
     }
 
+    /// The body, whatever the status.
+    pub fn body_or_default<T: DeserializeOwned + Default>(&self) -> T {
+        self.body.decode_or_default()
+    }
+
     /// As [`Self::into_result`], but `None` for status 404.
     pub(crate) fn into_optional<T: DeserializeOwned>(
         self,

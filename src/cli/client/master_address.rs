@@ -42,6 +42,9 @@ pub struct MasterAddress {
     /// The server belongs to another cluster than the one that `PLATFORMD_TOKEN` is for.
     #[arg(skip)]
     pub is_other_cluster: bool,
+    /// The `XDG_CONFIG_HOME` of the user whose logins count, if that is not the user of this process.
+    #[arg(skip)]
+    pub config_home: Option<PathBuf>,
 }
 
 impl MasterAddress {
@@ -60,14 +63,16 @@ impl MasterAddress {
     pub fn client(&self, password: Option<String>) -> Result<MasterClient, ExitError> {
         let given = self.url.as_deref().map(MasterUrls::parse).transpose()?;
         let name = self.context.as_deref().filter(|name| !name.is_empty());
-        let contexts = Contexts::load().or_else(|error| match (&given, name) {
-            // The command may not need a login.
-            (Some(_), None) => {
-                print_note(&error.message);
-                Ok(Contexts::default())
-            }
-            _ => Err(error),
-        })?;
+        let contexts = self.config_home.as_deref().map_or_else(Contexts::load, Contexts::load_in).or_else(
+            |error| match (&given, name) {
+                // The command may not need a login.
+                (Some(_), None) => {
+                    print_note(&error.message);
+                    Ok(Contexts::default())
+                }
+                _ => Err(error),
+            },
+        )?;
         let named = name.map(|name| contexts.get(name)).transpose()?;
         let (urls, context) = match given {
             Some(urls) if named.is_some() => (urls.clone(), named.filter(|(_, login)| login.has_all(&urls))),

@@ -39,6 +39,7 @@ const COLUMNS: &[Column<SecretInfo>] = &[
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
 pub enum SecretCommand {
     #[command(flatten)]
     OfApps(AppSecretCommand),

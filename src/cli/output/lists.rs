@@ -6,7 +6,7 @@ use super::versions::differences;
 use platformd_core::api_types::agents::Agent;
 use platformd_core::api_types::members::Member;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::Timestamp;
+use platformd_core::domain::{Address, Timestamp};
 
 // Without doc comments on the variants clap prints a shorter help.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -25,6 +25,7 @@ const PORT_RANGES_MAX: usize = 3;
 
 const AGENT_COLUMNS: &[Column<Agent>] = &[
     column("NAME", Width::Shrinks, |agent, _| agent.hostname.clone()),
+    column("MACHINE", Width::UnlessEmpty, |agent, _| machine(agent.machine.as_deref(), &agent.hostname)),
     column("ID", Width::NarrowOnly, |agent, _| agent.id.chars().take(AGENT_ID_CHARS).collect()),
     column("STATUS", Width::Status, |agent, _| agent.status.clone()),
     column("DRAIN", Width::Status, drain),
@@ -50,6 +51,9 @@ const MEMBER_COLUMNS: &[Column<Member>] = &[
         if member.is_reachable { "reachable" } else { "unreachable" }.to_owned()
     }),
     column("CLUSTER", Width::Shrinks, |member, _| member.cluster.clone()),
+    column("MACHINE", Width::UnlessEmpty, |member, _| {
+        machine(member.machine.as_deref(), Address::parse(&member.cluster).as_ref().map_or("", Address::host))
+    }),
     column("HTTP", Width::Shrinks, |member, _| {
         member.https.as_ref().map_or_else(|| member.http.clone(), |https| format!("https://{https}"))
     }),
@@ -110,6 +114,12 @@ pub(crate) fn mebibytes(amount: f64) -> String {
     } else {
         format!("{}Gi", (amount / MIB_PER_GIB * 10.0).round() / 10.0)
     }
+}
+
+/// The name of a machine that others know by an IP address.
+fn machine(name: Option<&str>, host: &str) -> String {
+    let is_address = host.parse().is_ok_and(|address: std::net::IpAddr| !address.is_loopback());
+    name.filter(|_| is_address).unwrap_or_default().to_owned()
 }
 
 /// `draining`, `drained`, or the time until the remaining tasks are stopped.

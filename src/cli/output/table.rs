@@ -28,6 +28,8 @@ pub(crate) enum Width {
     Status,
     /// Truncated if the table would be wider than the terminal.
     Shrinks,
+    /// Like `Shrinks`, but hidden if no row has a text in it.
+    UnlessEmpty,
     /// Hidden by `-o wide`.
     NarrowOnly,
     /// Shown by `-o wide` only.
@@ -52,7 +54,11 @@ pub(crate) fn format_table<'a, T: 'a>(
 ) -> String {
     let is_wide = format == OutputFormat::Wide;
     let hidden = if is_wide { Width::NarrowOnly } else { Width::WideOnly };
-    let shown: Vec<&Column<T>> = columns.iter().filter(|column| column.width != hidden).collect();
+    let rows: Vec<&T> = rows.into_iter().collect();
+    let is_unused = |it: &Column<T>| {
+        it.width == Width::UnlessEmpty && rows.iter().all(|row| (it.cell)(row, now).is_empty())
+    };
+    let shown: Vec<&Column<T>> = columns.iter().filter(|it| it.width != hidden && !is_unused(it)).collect();
     let mut table: Vec<Vec<String>> = vec![shown.iter().map(|column| column.title.to_owned()).collect()];
     table.extend(
         rows.into_iter()
@@ -82,7 +88,7 @@ fn shrink<T>(widths: &mut [usize], columns: &[&Column<T>], screen_width: usize) 
     while widths.iter().sum::<usize>() + gaps > screen_width {
         let shrinking = widths.iter_mut().zip(columns).enumerate().filter_map(|(at, (width, column))| {
             let min = if at == 0 { NAME_WIDTH_MIN } else { CELL_WIDTH_MIN };
-            (column.width == Width::Shrinks && *width > min).then_some(width)
+            (matches!(column.width, Width::Shrinks | Width::UnlessEmpty) && *width > min).then_some(width)
         });
         let Some(widest) = shrinking.max_by_key(|width| **width) else { return };
         *widest -= 1;

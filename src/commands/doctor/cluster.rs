@@ -3,22 +3,28 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use hyper::{Method, StatusCode};
-
 use super::{Check, Finding, Setup};
 use crate::api_types::members::{Member, MemberList};
+use crate::api_types::settings::SettingList;
 use crate::api_types::status::{ClusterStatus, Problem, ProblemCode};
 use crate::cli::ExitError;
-use crate::cli::client::http::{MasterClient, get, send};
+use crate::cli::client::http::{MasterClient, get};
 use crate::cli::commands::brake;
+use crate::commands::install::{COPY_ADVICE, Registration, registration};
 use crate::domain::Address;
+use crate::domain::Setting;
 
+const ADMIN_ADVICE: &str = "log in as an admin, while masters of this release run";
 const ADD_MASTER: &str = "with 'platformd token create --join master' and 'platformd join TOKEN --master'";
 
 pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>) -> Vec<Finding> {
-    let mut findings = vec![backups(setup)];
+    let settings = match &master {
+        Ok(master) => get::<SettingList>(master, "/v1/settings").await.ok(),
+        Err(_) => None,
+    };
+    let mut findings = vec![backups(setup, settings.as_ref())];
     if let Some(agent) = setup.agent.as_ref().filter(|_| setup.file.is_some()) {
-        findings.push(registration(&agent.http).await);
+        findings.push(agent_finding(registration(&agent.http).await));
     }
     let unreachable = |check: &'static str, error: &ExitError| {
         Check(check)
@@ -36,6 +42,9 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
             let forming = list.forming().map(|text| Check("masters").problem(text, "start them"));
             findings.extend([forming.unwrap_or_else(|| quorum(&list.members)), encryption(&list.members)]);
             findings.extend(timing(&list.members));
+            let is_remote =
+                |member: &Member| Address::parse(&member.cluster).is_some_and(|it| !it.is_loopback());
+            findings.extend(list.members.iter().any(is_remote).then(|| open_ports(settings.as_ref())));
         }
         Err(error) => {
             findings.push(unreachable("masters", &error));
@@ -66,19 +75,35 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
     findings
 }
 
-async fn registration(listening: &Address) -> Finding {
+fn agent_finding(registration: Registration) -> Finding {
     let check = Check("agent");
-    let ask = async {
-        let agent = MasterClient::new(format!("http://{}", listening.local()), None, None)?;
-        send(&agent, Method::GET, "/ready", None).await
-    };
-    match ask.await {
-        Ok(response) if response.status.is_success() => check.ok("is registered with the leader"),
-        Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => check.problem(
+    match registration {
+        Registration::Registered => check.ok("is registered with the leader"),
+        Registration::Refused(reason) => {
+            check.problem(format!("is not registered, since the leader refuses it: {reason}"), COPY_ADVICE)
+        }
+        Registration::NoLeader => check.problem(
             "is not registered with a leader",
             "its log says why; an agent that was removed needs 'platformd join' with a new token",
         ),
-        _ => check.not_checked("does not say whether it is registered", "start it, with this release"),
+        Registration::NoAnswer => {
+            check.not_checked("does not say whether it is registered", "start it, with this release")
+        }
+    }
+}
+
+fn open_ports(settings: Option<&SettingList>) -> Finding {
+    let check = Check("open ports");
+    match settings.map(|settings| settings.value(Setting::TrustedNetworks)) {
+        None => check.not_checked("cannot read the setting trusted-networks", ADMIN_ADVICE),
+        Some(None) => check.warning(
+            "every machine that reaches an agent reaches the ports of its tasks, past HTTPS and past ufw",
+            "run 'platformd settings set trusted-networks none', or list the networks that need these ports",
+        ),
+        Some(Some("none")) => check.ok("assigned ports accept only the cluster's machines"),
+        Some(Some(list)) => {
+            check.ok(format!("assigned ports accept only the cluster's machines, and {list}"))
+        }
     }
 }
 
@@ -151,19 +176,28 @@ fn encryption(members: &[Member]) -> Finding {
     )
 }
 
-fn backups(setup: &Setup) -> Finding {
+fn backups(setup: &Setup, settings: Option<&SettingList>) -> Finding {
     let check = Check("backups");
     let Some(master) = setup.configured_master() else {
         return check.not_checked("this machine has no settings of a master", "run this command on a master");
     };
-    let fix = "set backup-dir in [master] on every master, on storage that outlives its disk";
-    let Some(backups) = &master.backups else { return check.warning("none are scheduled", fix) };
-    let (device, shown) = (|dir: &Path| dir.metadata().map(|found| found.dev()), backups.dir.display());
-    match device(&backups.dir) {
-        Err(error) => check.not_checked(format!("cannot read {shown}: {error}"), "create or mount it"),
+    let value = |setting| master.own.0.get(&setting).map(String::as_str).or_else(|| settings?.value(setting));
+    let fix = "run 'platformd settings set backup-dir DIR' with storage that outlives the masters, or copy the backups there";
+    let dir = match value(Setting::BackupDir) {
+        Some(dir) => dir,
+        None if settings.is_some() => return check.warning("none are scheduled", fix),
+        None => return check.not_checked("cannot read the setting backup-dir", ADMIN_ADVICE),
+    };
+    // Only a master that has led has created the directory.
+    let device = |dir: &Path| super::machine::nearest_existing(dir).metadata().map(|found| found.dev());
+    match device(Path::new(dir)) {
+        Err(error) => check.not_checked(format!("cannot read {dir}: {error}"), "run this command as root"),
         Ok(found) if device(&master.data_dir).is_ok_and(|data| data == found) => {
-            check.warning(format!("{shown} is on the disk of the master's data"), fix)
+            check.warning(format!("{dir} is on the disk of the master's data"), fix)
         }
-        Ok(_) => check.ok(format!("are scheduled every {} s, to {shown}", backups.every.as_secs())),
+        Ok(_) => {
+            let every = value(Setting::BackupEvery).unwrap_or(Setting::BackupEvery.default_text());
+            check.ok(format!("are scheduled every {every}, to {dir}"))
+        }
     }
 }

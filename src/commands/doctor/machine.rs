@@ -63,7 +63,7 @@ fn clock() -> Finding {
 }
 
 /// The directory itself, or the one in which it will be created.
-fn nearest_existing(dir: &Path) -> &Path {
+pub(super) fn nearest_existing(dir: &Path) -> &Path {
     dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
 }
 
@@ -131,12 +131,8 @@ fn open_files(setup: &Setup, server: &str) -> Finding {
 
 /// The hard limit of the process that runs `server` with this settings file.
 fn limit_of_running(file: &Path, server: &str) -> Option<u64> {
-    let expected = [file.as_os_str().as_encoded_bytes(), server.as_bytes()];
-    fs::read_dir("/proc").ok()?.filter_map(Result::ok).find_map(|process| {
-        let line = fs::read(process.path().join("cmdline")).ok()?;
-        let has = |word: &&[u8]| line.split(|byte| *byte == 0).any(|argument| argument == *word);
-        let limits =
-            expected.iter().all(has).then(|| fs::read_to_string(process.path().join("limits")))?.ok()?;
+    crate::commands::install::running_servers(file, server).find_map(|pid| {
+        let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
         let values = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
         values.split_whitespace().nth(1)?.parse().ok()
     })

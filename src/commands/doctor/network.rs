@@ -1,5 +1,6 @@
 //! Checks the ports of this machine's servers, their encryption, and DNS for tasks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use super::{Check, Finding, Setup};
 use crate::domain::Address;
 use crate::env::process::owner_of_port;
-use crate::settings::{AgentSettings, MasterSettings};
+use crate::settings::{AgentSettings, MasterSettings, source_address};
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -25,6 +26,7 @@ pub(super) fn check(setup: &Setup) -> Vec<Finding> {
     let is_set_up = setup.file.is_some();
     let mut findings: Vec<Finding> =
         listeners.into_iter().map(|(server, key, address)| port(server, key, address, is_set_up)).collect();
+    findings.extend(addresses(setup));
     findings.extend(setup.configured_master().map(encryption));
     findings.extend(setup.agent.iter().map(|agent| dns(agent, is_set_up)));
     findings
@@ -50,6 +52,23 @@ fn port(server: &str, key: &str, address: &Address, is_set_up: bool) -> Finding 
         }
         Err(error) => check.problem(format!("cannot listen on {what}: {error}"), other_port),
     }
+}
+
+/// Whether the machine has the IP addresses at which others look for it.
+fn addresses(setup: &Setup) -> Vec<Finding> {
+    let of_master = setup.master.iter().map(|master| master.advertise_cluster.host());
+    let hosts = of_master.chain(setup.agent.iter().filter_map(|agent| agent.hostname.as_deref()));
+    let addresses: BTreeSet<IpAddr> = hosts.filter_map(|host| host.parse().ok()).collect();
+    let finding = |address: IpAddr| {
+        match source_address((address, 9)) == Some(address) {
+        true => Check("address").ok(format!("this machine has {address}")),
+        false => Check("address").warning(
+            format!("others look for this machine at {address}, which it does not have"),
+            "unless a router forwards that address, repeat 'platformd init' or 'platformd join' with --address",
+        ),
+    }
+    };
+    addresses.into_iter().filter(|address| !address.is_loopback()).map(finding).collect()
 }
 
 /// The binary may have another name.

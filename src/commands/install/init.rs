@@ -9,21 +9,21 @@ use tokio_util::sync::CancellationToken;
 use super::MachineFlags;
 use super::caller::Caller;
 use super::join::{load_or_create_key, use_token};
-use super::layout::{Attempt, Layout, OwnSettings, PRIVATE, PUBLIC, file_error, write_file};
+use super::layout::{Attempt, BACKUP_DIR, Layout, OwnSettings, PRIVATE, PUBLIC, file_error, write_file};
 use super::services::{self, Service, authority_file, local_master, wait_until_ready};
-use super::settings_text::{BEYOND_DEFAULT_ROUTE, Machine};
+use super::settings_text::Machine;
 use crate::api::Credentials;
 use crate::api::wire::join::JoinToken;
 use crate::api_types::access::{NewToken, TokenRequest};
 use crate::cli::client::contexts::{self, Login};
-use crate::cli::client::http::{MasterClient, send_request};
+use crate::cli::client::http::{MasterClient, get, send_request};
 use crate::cli::client::json::Json;
-use crate::cli::commands::{join_tokens, secrets};
+use crate::cli::commands::{self, join_tokens, secrets};
 use crate::cli::output::{print, print_note};
 use crate::cli::{ExitError, exit_code};
-use crate::domain::{AccessRole, DatacenterName};
+use crate::domain::{AccessRole, DatacenterName, Setting};
 use crate::env;
-use crate::settings::{MasterFlags, MasterSettings};
+use crate::settings::{BEYOND_DEFAULT_ROUTE, MasterFlags, MasterSettings};
 use crate::state::joins::JoinRole;
 use crate::transport::{ClusterSecret, SecretError, random_text};
 
@@ -41,7 +41,7 @@ pub async fn init(
     let layout = Layout::new(flags.root.as_deref())?;
     let _lock = layout.lock()?;
     if let Some(settings) = layout.own_settings()?.filter(|_| !layout.is_unfinished(Attempt::Init)) {
-        return repeat(&layout, &settings, flags).await;
+        return repeat(&layout, &settings, flags, datacenter).await;
     }
     let machine = Machine::new(flags, &BEYOND_DEFAULT_ROUTE)?;
     let settings = write_files(&layout, &machine, flags)?;
@@ -68,14 +68,19 @@ pub async fn init(
     let (recovery_key, token) = ended.and(created)?;
     print(&format!("\nRecovery key:\n  {recovery_key}\n{}\n\n", secrets::RECOVERY_KEY_ADVICE))?;
     layout.finish(Attempt::Init)?;
-    services::start(&layout, &settings, flags, false).await?;
+    services::start(&layout, &settings, flags, &[]).await?;
     print(&format!(
         "\nTo add an agent, run this on its machine within an hour:\n  sudo platformd join {token}\n{MORE_TOKENS}"
     ))
 }
 
-/// Starts what does not run, and changes nothing else.
-async fn repeat(layout: &Layout, settings: &OwnSettings, flags: &MachineFlags) -> Result<(), ExitError> {
+/// Applies the flags, and starts what does not run.
+async fn repeat(
+    layout: &Layout,
+    settings: &OwnSettings,
+    flags: &MachineFlags,
+    datacenter: Option<DatacenterName>,
+) -> Result<(), ExitError> {
     let file = layout.settings.display();
     if !settings.has_master {
         let text =
@@ -93,9 +98,42 @@ async fn repeat(layout: &Layout, settings: &OwnSettings, flags: &MachineFlags) -
         );
         return Err(ExitError::new(exit_code::DATA, text));
     }
+    let restarted = super::repeat::apply_flags(layout, settings, flags)?;
     print(&format!("This machine is set up already. Its addresses and ports are in {file}.\n"))?;
-    services::start(layout, settings, flags, false).await?;
+    let changed = layout.written_settings()?;
+    services::start(layout, &changed, flags, &restarted).await?;
+    if let Some(address) =
+        changed.file.master.advertise_https.filter(|_| restarted.contains(&Service::Master))
+    {
+        let authority = authority_file(&layout.master_dir);
+        print(&format!(
+            "Log in at the new address:\n  platformd login https://{address} --ca-file {}\n",
+            authority.display()
+        ))?;
+    }
+    if let Some(asked) = datacenter {
+        check_datacenter(layout, asked.as_str()).await?;
+    }
     print(MORE_TOKENS)
+}
+
+async fn check_datacenter(layout: &Layout, asked: &str) -> Result<(), ExitError> {
+    let names = match services::find_local_master(Some(&layout.settings)) {
+        Some(local) => get::<Vec<String>>(&local.client, "/v1/catalog/datacenters").await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    let advice = format!(
+        "to rename it, set datacenter below [master] in {} on all masters",
+        layout.settings.display()
+    );
+    match names.first() {
+        Some(name) if name == asked => {}
+        Some(name) => {
+            return Err(ExitError::new(exit_code::USAGE, format!("this cluster is named {name}; {advice}")));
+        }
+        None => print_note(&format!("the cluster keeps its name; {advice}")),
+    }
+    Ok(())
 }
 
 fn write_files(
@@ -124,7 +162,7 @@ fn write_files(
         let password = random_text::<24>().map_err(no_secret)?;
         write_file(&layout.credentials, &format!("admin:{password}\n"), PRIVATE)?;
     }
-    let masters = [machine.advertised(flags.cluster_port)];
+    let masters = [machine.advertised(flags.cluster_port())];
     let text = machine.agent_settings(layout, &masters) + &machine.master_settings(layout, &masters);
     write_file(&layout.settings, &text, PUBLIC)?;
     layout.written_settings()
@@ -149,9 +187,15 @@ async fn create_cluster(
     let recovery_key = recovery_key.ok_or_else(|| {
         ExitError::new(exit_code::FAILED, "the master has created no recovery key; repeat this command")
     })?;
+    // After the recovery key, so that the first backup can be restored with it.
+    let backups = layout.path(BACKUP_DIR).display().to_string();
+    commands::settings::set(&master, Setting::BackupDir, backups.clone()).await?;
+    commands::settings::set(&master, Setting::TrustedNetworks, "none".to_owned()).await?;
     let urls: Vec<String> = parsed.addresses.iter().map(|address| format!("https://{address}")).collect();
     print(&format!("Created a cluster at {}.\n", urls.join(", ")))?;
     print(&format!("Settings: {}\n", layout.settings.display()))?;
+    print(&format!("Hourly backups of the state, on the master that leads: {backups}\n"))?;
+    print("Assigned ports accept only the cluster's machines. 'platformd settings' lists these settings.\n")?;
     print(&format!("Password of the user 'admin', also for the web UI: {}\n", layout.credentials.display()))?;
     if let Err(error) = log_in(layout, &master, host, urls.clone()).await {
         print_note(&format!("you are not logged in: {error}; use 'platformd login {}'", urls.join(",")));

@@ -47,6 +47,9 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
     }
     let existing = layout.own_settings()?;
     check_same_cluster(&layout, &token)?;
+    let changes = existing.map(|settings| super::repeat::apply_flags(&layout, &settings, flags));
+    let (mut restarted, existing) = (changes.transpose()?.unwrap_or_default(), layout.own_settings()?);
+    let mut members = token.addresses.clone();
     let needs_agent = existing.is_none();
     let needs_master = as_master && !existing.as_ref().is_some_and(|settings| settings.has_master);
     let has_joined = !needs_agent && !needs_master && is_key_accepted(&layout).await;
@@ -58,6 +61,8 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
         prepare(&layout, &machine, needs_master, needs_agent)?;
         let response =
             use_token(&master, &token, &layout, &mut load_or_create_key(&layout)?, machine.host()).await?;
+        restarted.push(Service::Agent);
+        members.extend(response.https.iter().filter(|it| !token.addresses.contains(it)).cloned());
         let masters = &response.masters.addresses;
         let mut text =
             existing.map_or_else(|| machine.agent_settings(&layout, masters), |settings| settings.text);
@@ -79,12 +84,12 @@ pub async fn join(token: &SecretArgument, as_master: bool, flags: &MachineFlags)
         ))?;
     }
     layout.finish(Attempt::Join)?;
-    services::start(&layout, &layout.written_settings()?, flags, !has_joined).await?;
+    services::start(&layout, &layout.written_settings()?, flags, &restarted).await?;
     if !needs_master {
         return Ok(());
     }
-    let own = Machine::new(flags, &token.addresses)?.advertised(flags.https_port);
-    let others = token.addresses.iter().filter(|address| **address != own);
+    let own = Machine::new(flags, &token.addresses)?.advertised(flags.https_port());
+    let others = members.iter().filter(|address| **address != own);
     let urls: Vec<String> = others.chain([&own]).map(|address| format!("https://{address}")).collect();
     print(&format!(
         "{SECOND_MASTER}\nSo that commands work while a master is down, log in to all of them, with a token from \
@@ -119,13 +124,8 @@ fn check_same_cluster(layout: &Layout, token: &JoinToken) -> Result<(), ExitErro
     if known.is_none_or(|known| known == token.fingerprint.to_string()) {
         return Ok(());
     }
-    let text = format!(
-        "this machine belongs to another cluster than the token; to move it, stop its services and tasks, and move {}, \
-         {} and {} away",
-        layout.settings.display(),
-        layout.path("/etc/platformd").display(),
-        layout.path("/var/lib/platformd").display(),
-    );
+    let text =
+        "this machine belongs to another cluster than the token; to move it, first run 'platformd leave'";
     Err(ExitError::new(exit_code::DATA, text))
 }
 

@@ -14,7 +14,11 @@ use crate::settings::SettingsFile;
 pub(super) const HEADER: &str =
     "# Written by 'platformd init' or 'platformd join'. You may change everything below this line.";
 
-const SECRETS_DIR: &str = "/etc/platformd";
+pub(super) const SECRETS_DIR: &str = "/etc/platformd";
+/// Where `init` lets masters write backups.
+pub(super) const BACKUP_DIR: &str = "/var/lib/platformd/backups";
+/// In the data directory of an agent.
+pub(super) const VOLUMES_DIR: &str = "volumes";
 
 /// Modes of files.
 pub(super) const PUBLIC: u32 = 0o644;
@@ -76,7 +80,7 @@ impl Layout {
             Ok(()) => Ok(file),
             Err(fs::TryLockError::WouldBlock) => Err(ExitError::new(
                 exit_code::FAILED,
-                "another 'platformd init' or 'platformd join' is running; wait for it",
+                "another 'platformd init', 'join' or 'leave' is running; wait for it",
             )),
             Err(fs::TryLockError::Error(error)) => Err(file_error("lock", &dir, &error)),
         }
@@ -133,11 +137,12 @@ impl Layout {
     pub(super) fn expect_no_master(&self) -> Result<(), ExitError> {
         [&self.cluster_secret, &self.credentials, &self.master_dir]
             .into_iter()
-            .try_for_each(|it| expect_unused(it))
+            .try_for_each(|it| expect_unused(it, &[]))
     }
 
     pub(super) fn expect_no_agent(&self) -> Result<(), ExitError> {
-        expect_unused(&self.agent_dir)
+        // `leave` keeps the volumes, which the next agent lists as unclaimed.
+        expect_unused(&self.agent_dir, &[VOLUMES_DIR])
     }
 }
 
@@ -146,17 +151,41 @@ fn below(root: Option<&Path>, absolute: &str) -> PathBuf {
 }
 
 /// Accepts an empty directory, also the top of a new file system.
-fn expect_unused(path: &Path) -> Result<(), ExitError> {
+fn expect_unused(path: &Path, ignored: &[&str]) -> Result<(), ExitError> {
     let is_unused = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
         Err(error) => return Err(file_error("read", path, &error)),
         Ok(_) if path.is_dir() => {
             let mut entries = fs::read_dir(path).map_err(|error| file_error("read", path, &error))?;
-            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+            entries.all(|entry| entry.is_ok_and(|entry| is_ignored(&entry, ignored)))
         }
         Ok(_) => false,
     };
     if is_unused { Ok(()) } else { Err(foreign(path)) }
+}
+
+fn is_ignored(entry: &fs::DirEntry, names: &[&str]) -> bool {
+    names.iter().chain(&["lost+found"]).any(|name| entry.file_name() == *name)
+}
+
+/// Deletes a file, or a directory except for its entries in `kept`. The directory itself may be a mount point.
+pub(super) fn delete(path: &Path, kept: &[&str]) -> Result<(), ExitError> {
+    let delete_entry = |entry: io::Result<fs::DirEntry>| match entry? {
+        entry if is_ignored(&entry, kept) => Ok(()),
+        entry if entry.file_type()?.is_dir() => fs::remove_dir_all(entry.path()),
+        entry => fs::remove_file(entry.path()),
+    };
+    let deleted = if path.is_dir() {
+        fs::read_dir(path)
+            .and_then(|mut entries| entries.try_for_each(delete_entry))
+            .map(|()| drop(fs::remove_dir(path)))
+    } else {
+        fs::remove_file(path)
+    };
+    match deleted {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error("delete", path, &error)),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn foreign(path: &Path) -> ExitError {

@@ -1,31 +1,38 @@
-//! Writes the systemd units, starts them, and waits until master and agent are ready.
+//! Writes the systemd units, starts and stops them, and waits until master and agent are ready.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hyper::{Method, StatusCode};
+use rustix::process::{Signal, kill_process};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::layout::{Layout, OwnSettings, PUBLIC, file_error, foreign, read_if_present, write_file};
 use super::{MachineFlags, SETTINGS_FILE};
 use crate::api::Credentials;
-use crate::cli::client::http::{MasterClient, get};
+use crate::cli::client::http::{MasterClient, get, send};
 use crate::cli::client::json::Json;
 use crate::cli::client::without_leader::LocalMaster;
 use crate::cli::output::print;
 use crate::cli::{ExitError, exit_code};
-use crate::settings::{AgentSettings, MasterSettings, SettingsFile};
+use crate::env::process_identity::{ProcessIdentity, all_pids};
+use crate::protocol::AgentNotReady;
+use crate::settings::{Address, AgentSettings, MasterSettings, SettingsFile};
 
 /// The path of the binary in the example units.
 const EXAMPLE_BINARY: &str = "/usr/local/bin/platformd";
 
-/// Where the Debian package puts its units.
-const PACKAGED_UNITS: &str = "/usr/lib/systemd/system";
+/// Where the Debian package and the tarball put their units.
+const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/usr/local/lib/systemd/system"];
 
 /// Longest wait for a service. A new master copies the whole state in this time.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// The leader refuses an agent for up to 10 s after its machine has crashed.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Service {
@@ -55,7 +62,15 @@ impl Service {
 
     /// The path and the text of the unit. `None` if the package provides it.
     fn own_unit(self, layout: &Layout) -> Result<Option<(PathBuf, String)>, ExitError> {
-        if layout.path(PACKAGED_UNITS).join(self.unit()).exists() {
+        // A unit in /etc would hide theirs, which an upgrade replaces.
+        let is_usable = |dir: &&str| match read_if_present(&layout.path(dir).join(self.unit())) {
+            Ok(Some(text)) => {
+                *dir == PACKAGED_UNITS[0]
+                    || own_binary().is_ok_and(|own| text.contains(&*own.to_string_lossy()))
+            }
+            _ => false,
+        };
+        if PACKAGED_UNITS.iter().any(is_usable) {
             return Ok(None);
         }
         let example = match self {
@@ -64,22 +79,80 @@ impl Service {
         };
         let text = example.replace(SETTINGS_FILE, unit_word(&layout.settings)?);
         let text = text.replace(EXAMPLE_BINARY, unit_word(&own_binary()?)?);
-        Ok(Some((layout.path("/etc/systemd/system").join(self.unit()), text)))
+        Ok(Some((self.unit_path(layout), text)))
     }
 
     /// Fails if a unit of this name exists that may run something else.
     pub(super) fn expect_no_other_unit(self, layout: &Layout) -> Result<(), ExitError> {
-        let own = self.own_unit(layout)?.map(|(_, text)| text);
-        let path = layout.path("/etc/systemd/system").join(self.unit());
+        self.own_unit(layout)?;
+        let path = self.unit_path(layout);
         match read_if_present(&path)? {
-            Some(found) if Some(&found) != own.as_ref() => Err(foreign(&path)),
+            Some(found) if !self.is_run_by(layout, &found) => Err(foreign(&path)),
             _ => Ok(()),
         }
+    }
+
+    fn unit_path(self, layout: &Layout) -> PathBuf {
+        layout.path("/etc/systemd/system").join(self.unit())
+    }
+
+    /// Also true for the unit of another release.
+    fn is_run_by(self, layout: &Layout, unit: &str) -> bool {
+        let arguments = format!(" --config {} {}", layout.settings.display(), self.command());
+        unit.lines().any(|line| line.starts_with("ExecStart=") && line.ends_with(&arguments))
+    }
+
+    /// Also stops a server that was started by hand with the settings of `layout`.
+    pub(super) async fn stop(self, layout: &Layout) -> Result<(), ExitError> {
+        let has_unit = self.unit_path(layout).exists() || self.own_unit(layout)?.is_none();
+        if has_systemd(layout) && has_unit {
+            systemctl(&["disable", &self.unit()]).await?;
+            systemctl(&["stop", &self.unit()]).await?;
+        }
+        for process in running_servers(&layout.settings, self.command()).filter_map(ProcessIdentity::find) {
+            let _may_have_ended = process.as_pid().map(|pid| kill_process(pid, Signal::TERM));
+            timeout(STOP_TIMEOUT, process.wait()).await.map_err(|_| {
+                let text = format!(
+                    "the {} does not stop; kill process {}, and repeat this command",
+                    self.command(),
+                    process.pid
+                );
+                ExitError::new(exit_code::FAILED, text)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a unit that runs something else, and those of a package.
+    pub(super) async fn delete_unit(self, layout: &Layout) -> Result<(), ExitError> {
+        let path = self.unit_path(layout);
+        if !read_if_present(&path)?.is_some_and(|unit| self.is_run_by(layout, &unit)) {
+            return Ok(());
+        }
+        std::fs::remove_file(&path).map_err(|error| file_error("delete", &path, &error))?;
+        if has_systemd(layout) { systemctl(&["daemon-reload"]).await } else { Ok(()) }
     }
 
     fn log_advice(self) -> String {
         format!("see 'journalctl -u {}' and 'platformd doctor', then repeat this command", self.unit())
     }
+}
+
+fn has_systemd(layout: &Layout) -> bool {
+    layout.root.is_none() && Path::new("/run/systemd/system").exists()
+}
+
+/// The processes that run `server` with this settings file.
+pub(in crate::commands) fn running_servers<'a>(
+    file: &'a Path,
+    server: &'a str,
+) -> impl Iterator<Item = i32> + 'a {
+    all_pids().filter(move |pid| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
+        words.windows(2).any(|pair| pair == [b"--config", file.as_os_str().as_encoded_bytes()])
+            && words.contains(&server.as_bytes())
+    })
 }
 
 fn own_binary() -> Result<PathBuf, ExitError> {
@@ -96,12 +169,11 @@ fn unit_word(path: &Path) -> Result<&str, ExitError> {
 }
 
 /// Writes missing units, and starts the services unless `flags` or the machine rule that out. Returns whether they run.
-/// `has_new_key` restarts an agent that is running.
 pub(super) async fn start(
     layout: &Layout,
     settings: &OwnSettings,
     flags: &MachineFlags,
-    has_new_key: bool,
+    restarted: &[Service],
 ) -> Result<bool, ExitError> {
     let services = Service::all(settings.has_master, settings.has_agent);
     for service in services {
@@ -110,7 +182,7 @@ pub(super) async fn start(
         }
     }
     let units: Vec<String> = services.iter().map(|service| service.unit()).collect();
-    if layout.root.is_some() || !Path::new("/run/systemd/system").exists() {
+    if !has_systemd(layout) {
         let (binary, file) = (own_binary()?, layout.settings.display());
         let line =
             |service: &Service| format!("  {} --config {file} {}\n", binary.display(), service.command());
@@ -124,22 +196,72 @@ pub(super) async fn start(
     systemctl(&["daemon-reload"]).await?;
     for (service, unit) in services.iter().zip(&units) {
         systemctl(&["enable", unit]).await?;
-        systemctl(&[if has_new_key && *service == Service::Agent { "restart" } else { "start" }, unit])
-            .await?;
-        let connect = || match service {
-            Service::Master => local_master(&MasterSettings::from_flags(settings.file.master.clone())?, None),
+        systemctl(&[if restarted.contains(service) { "restart" } else { "start" }, unit]).await?;
+        let ready = match service {
+            Service::Master => {
+                let master = MasterSettings::from_flags(settings.file.master.clone())?;
+                wait_until_ready(|| local_master(&master, None)).await.map(drop)
+            }
             Service::Agent => {
-                let agent = AgentSettings::from_flags(settings.file.agent.clone())?;
-                MasterClient::new(format!("http://{}", agent.http.local()), None, None)
+                match wait_for_agent(&AgentSettings::from_flags(settings.file.agent.clone())?.http).await {
+                    Registration::Registered => Ok(()),
+                    Registration::Refused(reason) => return Err(refused(&reason)),
+                    _ => Err(ExitError::new(exit_code::FAILED, "it has not registered with a leader")),
+                }
             }
         };
-        wait_until_ready(connect).await.map_err(|why| {
+        ready.map_err(|why| {
             let text = format!("the {} is not ready ({why}); {}", service.command(), service.log_advice());
             ExitError::new(exit_code::FAILED, text)
         })?;
         print(&format!("The {} runs.\n", service.command()))?;
     }
     Ok(true)
+}
+
+/// What the agent of this machine says about itself.
+pub(in crate::commands) enum Registration {
+    Registered,
+    Refused(String),
+    NoLeader,
+    NoAnswer,
+}
+
+pub(in crate::commands) async fn registration(listening: &Address) -> Registration {
+    let ask = async {
+        let agent = MasterClient::new(format!("http://{}", listening.local()), None, None)?;
+        send(&agent, Method::GET, "/ready", None).await
+    };
+    match ask.await {
+        Ok(response) if response.status.is_success() => Registration::Registered,
+        Ok(response) if response.status == StatusCode::SERVICE_UNAVAILABLE => response
+            .body_or_default::<AgentNotReady>()
+            .refusal
+            .map_or(Registration::NoLeader, Registration::Refused),
+        _ => Registration::NoAnswer,
+    }
+}
+
+pub(in crate::commands) const COPY_ADVICE: &str = "if this machine is a copy of another one, run 'platformd leave --local', then 'platformd join' with a new token";
+
+pub(super) fn refused(reason: &str) -> ExitError {
+    ExitError::new(exit_code::DATA, format!("the leader refuses this agent: {reason}; {COPY_ADVICE}"))
+}
+
+async fn wait_for_agent(listening: &Address) -> Registration {
+    let started = Instant::now();
+    loop {
+        let found = registration(listening).await;
+        let limit = match found {
+            Registration::Registered => return found,
+            Registration::Refused(_) => REFUSAL_TIME_MAX,
+            Registration::NoLeader | Registration::NoAnswer => READY_TIMEOUT,
+        };
+        if started.elapsed() >= limit {
+            return found;
+        }
+        sleep(POLL_PAUSE).await;
+    }
 }
 
 async fn systemctl(arguments: &[&str]) -> Result<(), ExitError> {

@@ -1,6 +1,6 @@
 //! The addresses of this machine, and the text of its settings file.
 
-use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::net::TcpListener;
 use std::path::Path;
 
 use super::MachineFlags;
@@ -10,9 +10,7 @@ use crate::cli::output::print_note;
 use crate::cli::{ExitError, exit_code};
 use crate::domain::Address;
 use crate::env::process::process_on_port;
-
-/// Addresses for documentation, which only the default route leads to. Source: RFC 5737, RFC 3849.
-pub(super) const BEYOND_DEFAULT_ROUTE: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
+use crate::settings::source_address;
 
 pub(super) struct Machine<'a> {
     flags: &'a MachineFlags,
@@ -55,7 +53,7 @@ impl<'a> Machine<'a> {
     }
 
     fn plain_http(&self) -> String {
-        let port = self.flags.http_port;
+        let port = self.flags.http_port();
         if self.address.is_loopback() { self.advertised(port) } else { format!("127.0.0.1:{port}") }
     }
 
@@ -63,14 +61,14 @@ impl<'a> Machine<'a> {
     pub(super) fn check_ports(&self, for_master: bool, for_agent: bool) -> Result<(), ExitError> {
         let flags = self.flags;
         let ports = [
-            (for_master, "--https-port", flags.https_port, self.listening(flags.https_port)),
-            (for_master, "--http-port", flags.http_port, self.plain_http()),
-            (for_master, "--cluster-port", flags.cluster_port, self.listening(flags.cluster_port)),
+            (for_master, "--https-port", flags.https_port(), self.listening(flags.https_port())),
+            (for_master, "--http-port", flags.http_port(), self.plain_http()),
+            (for_master, "--cluster-port", flags.cluster_port(), self.listening(flags.cluster_port())),
             (
                 for_agent && !flags.no_agent,
                 "--agent-port",
-                flags.agent_port,
-                self.listening(flags.agent_port),
+                flags.agent_port(),
+                self.listening(flags.agent_port()),
             ),
         ];
         // All stay open until the end, so that a port that is given twice fails, too.
@@ -98,17 +96,22 @@ cluster-secret-file = {}
 # The agent learns the addresses of further masters from the cluster.
 masters = {}
 hostname = {}
-http = {}
+{}http = {}
 {}{}# attributes = \"rack:r1;zone:a\"
-# allow = \"exec\"
+{}
 ",
             quote_path(&layout.agent_dir),
             quote_path(&layout.agent_key),
             quote(&masters.collect::<Vec<_>>().join(",")),
             quote(self.host()),
-            quote(&self.listening(self.flags.agent_port)),
+            self.detected_setting(),
+            quote(&self.listening(self.flags.agent_port())),
             self.ingress_setting("ingress-http", 80),
             self.ingress_setting("ingress-https", 443),
+            self.flags
+                .allow
+                .as_ref()
+                .map_or("# allow = \"exec\"".to_owned(), |list| format!("allow = {}", quote(list))),
         );
         if self.flags.no_agent {
             let advice =
@@ -118,9 +121,19 @@ http = {}
         format!(
             "{HEADER}
 # Keys are the flags of 'platformd agent' and 'platformd master'. Restart the service after a change.
+# For ACME, backups, the audit log and the log sink, use 'platformd settings', which applies to all machines.
 
 {table}"
         )
+    }
+
+    /// Empty if the user has chosen the address.
+    fn detected_setting(&self) -> String {
+        if self.flags.address.is_some() || self.address.is_loopback() {
+            return String::new();
+        }
+        let comment = "# When this machine no longer has this address, its new one takes the place of it in this table.";
+        format!("{comment}\ndetected-address = {}\n", quote(self.host()))
     }
 
     /// Is a comment if another program has the port, since the proxy would take it when that program restarts.
@@ -135,7 +148,7 @@ http = {}
 
     /// The table that follows [`Self::agent_settings`] on a master.
     pub(super) fn master_settings(&self, layout: &Layout, masters: &[String]) -> String {
-        let MachineFlags { https_port, cluster_port, .. } = *self.flags;
+        let (https_port, cluster_port) = (self.flags.https_port(), self.flags.cluster_port());
         format!(
             "
 [master]
@@ -149,8 +162,7 @@ advertise-cluster = {}
 https = {}
 advertise-https = {}
 http = {}
-# backup-dir = \"/mnt/backups/platformd\"
-",
+{}",
             quote_path(&layout.master_dir),
             quote_path(&layout.cluster_secret),
             quote_path(&layout.credentials),
@@ -160,21 +172,13 @@ http = {}
             quote(&self.listening(https_port)),
             quote(&self.advertised(https_port)),
             quote(&self.plain_http()),
+            self.detected_setting(),
         )
     }
 }
 
-/// Connecting a UDP socket sends nothing.
-fn source_address(target: &str) -> Option<IpAddr> {
-    ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|any| {
-        let socket = UdpSocket::bind(any).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    })
-}
-
 /// A string of JSON is one of TOML, too.
-fn quote(text: &str) -> String {
+pub(super) fn quote(text: &str) -> String {
     Json::of(&text).to_string()
 }
 

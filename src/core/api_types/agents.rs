@@ -18,6 +18,8 @@ pub struct AgentList {
 pub struct Agent {
     pub id: String,
     pub hostname: String,
+    /// The host name of its machine; `None` for an agent of an earlier release.
+    pub machine: Option<String>,
     pub http: String,
     pub status: String,
     pub unreachable_since: Option<String>,

@@ -23,6 +23,8 @@ pub struct Member {
     pub http: String,
     pub https: Option<String>,
     pub cluster: String,
+    /// The host name of its machine; `None` until it has reported one to the master that responds.
+    pub machine: Option<String>,
     pub is_voter: bool,
     pub is_leader: bool,
     pub is_reachable: bool,

@@ -25,6 +25,7 @@ pub mod outcome;
 pub mod progress;
 pub mod quotas;
 pub mod secrets;
+pub mod settings;
 pub mod status;
 pub mod usage;
 pub mod volumes;

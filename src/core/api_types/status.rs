@@ -181,6 +181,12 @@ problem_codes! {
     BrakeOn = "brake_on",
     BackupFailing = "backup_failing",
     SecretsUnreadable = "secrets_unreadable",
+    /// A master has a flag that contradicts a setting of the cluster, or lacks one that other masters have.
+    SettingDiffers = "setting_differs",
+    /// A setting does not work on a master or an agent.
+    SettingFailing = "setting_failing",
+    /// An agent is connected, but the leader cannot reach it at its address.
+    AgentAddressUnreachable = "agent_address_unreachable",
 }
 
 impl ProblemCode {

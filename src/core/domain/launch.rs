@@ -56,6 +56,10 @@ pub struct TaskLaunch {
     /// agents of [`super::Level::INGRESS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub private_ports: Vec<u16>,
+    /// Host ports that are private if the cluster has the setting `trusted-networks`. The task also starts where they
+    /// cannot be closed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guarded_ports: Vec<u16>,
     #[serde(default)]
     pub health_checks: Vec<LaunchCheck>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,6 +124,7 @@ impl TaskLaunch {
             min_ready: MIN_READY,
             reload_index: 0,
             private_ports: Vec::new(),
+            guarded_ports: Vec::new(),
             containers: Vec::new(),
             executor: None,
         }

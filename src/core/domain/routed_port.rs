@@ -136,11 +136,6 @@ impl RunSpec {
         self.port_label(OWN_PREFIX, index, "PRIVATE").is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// The service ports of the private ports.
-    pub fn private_ports(&self) -> Vec<u16> {
-        self.ports().filter(|port| self.is_private_port(port.index)).map(|port| port.service_port).collect()
-    }
-
     pub fn has_private_port(&self) -> bool {
         self.has_labels(OWN_PREFIX) && self.ports().any(|port| self.is_private_port(port.index))
     }

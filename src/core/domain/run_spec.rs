@@ -91,6 +91,10 @@ pub struct RunSpec {
     /// Whether HTTP checks send the host name of their port. Set for new configurations from level 6 on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_name_host: bool,
+    /// By service port. Omits assigned ports in the default range, and those outside of it that the definition names.
+    /// Set from level 6 on.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub port_origins: BTreeMap<u16, super::PortOrigin>,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -142,6 +146,7 @@ impl Default for RunSpec {
             residency: None,
             pod: None,
             checks_name_host: false,
+            port_origins: BTreeMap::new(),
         }
     }
 }
@@ -183,6 +188,7 @@ impl RunSpec {
         let mut scaled = Self { instances: self.instances, residency: self.residency, ..old.clone() };
         scaled.upgrade.options = self.upgrade.options;
         scaled.checks_name_host = self.checks_name_host;
+        scaled.port_origins.clone_from(&self.port_origins);
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }
     }
 

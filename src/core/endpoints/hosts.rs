@@ -34,9 +34,10 @@ impl AppHosts {
     }
 }
 
-/// Names and addresses of all agents and `masters`, sorted.
+/// Names and addresses of all agents and `masters`, sorted, and then the trusted networks.
 pub fn cluster_hosts(state: &ClusterState, masters: &[String]) -> Vec<String> {
     let agents = state.agents.values().flat_map(|row| row.info.ip_address.iter().chain([&row.info.hostname]));
     let hosts: BTreeSet<&String> = agents.chain(masters).collect();
-    hosts.into_iter().cloned().collect()
+    let trusted = state.trusted_networks().into_iter().map(|network| network.trunc().to_string());
+    hosts.into_iter().cloned().chain(trusted).collect()
 }

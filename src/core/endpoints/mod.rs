@@ -101,6 +101,7 @@ impl RoutingTable {
     pub fn update(&mut self, old: &ClusterState, new: &ClusterState) -> bool {
         let mut changed = apps_with_changed_traffic(old, new);
         if old.level() != new.level()
+            || old.guards_ports() != new.guards_ports()
             || (self.hosts == AppHosts::WithLocalhost && new.has_other_hosts_than(old))
         {
             changed.extend(new.apps.iter().map(|(app, _)| app.clone()));
@@ -199,6 +200,17 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
         let apps = change.before.into_iter().flat_map(|row| &row.changes).map(|change| &change.app);
         changed.extend(apps.filter(|app| moving_routes::are_moving(old, app)).cloned());
     }
+    if !new.agents_unchanged_since(old.index) {
+        for change in new.agents.changes_since(&old.agents) {
+            if change
+                .before
+                .zip(change.after)
+                .is_some_and(|(before, after)| before.info.hostname != after.info.hostname)
+            {
+                changed.extend(new.live_instances_on(change.key).map(|row| row.app.clone()));
+            }
+        }
+    }
     for change in new.instances.changes_since(&old.instances) {
         let (before, after) = (change.before, change.after);
         if before.and_then(|row| relevant(row)) != after.and_then(|row| relevant(row))
@@ -216,7 +228,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
     let created = state.apps.get(app).and_then(|row| row.created);
     let claim = |spec: &RunSpec, port: &RoutedPort, is_former| {
         let exposure = Exposure {
-            is_private: state.level() >= Level::INGRESS && spec.is_private_port(port.index),
+            is_private: state.level() >= Level::INGRESS && state.is_private_service_port(spec, port.index),
             group: spec.marathon_lb_group(port.index).map(str::to_owned),
             ..Exposure::default()
         };
@@ -242,7 +254,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
         let Some(AppVersion { spec, .. }) = state.app_version_of(row) else { continue };
         let ports = ports_by_version.entry(row.version).or_insert_with(|| spec.routed_ports(state.level()));
         for port in ports.iter() {
-            let Some(endpoint) = endpoint(task, port) else { continue };
+            let Some(endpoint) = endpoint(state, task, port) else { continue };
             let routes =
                 &mut claims.entry(port.service_port).or_insert_with(|| claim(spec, port, true)).routes;
             if !port.mode.fits(routes.mode) {
@@ -339,7 +351,7 @@ fn backups(state: &ClusterState, app: &AppId) -> Vec<(RoutedPort, Endpoint)> {
     {
         let Some((task, app_version)) = row.task.as_ref().zip(state.app_version_of(row)) else { continue };
         for port in app_version.spec.routed_ports(state.level()) {
-            backups.extend(endpoint(task, &port).map(|it| (port, Endpoint { weight: 0, ..it })));
+            backups.extend(endpoint(state, task, &port).map(|it| (port, Endpoint { weight: 0, ..it })));
         }
     }
     backups
@@ -362,7 +374,9 @@ fn set_weights(endpoints: &mut [Endpoint], canaries: &BTreeSet<TaskId>, share: u
     }
 }
 
-fn endpoint(task: &TaskRow, port: &RoutedPort) -> Option<Endpoint> {
+/// The agent may have got another address since the task was launched.
+fn endpoint(state: &ClusterState, task: &TaskRow, port: &RoutedPort) -> Option<Endpoint> {
     let host_port = *task.ports.get(port.host_port_index)?;
-    Some(Endpoint { task: task.id.clone(), host: task.hostname.clone(), port: host_port, weight: 1 })
+    let host = state.agents.get(&task.agent).map_or(&task.hostname, |agent| &agent.info.hostname);
+    Some(Endpoint { task: task.id.clone(), host: host.clone(), port: host_port, weight: 1 })
 }

@@ -32,8 +32,13 @@ pub struct Exposure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IngressChanges {
-    /// Names or addresses of all hosts of the cluster, for private ports. `None` if they are unchanged.
+    /// Who reaches private ports: names or addresses of all hosts of the cluster, and from level 6 on trusted networks
+    /// such as `10.0.0.0/24`. `None` if they are unchanged.
     pub cluster_hosts: Option<Vec<String>>,
+    /// Whether the assigned host ports of tasks and the addresses of containers are private. Counts only with
+    /// `cluster_hosts`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guards_ports: bool,
     /// Added or replaced, by `id`.
     pub certificates: Vec<HostCertificate>,
     pub removed_certificates: Vec<String>,

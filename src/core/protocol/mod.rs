@@ -17,6 +17,7 @@ mod measurements;
 mod request_result;
 mod resolver;
 mod routes;
+mod settings;
 mod traffic;
 
 use std::fmt;
@@ -46,6 +47,7 @@ pub use resolver::{
     resolver_socket,
 };
 pub use routes::{ClosedPort, Endpoint, Routes, RoutesApplied, ServiceRoutes, TrafficMode};
+pub use settings::SharedSettings;
 pub use traffic::{
     AppTraffic, DURATION_BOUNDS_MICROS, DurationHistogram, ProxyReport, RecentTraffic, ServiceTraffic,
     Traffic,
@@ -127,6 +129,8 @@ pub enum FromAgent {
     /// All persistent volumes. Sent after each registration, and repeatedly while there are any. Replaces
     /// `UnusedVolumes` from [`Level::RECOVERY`] on.
     Volumes { volumes: Vec<StoredVolume> },
+    /// Sent when it changes, and after each registration. From [`Level::V0_3`] on.
+    Machine(crate::domain::MachineReport),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +141,13 @@ pub enum ImageReport {
     Pulls(Vec<PullProgress>),
     /// Images that the agent could delete. Sent repeatedly while it needs space.
     Unused(Vec<UnusedImage>),
+}
+
+/// The response of an agent's `/ready` while the leader refuses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentNotReady {
+    pub refusal: Option<String>,
 }
 
 /// Whether a heartbeat needs no response. At least every other heartbeat gets one.
@@ -260,6 +271,9 @@ pub enum FromMaster {
     RemoveImages { fence: Fence, images: Vec<UnusedImage> },
     /// What to do with volumes of the latest [`FromAgent::Volumes`]. All others stay as they are.
     ChangeVolumes { fence: Fence, actions: Vec<(InstanceId, VolumeAction)> },
+    /// Sent after the registration, when they change, and before an assignment that needs another login. From
+    /// [`Level::V0_3`] on.
+    Settings { fence: Fence, settings: SharedSettings },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

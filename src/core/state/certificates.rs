@@ -20,7 +20,7 @@ pub struct Certificates {
     pub orders: Table<String, OrderRow>,
     /// Signs only certificates for host names. Deployers choose these names, so clients of the API must not trust it.
     pub authority: Option<Arc<AuthorityRow>>,
-    /// The leader's `--acme-directory`. `None` if it orders no certificates.
+    /// The leader's `acme-directory`. `None` if it orders no certificates.
     pub directory: Option<String>,
     pub account: Option<Arc<AcmeAccount>>,
     /// Each order moves this time ahead, which limits their rate across leaders.

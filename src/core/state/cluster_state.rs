@@ -124,6 +124,9 @@ pub struct ClusterState {
     /// Current and earlier values of secrets, by name and revision.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub secret_values: Table<(String, u64), Sealed>,
+    /// Settings by name, and logins to registries (`ChangeSetting`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub settings: Table<String, super::SettingRow>,
     /// Of host names (`ChangeCertificates`).
     #[serde(skip_serializing_if = "Certificates::is_empty")]
     pub certificates: Certificates,

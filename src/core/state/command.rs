@@ -314,6 +314,11 @@ pub enum Command {
     RecordBaseline { app: AppId, deployment: DeploymentId, rate: ErrorRate },
     /// Starts a rollback, and lets the failed deployment's changes of `apps` go on as the deployment `rest`.
     RollBackPartly { rollback: Box<StartDeployment>, rest: DeploymentId, apps: Vec<AppId> },
+    /// Changes a setting of the cluster, or a login to a registry. Proposed by `service` and `controllers::data_key`, from
+    /// [`Level::V0_3`] on.
+    ChangeSetting { key: String, change: super::SettingChange },
+    /// Proposed by `dispatcher`, from [`Level::V0_3`] on. Ignores an unknown agent.
+    RecordMachine { agent: AgentId, report: Arc<crate::domain::MachineReport> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -519,6 +524,8 @@ impl Command {
             Self::RequeueUnsentTask { .. } => "requeue_unsent_task",
             Self::Framework(_) => "framework",
             Self::CorrectTime { .. } => "correct_time",
+            Self::ChangeSetting { .. } => "change_setting",
+            Self::RecordMachine { .. } => "record_machine",
         }
     }
 }

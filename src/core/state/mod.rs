@@ -35,6 +35,7 @@ pub mod rows;
 mod scoped;
 mod sealed;
 mod secrets;
+mod settings;
 mod started_times;
 pub mod table;
 mod tokens;
@@ -72,6 +73,7 @@ pub use rows::{
 pub use scoped::ScopedState;
 pub use sealed::{DataKey, Sealed};
 pub use secrets::{SecretChange, SecretRow};
+pub use settings::{OwnSettings, SettingChange, SettingRow};
 pub use started_times::StartedTimes;
 pub use table::Table;
 pub use tokens::TokenRow;

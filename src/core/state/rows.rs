@@ -31,6 +31,9 @@ pub struct AgentRow {
     /// Problems such as a full disk (`SetAgentConditions`).
     #[serde(default, skip_serializing_if = "AgentConditions::is_empty", alias = "hindrances")]
     pub conditions: AgentConditions,
+    /// The name of its machine, and the settings that do not work there (`RecordMachine`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<Arc<crate::domain::MachineReport>>,
     /// Resources of live tasks, plus those that stay allocated to instances with volumes (`LaunchTasks`,
     /// `RecordStatuses`).
     #[serde(default)]

@@ -55,6 +55,8 @@ fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
     view.datacenters = new.datacenters.clone();
     (view.quotas, view.roles) = (new.quotas.clone(), new.roles.clone());
     view.kv = new.kv.clone();
+    // They decide which ports are private. Their routes refuse tokens with a scope.
+    view.settings = new.settings.clone();
     view.history = new.history.without_lists();
 }
 

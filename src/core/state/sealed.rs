@@ -50,6 +50,7 @@ impl ClusterState {
             || self.secret_values.values().any(|value| !value.is_clear())
             || self.certificates.has_encrypted_values()
             || self.datacenters.has_encrypted_values()
+            || self.settings.values().flat_map(|row| &row.secret).any(|secret| !secret.is_clear())
     }
 
     pub fn has_recovery_key(&self) -> bool {

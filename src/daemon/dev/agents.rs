@@ -87,9 +87,7 @@ async fn start_agent(
     let running = agent::start(agent_dir, agent_settings, runtime_parts(driver, proxy, dns))
         .map_err(IntoExit::into_exit)?;
     let shutdown = CancellationToken::new();
-    if let Some(target) = settings.log_sink.clone() {
-        runtimes::start_log_sink(&running, target, hostname, shutdown.clone());
-    }
+    runtimes::start_log_sink(&running, settings.log_sink.clone(), hostname, shutdown.clone());
     let access = (
         crate::api::AgentClients::Anybody,
         AllowedHosts::ForAllClients(settings.http_hosts.as_slice().into()),

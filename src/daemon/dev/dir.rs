@@ -4,14 +4,10 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
-use tokio::time::timeout;
 
 use super::output::print_line;
-use crate::agent::driver::{DriverError, TaskDriver, TaskHandle};
 use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::settings::{AGENTS_MAX, DevSettings};
 
@@ -22,12 +18,6 @@ const RESOURCES_FILE: &str = "dev.resources";
 
 const MASTERS_DIR: NodeDirs = NodeDirs { name: "masters", files: ["identity.json", "lock"] };
 const AGENTS_DIR: NodeDirs = NodeDirs { name: "agents", files: ["agent.state", "agent.lock"] };
-
-/// Time between SIGTERM and SIGKILL for tasks that an earlier run left.
-const KILL_GRACE: Duration = Duration::from_secs(3);
-
-/// Longest wait for such a task to end.
-const END_TIMEOUT: Duration = Duration::from_secs(15);
 
 const DEFAULT_MASTERS: u8 = 1;
 const DEFAULT_AGENTS: u16 = 1;
@@ -220,30 +210,6 @@ fn has_files(dir: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
-}
-
-/// Stops and removes every task of the runtime.
-pub(super) async fn stop_tasks(driver: &Arc<dyn TaskDriver>) -> Result<(), ExitError> {
-    let failed = |action: String, error: &DriverError| {
-        let text = format!("cannot {action}: {error}; stop it yourself, then try again");
-        ExitError::new(exit_code::FAILED, text)
-    };
-    let tasks =
-        driver.list().await.map_err(|error| failed("list tasks of an earlier run".to_owned(), &error))?;
-    let stopping = tasks.iter().map(|handle| async move {
-        stop_task(driver, handle).await.map_err(|error| failed(format!("stop task {}", handle.task), &error))
-    });
-    futures_util::future::try_join_all(stopping).await.map(drop)
-}
-
-async fn stop_task(driver: &Arc<dyn TaskDriver>, handle: &TaskHandle) -> Result<(), DriverError> {
-    driver.stop(handle, KILL_GRACE).await?;
-    match timeout(END_TIMEOUT, driver.wait(handle)).await {
-        Ok(Ok(_) | Err(DriverError::Missing | DriverError::Interrupted(_))) => {}
-        Ok(Err(error)) => return Err(error),
-        Err(_) => return Err(DriverError::Failed("it did not end in time".to_owned())),
-    }
-    driver.remove(handle).await
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Decides when the leader writes a scheduled backup.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use platformd_core::domain::{ClusterId, Timestamp};
+use platformd_core::domain::{BackupSettings, ClusterId, Timestamp};
 use platformd_core::planner::scheduled_backups::time_until_due;
+use platformd_core::state::OwnSettings;
 use tokio::time::Instant;
 
 use super::{Controller, ControllerError, LeaderStore};
@@ -16,40 +18,49 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Where scheduled backups are kept.
 pub trait BackupDirectory: Send + Sync {
-    fn interval(&self) -> Duration;
-
     /// Finds the newest backup of the cluster, and checks it.
-    fn open(&self, cluster: ClusterId) -> BoxFuture<'_, ()>;
+    fn open(&self, dir: PathBuf, cluster: ClusterId) -> BoxFuture<'_, ()>;
 
     /// When the latest intact backup was taken. Only known between [`Self::open`] and [`Self::close`].
     fn latest(&self) -> Option<Timestamp>;
 
     /// Writes the current state, and deletes the oldest backups.
-    fn write(&self, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>>;
+    fn write(&self, settings: BackupSettings, cluster: ClusterId) -> BoxFuture<'_, io::Result<()>>;
 
-    /// Called at the end of the term.
+    /// Called at the end of the term, and when the settings change.
     fn close(&self);
 }
 
 pub(super) struct ScheduledBackups {
     store: LeaderStore,
     directory: Arc<dyn BackupDirectory>,
-    is_open: bool,
+    own_settings: Arc<OwnSettings>,
+    /// The settings with which `directory` is open.
+    settings: Option<BackupSettings>,
     retry_at: Option<Instant>,
 }
 
 impl ScheduledBackups {
-    pub(super) fn new(store: LeaderStore, directory: Arc<dyn BackupDirectory>) -> Self {
-        Self { store, directory, is_open: false, retry_at: None }
+    pub(super) fn new(
+        store: LeaderStore,
+        directory: Arc<dyn BackupDirectory>,
+        own_settings: Arc<OwnSettings>,
+    ) -> Self {
+        Self { store, directory, own_settings, settings: None, retry_at: None }
     }
 
     /// Returns the time of the next pass.
     async fn write_if_due(&mut self) -> Option<Instant> {
         let cluster = self.store.snapshot().0.cluster.clone()?;
-        if !self.is_open {
-            self.directory.open(cluster.clone()).await;
-            self.is_open = true;
+        let settings = self.own_settings.backups(&self.store.snapshot().0);
+        if settings != self.settings {
+            self.directory.close();
+            if let Some(settings) = &settings {
+                self.directory.open(settings.dir.clone(), cluster.clone()).await;
+            }
+            (self.settings, self.retry_at) = (settings.clone(), None);
         }
+        let settings = settings?;
         // The user may yet choose another backup, so none is displaced.
         if self.store.snapshot().0.is_braked_after_restore() {
             return None;
@@ -57,10 +68,10 @@ impl ScheduledBackups {
         if self.retry_at.is_some_and(|at| Instant::now() < at) {
             return self.retry_at;
         }
-        let interval = self.directory.interval();
+        let interval = settings.every;
         let remaining = time_until_due(self.directory.latest(), interval, self.store.clock());
         if remaining.is_zero()
-            && let Err(error) = self.directory.write(cluster).await
+            && let Err(error) = self.directory.write(settings, cluster).await
         {
             tracing::warn!(%error, "scheduled backup failed");
             self.retry_at = Some(Instant::now() + interval.min(PAUSE_MAX));

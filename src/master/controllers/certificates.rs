@@ -20,9 +20,11 @@ use crate::keyring::Keyring;
 use platformd_base::env;
 use platformd_base::store::View;
 use platformd_base::transport::AcmeClient;
+use platformd_core::domain::AcmeSettings;
 use platformd_core::domain::{Level, Timestamp};
 use platformd_core::planner::certificates::{CertificatePlanner, Step, backoff, pace_order};
 use platformd_core::state::Command;
+use platformd_core::state::OwnSettings;
 use platformd_core::state::certificates::{CertificateChange, OrderRow};
 
 /// Maximum number of certificates in one log entry. Each has about 1 KiB.
@@ -38,7 +40,10 @@ pub(super) struct HostCertificates {
     store: Arc<LeaderStore>,
     keyring: Keyring,
     proxies: Arc<Proxies>,
-    /// `None` without `--acme-email`.
+    own_settings: Arc<OwnSettings>,
+    /// The settings from which `orderer` was built.
+    acme: Option<AcmeSettings>,
+    /// `None` without `acme-email`, or without certificates to trust.
     orderer: Option<Arc<Orderer>>,
     planner: CertificatePlanner,
     /// By host name.
@@ -52,14 +57,45 @@ impl HostCertificates {
         store: LeaderStore,
         keyring: Keyring,
         proxies: Arc<Proxies>,
-        acme: Option<Arc<AcmeClient>>,
+        own_settings: Arc<OwnSettings>,
     ) -> Self {
-        let store = Arc::new(store);
-        let orderer = acme.map(|acme| {
-            Arc::new(Orderer::new(acme, Arc::clone(&store), keyring.clone(), Arc::clone(&proxies)))
-        });
-        let (planner, orders, logged) = Default::default();
-        Self { store, keyring, proxies, orderer, planner, orders, logged }
+        let (acme, orderer, planner, orders, logged) = Default::default();
+        Self {
+            store: Arc::new(store),
+            keyring,
+            proxies,
+            own_settings,
+            acme,
+            orderer,
+            planner,
+            orders,
+            logged,
+        }
+    }
+
+    /// Returns the changes that let failed orders be repeated at once with new settings.
+    fn follow_settings(&mut self, view: &View, now: Timestamp) -> Vec<CertificateChange> {
+        let acme = self.own_settings.acme(view);
+        if acme == self.acme {
+            return Vec::new();
+        }
+        // The master reports a client that cannot be built.
+        self.orderer = acme
+            .clone()
+            .and_then(|acme| AcmeClient::new(acme.directory, acme.email, acme.certificates.as_deref()).ok())
+            .map(|client| {
+                let (store, proxies) = (Arc::clone(&self.store), Arc::clone(&self.proxies));
+                Arc::new(Orderer::new(Arc::new(client), store, self.keyring.clone(), proxies))
+            });
+        self.orders.clear();
+        // Otherwise this master may just have become the leader.
+        let has_changed = std::mem::replace(&mut self.acme, acme).is_some();
+        let orders = view.certificates.orders.iter().filter(|_| has_changed);
+        let retry = |(host, row): (&String, &Arc<OrderRow>)| CertificateChange::SetOrder {
+            host: host.clone(),
+            row: Some(OrderRow { retry_at: now, challenge: None, ..OrderRow::clone(row) }),
+        };
+        orders.take(STEPS_PER_PASS_MAX).map(retry).collect()
     }
 
     async fn pass(&mut self) -> Result<Option<Instant>, ControllerError> {
@@ -69,7 +105,11 @@ impl HostCertificates {
         if view.level() < Level::INGRESS {
             return Ok(None);
         }
-        let directory = self.orderer.as_ref().map(|orderer| &orderer.acme.directory);
+        let retries = self.follow_settings(&view, now);
+        if !retries.is_empty() {
+            return record(&self.store, retries).await.map(|_| None);
+        }
+        let directory = self.acme.as_ref().map(|acme| &acme.directory);
         if view.certificates.directory.as_ref() != directory {
             record(&self.store, vec![CertificateChange::SetDirectory(directory.cloned())]).await?;
             return Ok(None);

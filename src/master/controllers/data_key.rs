@@ -8,7 +8,9 @@ use tokio::time::Instant;
 
 use super::{Controller, ControllerError, LeaderStore};
 use crate::keyring::{Keyring, KeyringError};
-use platformd_core::state::{ClusterState, Command, DatacenterChange, LinkRow, Sealed, SecretChange, Table};
+use platformd_core::state::{
+    ClusterState, Command, DatacenterChange, LinkRow, Sealed, SecretChange, SettingChange, SettingRow, Table,
+};
 
 /// Maximum number of values that one pass encrypts.
 const VALUES_PER_PASS_MAX: usize = 16;
@@ -43,26 +45,35 @@ impl DataKeySealer {
             }
             return Ok(());
         }
-        self.encrypt_link_tokens(&view).await?;
+        self.encrypt_links_and_settings(&view).await?;
         self.encrypt_values(&view).await
     }
 
-    async fn encrypt_link_tokens(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
-        let mut commands = Vec::new();
-        for (name, link) in state.datacenters.links().iter().filter(|_| state.data_key().is_some()) {
-            let Some(expected) = link.token.clone().filter(Sealed::is_clear) else { continue };
-            let token_name = LinkRow::token_name(name);
-            let opened = self.keyring.open(state, &token_name, &expected);
-            let sealed = opened.and_then(|token| self.keyring.seal(state, &token_name, &token));
-            if let Some(token) = sealed.ok().filter(|token| !token.is_clear()) {
-                let change = DatacenterChange::EncryptToken { expected, token };
-                commands.push(Command::ChangeDatacenter { name: name.clone(), change });
-            }
-        }
+    async fn encrypt_links_and_settings(&mut self, state: &ClusterState) -> Result<(), ControllerError> {
+        let encrypt = |name: String, stored: Option<&Sealed>| {
+            let expected = stored.filter(|it| it.is_clear() && state.data_key().is_some())?.clone();
+            let opened = self.keyring.open(state, &name, &expected).ok()?;
+            Some((expected, self.keyring.seal(state, &name, &opened).ok().filter(|it| !it.is_clear())?))
+        };
+        let links = state.datacenters.links().iter().filter_map(|(name, link)| {
+            let (expected, token) = encrypt(LinkRow::token_name(name), link.token.as_ref())?;
+            Some(Command::ChangeDatacenter {
+                name: name.clone(),
+                change: DatacenterChange::EncryptToken { expected, token },
+            })
+        });
+        let settings = state.settings.iter().filter_map(|(key, row)| {
+            let (expected, secret) = encrypt(SettingRow::sealed_name(key), row.secret.as_ref())?;
+            Some(Command::ChangeSetting {
+                key: key.clone(),
+                change: SettingChange::Encrypt { expected, secret },
+            })
+        });
+        let commands: Vec<Command> = links.chain(settings).collect();
         if !commands.is_empty() {
             self.store.propose(commands).await?;
             tracing::warn!(
-                "tokens of links encrypted; earlier log entries and backups have them in the clear"
+                "logins and tokens of links encrypted; earlier log entries and backups have them in the clear"
             );
         }
         Ok(())

@@ -34,8 +34,8 @@ use crate::measurements::Measurements;
 use platformd_base::env::{Clock, inherit_rng, random_uuid};
 use platformd_base::store::{Leadership, OfferedAgents, SessionRenewals, StateStore};
 use platformd_base::telemetry::SchedulingMetrics;
-use platformd_base::transport::AcmeClient;
 use platformd_core::domain::{ClusterId, DatacenterName, Level, Strategy};
+use platformd_core::state::OwnSettings;
 use platformd_core::state::{Command, DatacenterChange};
 
 /// Pause before controllers are started again. A controller may detect the end of the term before
@@ -64,9 +64,8 @@ pub struct ControllerManager {
     pub datacenter: Option<DatacenterName>,
     /// How long clients may cache the address of an instance.
     pub dns_ttl: Duration,
-    /// `None` if this master orders no certificates.
-    pub acme: Option<Arc<AcmeClient>>,
-    /// `None` if this master writes no scheduled backups.
+    pub own_settings: Arc<OwnSettings>,
+    /// `None` in tests that write no scheduled backups.
     pub backups: Option<Arc<dyn BackupDirectory>>,
 }
 
@@ -156,7 +155,7 @@ impl ControllerManager {
                         store,
                         self.keyring.clone(),
                         Arc::clone(&self.proxies),
-                        self.acme.clone(),
+                        Arc::clone(&self.own_settings),
                     )
                 })
             },
@@ -171,8 +170,11 @@ impl ControllerManager {
                 })
             },
         ];
-        let backups =
-            |directory| ControllerSlot::new(store(), |store| ScheduledBackups::new(store, directory));
+        let backups = |directory| {
+            ControllerSlot::new(store(), |store| {
+                ScheduledBackups::new(store, directory, Arc::clone(&self.own_settings))
+            })
+        };
         slots.extend(self.backups.clone().map(backups));
         slots
     }

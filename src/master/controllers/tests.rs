@@ -111,7 +111,7 @@ impl Cluster {
             renewals: Arc::default(),
             offered: Arc::default(),
             keyring: Default::default(),
-            acme: None,
+            own_settings: Default::default(),
             backups: None,
             datacenter: None,
             dns_ttl,

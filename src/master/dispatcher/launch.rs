@@ -19,7 +19,8 @@ pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow)
     let private =
         spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_port(port.index));
     let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
-    let launch = TaskLaunch { private_ports, ..launch(state, row, task, spec, &task.ports)? };
+    let guarded_ports = spec.guarded_host_ports(&task.ports);
+    let launch = TaskLaunch { private_ports, guarded_ports, ..launch(state, row, task, spec, &task.ports)? };
     if spec.pod.is_none() {
         let (env, resources) = (task_env::environment(state, row, task, spec), task.resources.clone());
         return Some(TaskLaunch { env, resources, ..launch });
@@ -43,7 +44,7 @@ pub(super) fn launch(
         container, fetch, user, limits, upgrade,
         // Read by the functions that are called here.
         cmd: _, args: _, env_secrets: _, secrets: _, networks: _, port_definitions: _, health_checks: _,
-        readiness_checks: _, kill_grace: _, tty: _, checks_name_host: _,
+        readiness_checks: _, kill_grace: _, tty: _, checks_name_host: _, port_origins: _,
         // Added by the callers.
         env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
         // Not sent to agents.
@@ -71,6 +72,7 @@ pub(super) fn launch(
         limits: *limits,
         ports: bindings(spec, ports),
         private_ports: Vec::new(),
+        guarded_ports: Vec::new(),
         health_checks: checks(spec, ports, app_version.spec.pod.is_some()),
         readiness_check: readiness_check(spec, ports),
         kill_grace: spec.kill_grace(),

@@ -24,6 +24,7 @@ mod routes;
 mod secrets;
 mod session;
 pub mod sessions;
+mod settings;
 mod task_env;
 mod volumes;
 
@@ -186,6 +187,9 @@ impl Dispatcher {
             }
             if previous.is_braked_after_restore() != current.is_braked_after_restore() {
                 self.sessions.end_all();
+            }
+            if !current.settings.changes_since(&previous.settings).is_empty() {
+                self.sessions.notify_all();
             }
             for change in current.joins.keys().changes_since(previous.joins.keys()) {
                 if change.before.is_some() {

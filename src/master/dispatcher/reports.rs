@@ -17,6 +17,7 @@ pub(super) enum PendingReport {
     /// The upgrade of this app waits for a pull that advances.
     SlowPull(AppId),
     Volumes(Vec<StoredVolume>),
+    Machine(std::sync::Arc<platformd_core::domain::MachineReport>),
 }
 
 impl PendingReport {
@@ -29,6 +30,9 @@ impl PendingReport {
             // Sent after each registration, usually unchanged.
             Self::Conditions(conditions) => {
                 state.agents.get(agent).is_none_or(|row| row.conditions != *conditions)
+            }
+            Self::Machine(report) => {
+                state.agents.get(agent).is_some_and(|row| row.machine.as_ref() != Some(report))
             }
             // When many tasks fail together, the state keeps only some failures; the others need no evidence.
             Self::Evidence(task, _) => state.deployment_lacking_evidence(agent, task).is_some(),
@@ -49,6 +53,7 @@ impl PendingReport {
             Self::Digests(task, digests) => Command::PinImages { agent, task, digests },
             Self::SlowPull(app) => Command::ExtendDeadline { app },
             Self::Volumes(volumes) => Command::RecordVolumes { agent, volumes },
+            Self::Machine(report) => Command::RecordMachine { agent, report },
         };
         (command, Vec::new())
     }

@@ -10,7 +10,7 @@ use platformd_core::state::{ClusterState, Command};
 const ENDED_MEANWHILE: &str = "the task ended after the restored state was saved";
 
 /// Whether a message may be sent while the brake of a restored cluster is on. The others would start or stop tasks, change
-/// routes or delete data. The sessions end when the brake is released, and the next ones send everything.
+/// routes or settings, or delete data. The sessions end when the brake is released, and the next ones send everything.
 pub(super) fn is_allowed_while_braked(message: &FromMaster) -> bool {
     matches!(
         message,

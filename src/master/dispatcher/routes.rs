@@ -16,7 +16,7 @@ use super::certificates::{SentCertificates, ServedCertificates};
 use super::handover::Handover;
 use crate::keyring::Keyring;
 use platformd_base::store::{Leadership, StateStore, View};
-use platformd_core::domain::{AppId, Level};
+use platformd_core::domain::{AppId, Level, Setting};
 use platformd_core::endpoints::{AppHosts, RouteChanges, RoutingTable, cluster_hosts};
 use platformd_core::protocol::{Fence, Routes};
 
@@ -43,28 +43,29 @@ pub(super) struct PublishedRoutes {
 #[derive(Clone, Debug, Default)]
 struct ClusterHosts {
     all: Arc<Vec<String>>,
+    /// The value of `trusted-networks`.
+    trusted: Option<String>,
     /// The state index and the masters from which `all` was computed.
     source: Option<(u64, Vec<String>)>,
 }
 
 impl ClusterHosts {
-    /// Returns whether the list has changed.
+    /// Returns whether the list or the setting has changed.
     fn update(&mut self, view: &View, table: &RoutingTable, masters: &MasterAddresses) -> bool {
-        if !table.has_private_ports() {
+        if !table.has_private_ports() && !view.guards_ports() {
             return !std::mem::take(self).all.is_empty();
         }
         let masters: Vec<String> = masters().into_iter().map(|master| master.host).collect();
-        if self
-            .source
-            .as_ref()
-            .is_some_and(|(at, known)| view.agents_unchanged_since(*at) && *known == masters)
-        {
+        let trusted = view.setting(Setting::TrustedNetworks);
+        let is_current =
+            |(at, known): &(u64, Vec<String>)| view.agents_unchanged_since(*at) && *known == masters;
+        if self.trusted.as_deref() == trusted && self.source.as_ref().is_some_and(is_current) {
             return false;
         }
         let all = cluster_hosts(view, &masters);
-        let is_changed = all != *self.all;
+        let is_changed = all != *self.all || self.trusted.as_deref() != trusted;
         if is_changed {
-            self.all = Arc::new(all);
+            (self.all, self.trusted) = (Arc::new(all), trusted.map(str::to_owned));
         }
         self.source = Some((view.index, masters));
         is_changed
@@ -147,7 +148,8 @@ pub(super) struct SentRoutes {
     left_out: Arc<BTreeSet<AppId>>,
     /// The lower one of the cluster's and the agent's.
     level: Level,
-    cluster_hosts: Option<Arc<Vec<String>>>,
+    /// With whether assigned ports are guarded.
+    cluster_hosts: Option<(Arc<Vec<String>>, bool)>,
     pub(super) certificates: SentCertificates,
 }
 
@@ -201,10 +203,14 @@ impl SentRoutes {
         }
         let mut messages = messages(&fence, is_full, changes);
         self.certificates.add_to(&mut messages, &published.certificates);
-        let hosts = published.cluster_hosts.all;
-        let is_new = self.cluster_hosts.replace(Arc::clone(&hosts)).is_none_or(|sent| sent != hosts);
+        let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;
+        let current = (Arc::clone(&hosts), trusted.is_some());
+        let is_new = self.cluster_hosts.replace(current.clone()) != Some(current);
         if let Some(first) = messages.first_mut().filter(|_| is_new && self.level >= Level::INGRESS) {
-            first.ingress.cluster_hosts = Some(hosts.to_vec());
+            let knows_networks = self.level >= Level::V0_3;
+            let known = hosts.iter().filter(|host| knows_networks || !host.contains('/'));
+            first.ingress.cluster_hosts = Some(known.cloned().collect());
+            first.ingress.guards_ports = knows_networks && trusted.is_some();
         }
         messages
     }

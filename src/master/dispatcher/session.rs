@@ -25,11 +25,13 @@ use super::reports::PendingReport;
 use super::restored::{is_allowed_while_braked, registration_commands};
 use super::routes::{PublishedRoutes, SentRoutes};
 use super::sessions::{ChangedInstances, SessionEntry};
+use super::settings::SentSettings;
 use super::volumes::AgentVolumes;
 use super::{Dispatcher, Proxies, Pulls, fence};
 use platformd_base::store::{Leadership, ProposeError, StateStore, View};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AgentId, Incarnation, Level, UpdateId};
+use platformd_core::protocol::protocol_version;
 use platformd_core::protocol::{Assignment, Fence, FromAgent, FromMaster, Register};
 use platformd_core::state::Command;
 
@@ -72,6 +74,7 @@ pub(super) async fn run(dispatcher: &Dispatcher, mut connection: Connection, shu
                 level,
                 agent_level: register.agent.level,
                 sent_assignments: SentAssignments::new(),
+                sent_settings: SentSettings::new(register.protocol.min(protocol_version(level))),
                 published_routes: routes.subscribe(),
                 sent_routes: None,
                 sent_catalog: SentCatalog::new(
@@ -124,6 +127,7 @@ struct Session {
     level: Level,
     agent_level: Level,
     sent_assignments: SentAssignments,
+    sent_settings: SentSettings,
     published_routes: watch::Receiver<PublishedRoutes>,
     /// `None` until the agent's proxy has reported.
     sent_routes: Option<SentRoutes>,
@@ -301,6 +305,10 @@ impl Session {
     ) -> Result<(), ClosedBy> {
         super::secrets::add_values(&self.keyring, view, &mut assignments);
         super::task_env::add_cluster_variables(view, self.master_urls.as_deref(), &mut assignments);
+        if let Some(settings) = self.sent_settings.next(&self.keyring, view, &assignments) {
+            let fence = self.fence(view)?;
+            self.send(&FromMaster::Settings { fence, settings }).await?;
+        }
         if assignments.is_empty() && !is_complete {
             return Ok(());
         }

@@ -251,6 +251,11 @@ impl Sessions {
         self.lock().values().for_each(|entry| entry.replaced.notify_one());
     }
 
+    /// Makes all sessions look at the state.
+    pub(super) fn notify_all(&self) {
+        self.lock().values().for_each(|entry| entry.changes.wake.notify_one());
+    }
+
     /// Notifies the agent's session that the assignment of an instance may have changed.
     pub(super) fn notify(&self, agent: &AgentId, instance: &InstanceId) {
         if let Some(entry) = self.lock().get(agent) {

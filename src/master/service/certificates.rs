@@ -137,7 +137,7 @@ impl fmt::Display for CertificateReason<'_> {
         f.write_str(match self {
             Self::NotIssued => "the leader has not issued one yet; if this lasts, check its log",
             Self::AcmeOff => {
-                "the leader has no --acme-email; set it on all masters, or use 'platformd cert add'"
+                "ACME is off; run 'platformd settings set acme-email ADDRESS', or use 'platformd cert add'"
             }
             Self::Wildcard => "a wildcard cannot be ordered by ACME; use 'platformd cert add'",
             Self::NotPublic => "the name is not public; let clients trust 'platformd ca --hosts'",

@@ -10,7 +10,7 @@ use platformd_core::domain::{
 use platformd_core::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
 use platformd_core::state::joins::JoinCommand;
 use platformd_core::state::{
-    AgentAvailability, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow,
+    AgentAvailability, AgentRow, ClusterState, Command, DrainRow, InstanceRow, Refusal, TaskRow,
 };
 
 /// Maximum number of apps per response that get a reason why they cannot move. Each reason requires a check of all
@@ -175,7 +175,8 @@ impl ClusterService {
     }
 }
 
-/// Finds an agent by id, by host name, or by the first [`ID_PREFIX_CHARS_MIN`] or more characters of its id.
+/// Finds an agent by id, by host name, or by the first [`ID_PREFIX_CHARS_MIN`] or more characters of its id, or else
+/// by the name of its machine.
 ///
 /// # Errors
 /// `NotFound` if there is none, `Violations` if there are several.
@@ -185,7 +186,10 @@ pub fn find_agent(state: &ClusterState, name: &str) -> Result<AgentId, ServiceEr
     }
     let is_prefix = name.chars().count() >= ID_PREFIX_CHARS_MIN;
     let matching = |row: &AgentInfo| row.hostname == name || (is_prefix && row.id.as_str().starts_with(name));
-    let mut found = state.agents.values().filter(|row| matching(&row.info)).map(|row| &row.info.id);
+    let is_by_machine = !state.agents.values().any(|row| matching(&row.info));
+    let on_machine = |row: &AgentRow| is_by_machine && row.machine.as_ref().is_some_and(|it| it.name == name);
+    let mut found =
+        state.agents.values().filter(|row| matching(&row.info) || on_machine(row)).map(|row| &row.info.id);
     let Some(first) = found.next() else {
         return Err(ServiceError::NotFound(format!(
             "agent '{name}' not found; 'platformd agents list' shows ids and host names"

@@ -177,6 +177,9 @@ pub(super) fn plan(
             }
             (SpecSource::Restored(_) | SpecSource::Restarted, _) => spec.checks_name_host,
         };
+        let earlier = state.app_versions(app).filter(|_| source != SpecSource::Edited).map(|(_, it)| it);
+        let earlier: Vec<&RunSpec> = current.into_iter().chain(earlier).map(|it| &it.spec).collect();
+        service_ports::record_origins(state, &earlier, &[], &mut spec);
         let warning = super::autoscaling::fit_instances(state, app, edit, &mut spec);
         let warning = warning.map_err(|violation| invalid(app, vec![violation], edits))?;
         planned.warnings.extend(warning.map(|warning| (app.clone(), warning)));
@@ -206,7 +209,9 @@ pub(super) fn plan(
                 keys_index: 0,
             });
         }
-        planned.assigned_ports.extend(service_ports::assign(state, &mut spec, &mut free_ports)?);
+        let assigned = service_ports::assign(state, &mut spec, &mut free_ports)?;
+        service_ports::record_origins(state, &earlier, &assigned, &mut spec);
+        planned.assigned_ports.extend(assigned);
         planned.created |= current.is_none();
         let change = change_app(state, app, spec.clone(), version, source);
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));

@@ -28,6 +28,7 @@ mod rebalance;
 mod rollouts;
 mod secrets;
 mod service_ports;
+mod settings;
 pub mod status;
 mod tasks;
 mod tokens;

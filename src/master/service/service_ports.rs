@@ -1,7 +1,7 @@
 //! Assigns service ports where a definition has port 0.
 
 use super::{SERVICE_PORTS, ServiceError};
-use platformd_core::domain::{AppId, PortRanges, RunSpec};
+use platformd_core::domain::{AppId, Level, PortOrigin, PortRanges, RunSpec};
 use platformd_core::state::ClusterState;
 
 /// Service ports that no app has, neither now nor after the change. Each is taken once, lowest first.
@@ -57,4 +57,21 @@ pub(super) fn assign(
         *unset = port;
     }
     Ok(new)
+}
+
+/// Records who has chosen each port of `spec`. A port keeps the origin that it has in `earlier`, since clients send back
+/// the numbers that they have read.
+pub(super) fn record_origins(
+    state: &ClusterState,
+    earlier: &[&RunSpec],
+    assigned: &[u16],
+    spec: &mut RunSpec,
+) {
+    if state.level() < Level::V0_3 {
+        return;
+    }
+    spec.set_port_origins(|port| match assigned.contains(&port) {
+        true => PortOrigin::Assigned,
+        false => earlier.iter().find_map(|it| it.port_origin(port)).unwrap_or(PortOrigin::Definition),
+    });
 }

@@ -1,4 +1,4 @@
-//! Who may use private service ports: this host, its containers, and the other hosts of the cluster.
+//! Who may use private service ports: this host, its containers, the other hosts of the cluster, and trusted networks.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use tokio::time::{Instant, timeout};
 
 use super::lock;
@@ -21,7 +21,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_LOOKUPS_MAX: usize = 8;
 const BRIDGES_TIME: Duration = Duration::from_secs(2);
 
-/// The addresses of each host, by its name or address.
+/// The addresses of each host, by its name or address. A trusted network is listed without any.
 pub type HostAddresses = BTreeMap<String, Vec<IpAddr>>;
 
 #[derive(Default)]
@@ -37,6 +37,8 @@ struct State {
     lookups: BTreeMap<String, Instant>,
     /// All addresses in `hosts`.
     addresses: HashSet<IpAddr>,
+    /// All networks in `hosts`.
+    trusted: Vec<IpNet>,
     /// The networks that the agent has named. It names none if containers use another name server.
     networks: BTreeSet<ContainerNetwork>,
     bridges: Vec<Ipv4Net>,
@@ -46,6 +48,7 @@ struct State {
 impl State {
     fn index(&mut self) {
         self.addresses = self.hosts.values().flatten().map(IpAddr::to_canonical).collect();
+        self.trusted = self.hosts.keys().filter_map(|host| host.parse().ok()).collect();
     }
 }
 
@@ -55,6 +58,7 @@ impl PrivateClients {
         let is_known = || {
             let state = lock(&self.state);
             state.addresses.contains(&client)
+                || state.trusted.iter().any(|network| network.contains(&client))
                 || state.networks.iter().any(|network| network.contains(client))
                 || matches!(client, IpAddr::V4(client) if state.bridges.iter().any(|it| it.contains(&client)))
         };
@@ -72,6 +76,8 @@ impl PrivateClients {
         for host in hosts.into_iter().collect::<BTreeSet<_>>() {
             let addresses = if let Ok(address) = host.parse() {
                 vec![address]
+            } else if host.parse::<IpNet>().is_ok() {
+                Vec::new()
             } else {
                 state.lookups.insert(host.clone(), lookups.remove(&host).unwrap_or_else(Instant::now));
                 known.remove(&host).unwrap_or_default()
@@ -96,9 +102,9 @@ impl PrivateClients {
     pub fn refresh(self: &Arc<Self>) {
         let now = Instant::now();
         if lock(&self.state).bridges_read_at.is_none_or(|at| now >= at + BRIDGES_TIME) {
-            let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+            let bridges = env::bridges::container_bridges().into_iter().map(|(_, network)| network).collect();
             let mut state = lock(&self.state);
-            (state.bridges, state.bridges_read_at) = (routes.lines().filter_map(bridge).collect(), Some(now));
+            (state.bridges, state.bridges_read_at) = (bridges, Some(now));
         }
         let due: Vec<String> = lock(&self.state)
             .lookups
@@ -148,17 +154,4 @@ fn is_own_address(address: IpAddr) -> bool {
 /// The wildcard address of the same family.
 pub fn unspecified(like: IpAddr) -> IpAddr {
     if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
-}
-
-/// The network in a line of `/proc/net/route`, if it is on a bridge that Docker or Podman has named.
-fn bridge(line: &str) -> Option<Ipv4Net> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [interface, destination, "00000000", _, _, _, _, mask, ..] = fields.as_slice() else { return None };
-    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_bridge = *interface == "docker0"
-        || interface.strip_prefix("br-").is_some_and(is_id)
-        || interface.trim_start_matches("cni-").starts_with("podman");
-    let address = |hex| u32::from_str_radix(hex, 16).ok().map(|bits| Ipv4Addr::from(bits.to_ne_bytes()));
-    let network = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
-    (is_bridge && network.prefix_len() > 0).then_some(network)
 }

@@ -125,7 +125,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         // Written by `inputs`.
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
-        secret_revisions: _, checks_name_host: _,
+        secret_revisions: _, checks_name_host: _, port_origins: _,
     } = spec;
     let Backoff { initial, factor, max } = *backoff;
     let mut map = into_map(json!({

@@ -205,7 +205,9 @@ async fn survives_generated_requests() {
         std::env::var("PLATFORMD_GENERATED_REQUESTS").map_or(REQUESTS, |count| count.parse().unwrap());
     let mut generator = Generator { random: StdRng::seed_from_u64(SEED) };
     // Agents answer these, and there are none.
-    let needs_agent = |path: &str| path.starts_with("/v1/tasks/") || path.ends_with("/logs");
+    let needs_agent = |path: &str| {
+        path.starts_with("/v1/tasks/") || path.ends_with("/logs") || path == "/v1/agents/{agent}/metrics"
+    };
     let operations: Vec<_> = operations().filter(|(path, ..)| !needs_agent(path)).collect();
     let api = TestApi::default();
     api.record(Command::InitializeCluster { cluster: platformd::domain::ClusterId::new("c"), epoch: 0 });

@@ -90,7 +90,7 @@ impl Leader {
             renewals: Arc::default(),
             offered: api.frameworks.offered_agents(),
             keyring: Default::default(),
-            acme: None,
+            own_settings: Default::default(),
             backups: None,
             datacenter: None,
             dns_ttl: Duration::ZERO,

@@ -22,6 +22,7 @@ mod frameworks;
 mod fuzz;
 mod generated;
 mod groups;
+mod guarded_ports;
 mod hosts;
 mod import;
 mod instances;

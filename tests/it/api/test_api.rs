@@ -282,6 +282,7 @@ impl TestApi {
             metrics: Arc::new(Registry::master()),
             members: fakes.clone(),
             backups: fakes.clone(),
+            unreached_agents: Default::default(),
             step_down: fakes.clone(),
             availability: fakes.clone(),
             catalog: Arc::default(),

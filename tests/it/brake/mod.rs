@@ -87,7 +87,7 @@ impl Leader {
             renewals: Arc::default(),
             offered: Arc::default(),
             keyring: Default::default(),
-            acme: None,
+            own_settings: Default::default(),
             backups: None,
             datacenter: None,
             dns_ttl: Duration::ZERO,

@@ -46,7 +46,7 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
         ("PROBLEM ports", &format!("process {}, has {}", std::process::id(), machine.cluster)),
         ("PROBLEM ports", "systemctl start platformd-agent"),
         ("warning Docker", "no-docker.sock"),
-        ("warning backups", "backup-dir"),
+        ("not checked backups", "backup-dir"),
         ("not checked masters", "platformd login"),
     ];
     let ended = doctor();
@@ -65,6 +65,7 @@ fn reports_findings_with_fixes_with_and_without_a_cluster() {
         ("warning open files", "the running agent may open only 900"),
         ("warning masters", "add 2 more"),
         ("ok plain HTTP", "loopback"),
+        ("warning backups", "is on the disk of the master"),
         ("ok cluster", "no problem"),
         ("ok agent", "is registered"),
     ];

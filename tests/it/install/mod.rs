@@ -3,8 +3,11 @@
 mod agents;
 mod doctor;
 mod files;
+mod leave;
 mod log;
 mod masters;
+mod repeat;
+mod settings;
 mod without_quorum;
 
 use std::collections::BTreeMap;
@@ -126,6 +129,39 @@ impl Machine {
         let agent = self.spawn_agent(&[]);
         wait_for_ready(&self.agent, 200);
         agent
+    }
+
+    /// Lets a new machine join as a master, and starts that.
+    fn add_master(&self, flags: &[&str]) -> (Self, Process) {
+        let machine = Self::new();
+        machine.set_up(&["join", &self.create_token(&["master"]), "--master"]).expect_success();
+        let master = machine.start(&[&["master"], flags].concat());
+        wait_for_ready(&machine.http, 200);
+        (machine, master)
+    }
+
+    fn wait_for_voters(&self, count: usize) {
+        let voters = || self.list("members").iter().filter(|it| it["isVoter"] == true).count();
+        eventually(&format!("{count} masters vote"), || (voters() == count).then_some(()));
+    }
+
+    /// Runs a command with the password that this master has.
+    fn as_admin(&self, args: &[&str]) -> Ended {
+        let (url, credentials) = (format!("http://{}", self.http), self.path("etc/platformd/credentials"));
+        self.run(&[args, &["--url", &url, "--http-credentials", credentials.to_str().unwrap()]].concat())
+    }
+
+    fn deploy(&self, app: &Value) {
+        fs::write(self.path("app.json"), app.to_string()).unwrap();
+        self.run(&["deploy", self.path("app.json").to_str().unwrap()]).expect_success();
+    }
+
+    #[track_caller]
+    fn wait_for_status(&self, part: &str, is_listed: bool) {
+        eventually(&format!("status has {part:?}: {is_listed}"), || {
+            let status = self.run(&["status"]).stdout;
+            (status.contains("Agents") && status.contains(part) == is_listed).then_some(())
+        });
     }
 
     fn create_token(&self, flags: &[&str]) -> String {

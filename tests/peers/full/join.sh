@@ -1,77 +1,20 @@
 #!/bin/bash
-# `init`, two `join --master` and two `join` on five machines, with default paths and ports. Each machine has its own network,
-# processes, /etc, /var/lib and /run. A script stands in for systemctl; systemd.sh has the real one.
+# `init`, two `join --master` and two `join` on five machines, with default paths and ports.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
 source tests/peers/common.bash
 binary=$(binary_under_test)
 
-if [ "${1:-}" != inside ]; then
-    for program in ip nsenter curl openssl; do
-        command -v "$program" >/dev/null || { echo "NOT RUN: init and join: $program is missing" >&2; exit 77; }
-    done
-    isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
-    "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: init and join: cannot create namespaces" >&2; exit 77; }
-    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "tests/peers/full/$(basename "$0")" inside
-    exit
-fi
+# shellcheck source=tests/peers/full/machines.bash
+source tests/peers/full/machines.bash
+[ "${1:-}" = inside ] || isolate openssl
 
-unset DOCKER_HOST XDG_RUNTIME_DIR XDG_CONFIG_HOME http_proxy HTTP_PROXY https_proxy HTTPS_PROXY
-# All processes of a machine end with the one that holds its namespaces.
-holders=()
-trap 'exec 2>/dev/null; kill -9 "${holders[@]}" || true; stop' EXIT
-fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
-
-chmod 755 "$dir"
-mkdir "$dir/bin"
-install -d -o 1000 -g 1000 "$dir/ann"
-ln -s "$binary" "$dir/bin/platformd"
-cat >"$dir/bin/systemctl" <<'SCRIPT'
-#!/bin/bash
-case $1 in start | restart) ;; *) exit 0 ;; esac
-if pid=$(cat "/run/$2.pid" 2>/dev/null) && kill -0 "$pid" 2>/dev/null; then
-    [ "$1" = restart ] || exit 0
-    kill "$pid"
-    while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
-fi
-read -ra command < <(sed -n 's/^ExecStart=//p' "/etc/systemd/system/$2")
-"${command[@]}" >>"$LOG_PREFIX-$2.log" 2>&1 </dev/null &
-echo $! >"/run/$2.pid"
-SCRIPT
-chmod +x "$dir/bin/systemctl"
-PATH=$dir/bin:$PATH
 umount --recursive --lazy /sys/fs/cgroup 2>/dev/null || true
-ip link set lo up
-ip link add hub type bridge
-ip address add 198.51.100.254/24 dev hub
-ip link set hub up
-
-on() { LOG_PREFIX=$dir/$1 nsenter --target "${holders[$1]}" --net --mount "--pid=/proc/${holders[$1]}/ns/pid_for_children" "${@:2}"; }
-for number in 1 2 3 4 5; do
-    root=$dir/machine-$number
-    mkdir -p "$root"/{etc,lib,run/systemd/system}
-    printf '%s\n' root:x:0:0::/:/bin/sh "ann:x:1000:1000::$dir/ann:/bin/sh" >"$root/etc/passwd"
-    echo 127.0.0.1 localhost >"$root/etc/hosts"
-    # shellcheck disable=SC2016 # The inner shell expands it.
-    unshare --net --mount --pid --fork --kill-child --mount-proc bash -ec 'mount --bind "$0/lib" /var/lib
-        mount --bind "$0/run" /run; mount --bind "$0/etc" /etc; touch "$0/mounted"; sleep infinity & wait' "$root" &
-    holders[number]=$!
-    wait_for 10 "machine $number has its own files" test -e "$root/mounted"
-    ip link add "port$number" type veth peer name eth0 netns "${holders[number]}"
-    ip link set "port$number" master hub up
-    on "$number" ip link set lo up
-    on "$number" ip address add "198.51.100.$number/24" dev eth0
-    on "$number" ip link set eth0 up
-    on "$number" ip route add default via 198.51.100.254
-done
-ann() { XDG_CONFIG_HOME=$dir/ann/.config platformd "$@"; }
+start_machines 5
 refusal() { # refusal NUMBER ARGUMENT...
     if on "$1" platformd join "${@:2}" >"$dir/refusal" 2>&1; then echo accepted; else grep -o 'token \(expired\|was used\)' "$dir/refusal"; fi
 }
-count() { ann "$1" list -o json | grep -c "$2" || true; }
-has_count() { [ "$(count "${@:2}")" = "$1" ]; }
 
 on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init | tee "$dir/init.out"
 token=$(grep -o 'pdj_[A-Za-z0-9_-]*' "$dir/init.out")

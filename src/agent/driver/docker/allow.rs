@@ -116,7 +116,10 @@ fn unusable(path: &Path, error: &std::io::Error) -> DriverError {
 }
 
 fn not_allowed(what: &str, flag: &str) -> DriverError {
-    DriverError::Refused(format!("this agent does not allow {what}; start it with --allow {flag}"))
+    DriverError::Refused(format!(
+        "this agent does not allow {what}; {}",
+        crate::allow_advice::allow_advice(flag)
+    ))
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ use platformd_core::protocol::{ExecOutput, ExecRequest, TerminalSize};
 /// Maximum wait for the exit code, which the engine reports shortly after the output ends.
 const EXIT_CODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the engine to start the process of a command that is to be killed.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl DockerDriver {
     /// Sends HUP to the main process of a task.

@@ -1,5 +1,5 @@
 //! Finds registry credentials in Docker configuration files: the app's secret in `pullConfig`, a file that the task has
-//! fetched into its sandbox, and the agent's `--docker-config`.
+//! fetched into its sandbox, and the agent's `--docker-config`. The login of the cluster comes last.
 //!
 //! The files are read for each pull, so that changes take effect immediately.
 
@@ -53,6 +53,8 @@ pub(super) struct CredentialFiles {
     pub(super) pull_secret: Option<PathBuf>,
     pub(super) sandbox: Option<PathBuf>,
     pub(super) docker_config: Option<PathBuf>,
+    /// For the registry that is looked up.
+    pub(super) of_cluster: Option<platformd_core::domain::RegistryLogin>,
 }
 
 /// The ways to log in to one registry, best first. Helpers have not run yet, since many return another token each time.
@@ -95,6 +97,15 @@ impl CredentialFiles {
         sources.extend(fetched);
         if !sources.iter().any(|source| matches!(source, Source::Stored(_))) {
             sources.extend(of_file(&self.docker_config)?);
+            sources.extend(self.of_cluster.as_ref().map(|login| {
+                let server = if registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_URL } else { registry };
+                Source::Stored(DockerCredentials {
+                    username: Some(login.username.clone()),
+                    password: Some(String::from_utf8_lossy(login.password.as_bytes()).into_owned()),
+                    serveraddress: Some(server.to_owned()),
+                    ..DockerCredentials::default()
+                })
+            }));
         }
         Ok(Credentials(sources))
     }

@@ -324,7 +324,14 @@ impl Engine {
             Ok::<(), CallError>(())
         };
         let in_time = timeout(limit, run).await.ok().transpose()?.is_some();
-        Ok(match self.inspect_command(&exec).await? {
+        // A busy engine may start the command only after the limit. It can be killed once it has a process.
+        let mut found = self.inspect_command(&exec).await?;
+        let until = tokio::time::Instant::now() + super::command::START_TIMEOUT;
+        while !in_time && found == (None, None) && tokio::time::Instant::now() < until {
+            tokio::time::sleep(super::command::POLL_INTERVAL).await;
+            found = self.inspect_command(&exec).await?;
+        }
+        Ok(match found {
             (Some(code), _) if in_time => ExecResult::Exited(code),
             (_, pid) => ExecResult::TimedOut { pid },
         })

@@ -17,7 +17,7 @@ use super::engine::{CallError, Engine};
 use super::pull::Puller;
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
-use crate::driver::image_store::ImageStore;
+use crate::driver::image_store::{ImageStore, Logins};
 use platformd_base::env;
 use platformd_core::domain::image::UNUSED_IMAGES_MAX;
 use platformd_core::domain::{ImageName, PullProgress, UnusedImage};
@@ -172,7 +172,9 @@ impl Images {
             return Err("it is not from exactly one registry".to_owned());
         };
         let docker_config = self.docker_config.clone();
-        let files = CredentialFiles { pull_secret: pulled.pull_secret, sandbox: None, docker_config };
+        let of_cluster = self.puller.login(registry);
+        let files =
+            CredentialFiles { pull_secret: pulled.pull_secret, sandbox: None, docker_config, of_cluster };
         let registry = (*registry).to_owned();
         let current = env::blocking(move || files.read(&registry)).await.unwrap_or_default();
         let is_same_registry =
@@ -195,6 +197,10 @@ impl Images {
 }
 
 impl ImageStore for Images {
+    fn set_logins(&self, logins: Logins) {
+        *lock(&self.puller.logins) = logins;
+    }
+
     fn pulls(&self) -> Vec<PullProgress> {
         self.puller.pulls()
     }

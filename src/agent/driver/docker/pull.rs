@@ -20,7 +20,7 @@ use super::pulled_images::PulledImages;
 use crate::driver::DriverError;
 use platformd_base::env;
 use platformd_core::domain::image::is_image_digest;
-use platformd_core::domain::{ImageName, LaunchContainer, PullProgress, TaskId};
+use platformd_core::domain::{ImageName, LaunchContainer, PullProgress, RegistryLogin, TaskId};
 
 /// Concurrent pulls of images that the engine does not have.
 const PULLS_MAX: usize = 3;
@@ -51,6 +51,7 @@ impl ChosenImage {
 pub(super) struct Puller {
     shared: Arc<PullContext>,
     docker_config: Option<PathBuf>,
+    pub(super) logins: Mutex<crate::driver::image_store::Logins>,
     /// The pull that each task waits for.
     waiting: Mutex<BTreeMap<TaskId, Weak<Pull>>>,
 }
@@ -82,7 +83,11 @@ impl Puller {
     pub(super) fn new(engine: Engine, pulled: Arc<PulledImages>, docker_config: Option<PathBuf>) -> Self {
         let (permits, any_progress_at) = (Semaphore::new(PULLS_MAX), Mutex::new(Instant::now()));
         let shared = Arc::new(PullContext { engine, pulled, permits, any_progress_at });
-        Self { shared, docker_config, waiting: Mutex::default() }
+        Self { shared, docker_config, logins: Mutex::default(), waiting: Mutex::default() }
+    }
+
+    pub(super) fn login(&self, registry: &str) -> Option<RegistryLogin> {
+        lock(&self.logins).get(&registry.to_ascii_lowercase()).cloned()
     }
 
     pub(super) fn pulls(&self) -> Vec<PullProgress> {
@@ -172,6 +177,7 @@ impl Puller {
             pull_secret: request.container.pull_secret.as_ref().map(PathBuf::from),
             sandbox: Some(request.sandbox.to_owned()),
             docker_config: self.docker_config.clone(),
+            of_cluster: self.login(name.registry()),
         };
         let (registry, read_files) = (name.registry().to_owned(), files.clone());
         let credentials = env::blocking(move || read_files.read(&registry)).await;
@@ -294,13 +300,15 @@ fn pull_error(image: &str, error: CallError, helper_error: Option<String>, has_b
     let advice = if !is_permanent {
         "check the agent's connection to the registry".to_owned()
     } else if mentions(&["toomanyrequests", "too many requests", "http 429"]) {
-        "the registry limits the rate of pulls; log in with --docker-config, or use a mirror".to_owned()
+        "the registry limits the rate of pulls; log in with 'platformd registry login', or use a mirror"
+            .to_owned()
     } else if mentions(&["no space left"]) {
         "free space on Docker's disk".to_owned()
     } else if image.contains('@') && mentions(&["manifest unknown"]) {
         "the registry no longer has this digest; a restart of the app resolves its tag again".to_owned()
     } else {
-        helper_error.unwrap_or_else(|| "check its name, its registry and --docker-config".to_owned())
+        helper_error
+            .unwrap_or_else(|| "check its name; a private image needs 'platformd registry login'".to_owned())
     };
     PullError { message: format!("cannot pull image '{image}': {reason}; {advice}"), is_permanent, has_begun }
 }

@@ -49,6 +49,7 @@ pub(super) fn register(
             held_ports: held.clone(),
             freed_ports: Vec::new(),
             conditions: AgentConditions::default(),
+            machine: None,
             used: Resources::default(),
             reserved_part: Reserved::new(),
         };

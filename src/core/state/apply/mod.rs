@@ -261,6 +261,16 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::RequeueUnsentTask { task } => jobs::requeue_unsent(state, task, record),
         Command::Framework(command) => frameworks::apply(state, command, record),
         Command::CorrectTime { to } => clock::correct(state, *to, record),
+        Command::ChangeSetting { key, change } => {
+            state
+                .change_setting(key, change, record.user.clone())
+                .unwrap_or_else(|refusal| record.refuse(refusal));
+        }
+        Command::RecordMachine { agent, report } => {
+            if let Some(row) = state.agents.get_mut(agent) {
+                row.machine = Some(Arc::clone(report));
+            }
+        }
     }
 }
 

@@ -27,7 +27,7 @@ const PROPOSAL_INTERVAL: Duration = Duration::from_secs(1);
 const ERROR_CHARS_MAX: usize = 500;
 
 pub(super) struct Orderer {
-    pub(super) acme: Arc<AcmeClient>,
+    acme: Arc<AcmeClient>,
     store: Arc<LeaderStore>,
     keyring: Keyring,
     proxies: Arc<Proxies>,

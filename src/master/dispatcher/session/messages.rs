@@ -6,7 +6,7 @@ use crate::dispatcher::reports::PendingReport;
 use crate::dispatcher::routes::SentRoutes;
 use crate::dispatcher::{images, volumes};
 use platformd_base::env::{Clock as _, SystemClock};
-use platformd_core::domain::{Timestamp, agent_limits};
+use platformd_core::domain::{Level, Timestamp, agent_limits};
 use platformd_core::protocol::{FromAgent, FromMaster, ImageReport};
 
 impl Session {
@@ -44,6 +44,11 @@ impl Session {
             FromAgent::Conditions { conditions } => {
                 self.reject_invalid(agent_limits::conditions_error(&conditions))?;
                 self.pending.push_back(PendingReport::Conditions(conditions));
+                Ok(())
+            }
+            FromAgent::Machine(report) => {
+                let is_valid = self.level >= Level::V0_3 && report.is_within_limits();
+                self.pending.extend(is_valid.then(|| PendingReport::Machine(report.into())));
                 Ok(())
             }
             FromAgent::ExecutorMessage { executor, data } => {

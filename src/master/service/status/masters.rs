@@ -8,6 +8,8 @@ pub struct KnownMaster {
     pub master: Master,
     pub is_reachable: bool,
     pub health: MasterHealth,
+    /// `None` for a master of an earlier release.
+    pub report: Option<std::sync::Arc<platformd_core::domain::MasterReport>>,
 }
 
 impl KnownMaster {

@@ -8,6 +8,7 @@ mod closed_ports;
 mod error_rates;
 mod masters;
 mod notices;
+mod settings;
 
 use std::collections::BTreeMap;
 
@@ -56,6 +57,8 @@ pub struct LeaderFacts {
     pub backup_problem: Option<String>,
     /// Whether this master cannot decrypt the secrets of `whole_state`.
     pub is_keyring_locked: bool,
+    /// The agents that this master cannot reach, each with the address that it has tried.
+    pub unreached_agents: BTreeMap<AgentId, String>,
 }
 
 /// For a token with a scope, `state` has only that scope. `now` is the time of this master's clock.
@@ -214,6 +217,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::unreachable_datacenters(&facts.linked_datacenters));
     problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state, &facts.masters));
+    problems.extend(settings::problems(state, facts));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
     let unreadable = notices::unreadable_secrets(&facts.whole_state, facts.is_keyring_locked);

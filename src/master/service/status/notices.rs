@@ -17,7 +17,7 @@ use platformd_core::endpoints::{HostProblemCode, Ingresses};
 use platformd_core::responses::jobs::waiting_for_agent;
 use platformd_core::scheduler::{IneligibleAgents, fits_on_other_host, only_host};
 use platformd_core::state::{
-    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, VolumeRow,
+    ClusterState, DeploymentOutcome, EndedDeployment, FailedStarts, JobRow, SettingRow, VolumeRow,
 };
 
 /// Maximum number of notices of one kind.
@@ -238,6 +238,12 @@ pub(super) fn unreadable_secrets(state: &ClusterState, is_locked: bool) -> Optio
     }
     let is_lost = |name: &&String| secret_storage(state, name, false) == SecretStorage::Unreadable;
     let lost = state.secrets.iter().map(|(name, _)| name).filter(is_lost).count();
+    let is_lost = |row: &SettingRow| row.secret.as_ref().is_some_and(|it| state.has_lost_key_of(it));
+    if lost == 0 && state.settings.values().any(|row| is_lost(row)) {
+        return Some(
+            "log-sink or a registry login was lost with an earlier data key; set them again".to_owned(),
+        );
+    }
     (lost > 0).then(|| {
         format!("secrets were lost with an earlier data key ({lost}); set those that 'platformd secret list' shows as unreadable")
     })

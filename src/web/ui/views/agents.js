@@ -15,6 +15,11 @@ export function useBar(agent, resource, format) {
 
 const cpus = (value) => formatNumber(value);
 export const attributesOf = (agent) => Object.entries(agent.attributes).map((it) => it.join(':')).join(' ');
+/**
+ * The name of a machine that others know by another name or by its address.
+ * @param {{ hostname: string, machine?: string | null }} agent
+ */
+const machineOf = ({ hostname, machine }) => (machine && machine !== hostname ? machine : '');
 
 function describeResilience(resilience) {
   if (!resilience) return '';
@@ -44,7 +49,7 @@ export const agentsView = {
       mem: (agent) => -agent.used.mem / agent.totals.mem, instances: (agent) => -(count.get(agent.id) ?? 0), lost: (agent) => (critical.has(agent.id) ? 0 : 1),
     };
     const sort = route.query.get('sort') ?? '', search = (route.query.get('q') ?? '').toLowerCase(), by = sorts[sort] ?? sorts[''];
-    const all = [...cluster.agents.values()].filter((agent) => `${agent.hostname} ${attributesOf(agent)}`.toLowerCase().includes(search))
+    const all = [...cluster.agents.values()].filter((agent) => `${agent.hostname} ${machineOf(agent)} ${attributesOf(agent)}`.toLowerCase().includes(search))
       .sort((a, b) => by(a) - by(b) || a.hostname.localeCompare(b.hostname, 'en', { numeric: true }));
     const head = (id, label, kind) => sortHeader(id, label, id === sort, kind);
     const up = [...cluster.agents.values()].filter(isAvailable).length;
@@ -55,7 +60,7 @@ export const agentsView = {
 </p>
       <table class="agents"><thead><tr>${head('name', 'Agent')}${head('', 'State')}<th scope="col" class="wide roomy">Attributes</th>${head('cpus', 'CPU')}${head('mem', 'Memory', 'wide')}${head('instances', 'Instances', 'number')}${!scope() && head('lost', 'If it were lost', 'wide')}</tr></thead>
         <tbody>${all.slice(0, 200).map((agent) => html`<tr key="${agent.id}">
-          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${agent.hostname}</a></th>
+          <th scope="row"><a class="cover" data-row href="${linkToAgent(agent.id)}">${icon(agentState(agent).shape)}${agent.hostname}</a>${machineOf(agent) && html` <span class="soft">${machineOf(agent)}</span>`}</th>
           <td>${agentState(agent).label}</td><td class="wide roomy soft">${attributesOf(agent)}</td>
           <td>${useBar(agent, 'cpus', cpus)}</td><td class="wide">${useBar(agent, 'mem', formatMemory)}</td>
           <td class="number">${count.get(agent.id) ?? 0}</td>${!scope() && html`<td class="wide">${describeLoss(agent, critical, resilience?.checked === resilience?.agents)}</td>`}</tr>`)}</tbody></table>

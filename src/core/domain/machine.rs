@@ -1,0 +1,50 @@
+//! What masters and agents report about their machines.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::agent_conditions::CONDITION_CHARS_MAX;
+use super::agent_limits::NAME_BYTES_MAX;
+use super::{Setting, condition_message};
+
+/// More than any release has.
+const PROBLEMS_MAX: usize = 32;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MachineReport {
+    /// The host name that the kernel has.
+    pub name: String,
+    /// Why settings do not work on the machine, by their names.
+    pub problems: BTreeMap<String, String>,
+}
+
+impl MachineReport {
+    pub fn set_problem(&mut self, setting: Setting, problem: Option<&str>) {
+        match problem {
+            Some(problem) => self.problems.insert(setting.name().to_owned(), condition_message(problem)),
+            None => self.problems.remove(setting.name()),
+        };
+    }
+
+    pub fn is_within_limits(&self) -> bool {
+        let is_valid = |(name, text): (&String, &String)| {
+            name.len() <= NAME_BYTES_MAX && text.chars().count() <= CONDITION_CHARS_MAX
+        };
+        self.name.len() <= NAME_BYTES_MAX
+            && self.problems.len() <= PROBLEMS_MAX
+            && self.problems.iter().all(is_valid)
+    }
+}
+
+/// What a master tells the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MasterReport {
+    pub machine: MachineReport,
+    /// The settings that it has as flags, each with its [`Setting::summary`].
+    pub own_settings: BTreeMap<String, String>,
+    /// Whether its API has a certificate from `--tls-cert`.
+    pub has_own_certificate: bool,
+}
