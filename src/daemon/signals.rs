@@ -33,10 +33,11 @@ impl Stop {
     fn listen() -> io::Result<Self> {
         // A thread of its own, so that a second signal works even if everything else hangs.
         let runtime = Builder::new_current_thread().enable_io().build()?;
-        let (mut term, mut interrupt) = {
+        // Tokio installs a handler before it records what the handler does, and loses a signal that arrives in between.
+        let (mut term, mut interrupt) = crate::env::process::with_stop_signals_held(|| {
             let _guard = runtime.enter();
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
-        };
+            io::Result::Ok((signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
+        })?;
         let stop = Self(CancellationToken::new());
         let requested = stop.0.clone();
         let handle_signals = async move {

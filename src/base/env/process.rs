@@ -27,6 +27,25 @@ pub fn share_allocator_arena() {
     }
 }
 
+/// Runs `work` while SIGTERM and SIGINT stay pending. Must be called before the process has other threads, which would
+/// receive the signals instead.
+#[expect(unsafe_code, reason = "the signal mask has no safe interface")]
+pub fn with_stop_signals_held<T>(work: impl FnOnce() -> T) -> T {
+    // SAFETY: a set of signals is plain data, and all pointers refer to local variables.
+    let before = unsafe {
+        let (mut held, mut before) = (std::mem::zeroed(), std::mem::zeroed());
+        libc::sigemptyset(&raw mut held);
+        libc::sigaddset(&raw mut held, libc::SIGTERM);
+        libc::sigaddset(&raw mut held, libc::SIGINT);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const held, &raw mut before);
+        before
+    };
+    let result = work();
+    // SAFETY: restores the mask that the call above has returned.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut()) };
+    result
+}
+
 /// Closes all file descriptors except stdin, stdout and stderr.
 #[expect(unsafe_code, reason = "descriptors without an owner can only be closed by number")]
 fn close_inherited_files() {
