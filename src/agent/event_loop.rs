@@ -381,8 +381,8 @@ impl EventLoop {
             Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {
                 self.operations.start_health_checks(&task, checks, readiness_check, &network, is_new_task);
             }
-            Effect::CheckPorts { task, ports, network } => {
-                self.operations.check_ports(task, ports, network);
+            Effect::CheckPorts { task, ports, network, needs_all } => {
+                self.operations.check_ports(task, ports, network, needs_all);
             }
             Effect::StopHealthChecks(task) => self.operations.stop_health_checks(&task),
             Effect::UpdateRoutes(routes) => {

@@ -139,6 +139,7 @@ impl AppBuilder {
             max_consecutive_failures: 3,
             delay: Duration::from_secs(15),
             ignore_http_1xx: false,
+            argv: Vec::new(),
             ipv6: false,
             headers: std::collections::BTreeMap::new(),
         };
@@ -330,6 +331,7 @@ pub fn a_container(image: &str) -> LaunchContainer {
         volumes: Vec::new(),
         tty: false,
         pull_secret: None,
+        project: None,
     }
 }
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{images, pod, task_env};
 use platformd_core::domain::{
-    AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
-    LaunchContainer, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port, PortBinding, Process,
-    Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+    AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
+    LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port,
+    PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -49,7 +49,7 @@ pub(super) fn launch(
         env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
         // Not sent to agents.
         instances: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _, role: _,
-        require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _,
+        require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _, completion: _,
     } = spec;
     let app_version = state.app_version_of(row)?;
     Some(TaskLaunch {
@@ -58,7 +58,7 @@ pub(super) fn launch(
         process: process(spec),
         container: container
             .as_ref()
-            .and_then(|container| launch_container(spec, container, state.instance_images(row))),
+            .and_then(|container| launch_container(&row.app, spec, container, state.instance_images(row))),
         env: BTreeMap::new(),
         secrets: secrets(spec),
         secret_values: BTreeMap::new(),
@@ -134,6 +134,7 @@ fn process(spec: &RunSpec) -> Process {
 }
 
 fn launch_container(
+    app: &AppId,
     spec: &RunSpec,
     container: &Container,
     pinned: Option<&PinnedImages>,
@@ -149,11 +150,14 @@ fn launch_container(
         host_network: spec.is_host_network(),
         network: spec.networks.iter().find_map(|network| match network {
             Network::Named { name, .. } => Some(name.clone()),
-            Network::Host | Network::Bridge => None,
+            Network::Host | Network::Bridge | Network::Project { .. } => None,
         }),
         volumes: host_volumes(container),
         tty: spec.tty,
         pull_secret: pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
+        project: spec
+            .is_on_project_network()
+            .then(|| LaunchProject { id: app.parent().to_owned(), names: spec.project_names(app) }),
     };
     images::pin(&mut launch, docker, pinned);
     Some(launch)
