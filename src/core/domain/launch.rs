@@ -132,6 +132,7 @@ impl TaskLaunch {
 
     pub fn has_persistent_volumes(&self) -> bool {
         self.agent_volumes.iter().any(|volume| volume.source == VolumeSource::Persistent)
+            || self.project_mounts().next().is_some()
             || self.containers.iter().any(|container| container.launch.has_persistent_volumes())
     }
 

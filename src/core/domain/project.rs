@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AppId, Millionths, Network, RunSpec, Volume};
+use super::{AppId, InstanceId, Millionths, Network, RunSpec, TaskLaunch, Volume, VolumeSource};
 
 /// Maximum number of aliases of an app.
 pub const ALIASES_MAX: usize = 32;
@@ -65,6 +65,16 @@ impl RunSpec {
         })
     }
 
+    /// A directory to which both apps of a project write.
+    pub fn shared_directory(&self, other: &Self) -> Option<&str> {
+        self.written_directories().find(|own| other.written_directories().any(|it| it == *own))
+    }
+
+    /// Whether instances run only on the agent that has their data.
+    pub fn stays_with_data(&self) -> bool {
+        self.is_resident() || self.needs_project_volume()
+    }
+
     pub fn writes_project_data(&self) -> bool {
         self.written_directories().next().is_some()
     }
@@ -86,5 +96,17 @@ impl RunSpec {
             || self.completion.is_some()
             || volumes.any(|volume| volume.project.is_some() || volume.unpack)
             || self.health_checks.iter().any(super::HealthCheck::runs_without_shell)
+    }
+}
+
+impl TaskLaunch {
+    /// The mounts of a project's volume: its id, the directory, and whether the task can write to it.
+    pub fn project_mounts(&self) -> impl Iterator<Item = (&InstanceId, &str, bool)> {
+        self.agent_volumes.iter().filter_map(|volume| match &volume.source {
+            VolumeSource::Project { volume, directory, read_only } => {
+                Some((volume, directory.as_str(), !read_only))
+            }
+            _ => None,
+        })
     }
 }

@@ -310,6 +310,7 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
+        secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,

@@ -64,7 +64,7 @@ pub(super) fn launch(
         secret_values: BTreeMap::new(),
         fetch: fetch.clone(),
         volumes: process_volumes(spec),
-        agent_volumes: agent_volumes(state, spec)?,
+        agent_volumes: agent_volumes(state, &row.app, spec)?,
         mounts: Vec::new(),
         // As in Mesos, a DOCKER container runs as the user of its image.
         user: user.clone().filter(|_| spec.docker_image().is_none()),
@@ -99,11 +99,18 @@ fn host_volumes(container: &Container) -> Vec<Volume> {
     container.volumes.iter().filter(|volume| volume.is_host()).cloned().collect()
 }
 
-fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
+fn agent_volumes(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
     let source = |volume: &Volume| match (&volume.secret, &volume.kv) {
+        (Some(secret), _) if volume.unpack => Some(VolumeSource::Archive(spec.secrets.get(secret)?.clone())),
         (Some(secret), _) => Some(VolumeSource::Secret(spec.secrets.get(secret)?.clone())),
         (None, Some(file)) => Some(VolumeSource::File(state.kv.file(file)?.clone())),
-        (None, None) => Some(VolumeSource::Persistent),
+        (None, None) => Some(match volume.project.clone() {
+            Some(directory) => {
+                let (read_only, volume) = (volume.read_only, state.project_volume_for(app)?.volume.clone());
+                VolumeSource::Project { volume, directory, read_only }
+            }
+            None => VolumeSource::Persistent,
+        }),
     };
     let volumes = spec.container.iter().flat_map(|container| &container.volumes);
     let provided = volumes.filter(|volume| !volume.is_host());

@@ -16,6 +16,7 @@ mod end;
 mod engine;
 mod engine_images;
 mod host_volumes;
+mod image_files;
 mod images;
 mod leftovers;
 mod name_server;
