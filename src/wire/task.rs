@@ -209,7 +209,6 @@ mod tests {
             expunged: false,
             relocation_reason: None,
             has_volumes: false,
-            is_finished: false,
         }
     }
 

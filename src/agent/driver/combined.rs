@@ -20,10 +20,9 @@ use super::kept_output::KeptOutput;
 #[cfg(not(feature = "sim"))]
 use super::task_inputs::TaskInputs;
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
-#[cfg(not(feature = "sim"))]
-use crate::driver::CheckExit;
 use platformd_core::domain::TaskLaunch;
-use platformd_core::domain::{CheckCommand, InstanceId, TaskId, VolumeContent};
+#[cfg(not(feature = "sim"))]
+use platformd_core::domain::{InstanceId, TaskId, VolumeContent};
 use platformd_core::protocol::ExecRequest;
 
 /// A task is considered still running if `wait` does not return within this time.
@@ -238,9 +237,9 @@ impl TaskDriver for CombinedDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: CheckCommand<'a>,
+        command: &'a str,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
+    ) -> BoxFuture<'a, Result<i32, DriverError>> {
         match self.resolve(handle) {
             Ok((driver, handle)) => async move { driver.run_check(&handle, command, timeout).await }.boxed(),
             Err(error) => std::future::ready(Err(error)).boxed(),

@@ -22,8 +22,7 @@ use super::{
     pod_output,
 };
 use crate::core::exit_text::describe_exit;
-use crate::driver::CheckExit;
-use platformd_core::domain::{CheckCommand, InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
+use platformd_core::domain::{InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
 use platformd_core::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
@@ -225,9 +224,9 @@ impl TaskDriver for PodDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: CheckCommand<'a>,
+        command: &'a str,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
+    ) -> BoxFuture<'a, Result<i32, DriverError>> {
         self.driver.run_check(main_container(handle), command, timeout)
     }
 

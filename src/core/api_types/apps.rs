@@ -43,8 +43,6 @@ pub enum AppStatus {
     /// Fewer instances run than are desired.
     Pending,
     Running,
-    /// All instances have exited with 0, which its `completion` allows.
-    Finished,
     /// Sent by another release.
     #[default]
     #[serde(other)]
@@ -61,7 +59,6 @@ impl AppStatus {
             Self::Unhealthy => "unhealthy",
             Self::Pending => "pending",
             Self::Running => "running",
-            Self::Finished => "finished",
             Self::Unknown => "unknown",
         }
     }

@@ -68,8 +68,6 @@ impl PodVolume {
         };
         let (container_path, read_only) = (mount.path.clone(), mount.read_only);
         Volume {
-            unpack: false,
-            project: None,
             container_path,
             host_path,
             read_only,

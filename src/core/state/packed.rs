@@ -149,10 +149,9 @@ fn compact(
         expunged,
         relocation_reason,
         has_volumes,
-        is_finished,
     } = row;
     let uuid = id.uuid(app)?;
-    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes || *is_finished {
+    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes {
         return None;
     }
     let task = match task {
@@ -351,7 +350,6 @@ impl Unpacker {
             expunged: false,
             relocation_reason: None,
             has_volumes: false,
-            is_finished: false,
         })
     }
 

@@ -139,7 +139,6 @@ impl AppBuilder {
             max_consecutive_failures: 3,
             delay: Duration::from_secs(15),
             ignore_http_1xx: false,
-            argv: Vec::new(),
             ipv6: false,
             headers: std::collections::BTreeMap::new(),
         };
@@ -310,7 +309,6 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
-        secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,
@@ -332,7 +330,6 @@ pub fn a_container(image: &str) -> LaunchContainer {
         volumes: Vec::new(),
         tty: false,
         pull_secret: None,
-        project: None,
     }
 }
 

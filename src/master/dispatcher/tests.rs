@@ -197,7 +197,6 @@ impl TestDispatcher {
                 groups: GroupChanges::new(),
                 assigned_ports: Vec::new(),
                 force: false,
-                secrets: Vec::new(),
                 request: None,
                 is_rollback: false,
                 failed: None,

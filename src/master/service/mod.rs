@@ -23,7 +23,6 @@ mod joins;
 mod key_status;
 mod kv;
 mod level;
-mod projects;
 mod quotas;
 mod rebalance;
 mod rollouts;

@@ -179,7 +179,6 @@ fn apply_scenario(
         groups: edits.groups,
         assigned_ports: planned.assigned_ports,
         force: scenario.force,
-        secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,

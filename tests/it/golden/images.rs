@@ -31,7 +31,6 @@ fn reads_log_entry_with_image_digests() {
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
-        secrets: Vec::new(),
         request: None,
         is_rollback: true,
         failed: None,
