@@ -189,7 +189,7 @@ def stop():
 
 try:
     start_prometheus()
-    expect(("PlatformdNotScraped", ""))
+    expect(("PlatformdNotScraped", "platformd-masters"))
     start_cluster()
     start_good_apps()
     break_apps()
