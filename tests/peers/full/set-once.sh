@@ -46,7 +46,9 @@ cp "$(command -v busybox)" "$dir/image/bin"
 ln -s busybox "$dir/image/bin/sh"
 echo hello >"$dir/image/index.html"
 tar -C "$dir/image" -c . | on 5 docker import --change 'CMD busybox httpd -f -p 80 -h /' - "$hub:5000/web:1" >/dev/null
-on 5 docker --config "$dir/docker" login "$hub:5000" -u ci --password-stdin <<<"$password" >/dev/null 2>&1
+# `docker login` would store the password with a credential helper of this machine, if it has one.
+mkdir "$dir/docker"
+echo "{\"auths\": {\"$hub:5000\": {\"auth\": \"$(printf %s "ci:$password" | base64)\"}}}" >"$dir/docker/config.json"
 on 5 docker --config "$dir/docker" push -q "$hub:5000/web:1" >/dev/null
 on 5 kill "$(cat "$dir/machine-5/run/docker.pid")"
 wait_for 30 "Pebble" curl -fsS --cacert "$dir/pebble.pem" "https://$hub:15000/roots/0" -o "$dir/root.pem"
