@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::{BoxFuture, FutureExt};
-use platformd::agent::HostProxy;
+use platformd::agent::{HostProxy, PrivatePorts};
 use platformd::domain::{AgentId, PortRanges, TaskId};
 use platformd::protocol::{RecentTraffic, Routes, RoutesApplied, ServiceRoutes};
 use platformd::telemetry::Samples;
@@ -58,7 +58,7 @@ impl HostProxy for SimulatedProxy {
         std::future::ready(()).boxed()
     }
 
-    fn set_private_ports(&self, _: std::collections::BTreeSet<u16>) {}
+    fn set_private_ports(&self, _: PrivatePorts) {}
 
     fn protect_private_ports(&self) -> BoxFuture<'_, std::io::Result<()>> {
         std::future::ready(Ok(())).boxed()
