@@ -267,7 +267,13 @@ impl AgentCore {
             Timer::ListTasks => self.list_tasks(batch),
             Timer::ReportSlowStart(task) => self.with_task(&task, |task| task.report_slow_start(batch)),
             Timer::RetryStart(task) if !is_shutting_down => {
-                self.with_task(&task, |task| task.retry_start(batch));
+                let waits = self
+                    .record(&task)
+                    .is_some_and(|it| it.stop.is_none() && self.has_stopping_writer(&it.launch));
+                self.with_task(
+                    &task,
+                    |task| if waits { task.start_later(batch) } else { task.retry_start(batch) },
+                );
             }
             Timer::RetryStart(_) => {}
             Timer::RetryWait(task) => self.with_task(&task, |task| task.wait_for_exit(batch)),
@@ -399,9 +405,10 @@ impl AgentCore {
         if is_full {
             self.warn_about_unassigned_tasks(&assignments, batch);
         }
-        // Executors come before their tasks.
-        assignments
-            .order_by_key(|it| matches!(it, Assignment::Run(launch) if launch.in_executor().is_some()));
+        // Executors come before their tasks, and the stop of a writer before the start of the next one.
+        let is_later =
+            |launch: &TaskLaunch| launch.in_executor().is_some() || launch.project_mounts().next().is_some();
+        assignments.order_by_key(|it| matches!(it, Assignment::Run(launch) if is_later(launch)));
         for assignment in assignments {
             match assignment {
                 Assignment::Run(launch) => self.run_task(*launch, batch),
@@ -451,6 +458,8 @@ impl AgentCore {
         {
             let message = format!("rejected by the agent: {reason}");
             task.finish(TaskState::Dropped, &message, None, batch);
+        } else if !is_orphan && self.has_stopping_writer(&task.record.launch) {
+            task.start_later(batch);
         } else {
             task.start(!is_orphan, batch);
         }

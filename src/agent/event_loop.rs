@@ -219,7 +219,10 @@ impl EventLoop {
         }
         let previous = self.core.conditions().clone();
         let has_volumes = |task| self.core.record(task).is_some_and(|it| it.launch.has_persistent_volumes());
-        let may_have_new_volume = matches!(&input, Input::TaskStarted { task, .. } if has_volumes(task));
+        let has_project =
+            |task| self.core.record(task).is_some_and(|it| it.launch.project_mounts().next().is_some());
+        let may_have_new_volume = matches!(&input, Input::TaskStarted { task, .. } if has_volumes(task))
+            || matches!(&input, Input::TaskRemoved { task, .. } if has_project(task));
         let is_start = matches!(input, Input::TaskStarted { .. });
         self.handle(input).await;
         if is_start {
@@ -381,8 +384,8 @@ impl EventLoop {
             Effect::StartHealthChecks { task, checks, readiness_check, network, is_new_task } => {
                 self.operations.start_health_checks(&task, checks, readiness_check, &network, is_new_task);
             }
-            Effect::CheckPorts { task, ports, network } => {
-                self.operations.check_ports(task, ports, network);
+            Effect::CheckPorts { task, ports, network, needs_all } => {
+                self.operations.check_ports(task, ports, network, needs_all);
             }
             Effect::StopHealthChecks(task) => self.operations.stop_health_checks(&task),
             Effect::UpdateRoutes(routes) => {

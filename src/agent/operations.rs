@@ -366,12 +366,22 @@ impl Operations {
 
     /// Checks whether a task accepts connections. Without a port probe, as in the simulator, tasks have no sockets and
     /// count as listening.
-    pub(super) fn check_ports(&mut self, task: TaskId, ports: Vec<u16>, network: Box<TaskNetwork>) {
+    pub(super) fn check_ports(
+        &mut self,
+        task: TaskId,
+        ports: Vec<u16>,
+        network: Box<TaskNetwork>,
+        needs_all: bool,
+    ) {
         let (context, has_sockets) = (self.check_context(), self.port_probe.is_some());
         let permits = self.probe_permits.clone();
         self.spawn(async move {
             let _permit = permits.acquire().await;
-            let is_listening = !has_sockets || readiness::is_listening(&context, &network, &ports).await;
+            let is_listening = match needs_all {
+                _ if !has_sockets => true,
+                true => readiness::is_listening(&context, &network, &ports).await,
+                false => readiness::has_open_port(&context, &network, &ports).await,
+            };
             Input::PortsChecked { task, is_listening }
         });
     }

@@ -209,6 +209,7 @@ mod tests {
             expunged: false,
             relocation_reason: None,
             has_volumes: false,
+            is_finished: false,
         }
     }
 

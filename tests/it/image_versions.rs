@@ -69,6 +69,7 @@ fn change(cluster: &mut TestCluster, app: AppBuilder, source: SpecSource) {
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
+        secrets: Vec::new(),
         request: None,
         origin: None,
         is_rollback: false,

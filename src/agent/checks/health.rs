@@ -11,7 +11,7 @@ use super::check_target::CheckTarget;
 use super::http_probe::{self, HttpResponse, HttpTarget};
 use crate::core::effect::Input;
 use crate::core::health_evaluation::ProbeResult;
-use crate::driver::{DriverError, TaskDriver, TaskHandle};
+use crate::driver::{CheckExit, DriverError, TaskDriver, TaskHandle};
 use platformd_core::domain::evidence::RESPONSE_BYTES_MAX;
 use platformd_core::domain::{HealthProtocol, LaunchCheck, TaskId};
 
@@ -21,6 +21,8 @@ pub(crate) const PROBES_MAX: usize = 256;
 const FIRST_PROBE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Interval of the early probes, which precede the scheduled ones and end with the first success.
 const EARLY_INTERVAL: Duration = Duration::from_millis(250);
+/// Commands are more expensive.
+const EARLY_COMMAND_INTERVAL: Duration = Duration::from_secs(2);
 /// Lower limit for the interval of a check.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Lower limit for the timeout of a check.
@@ -64,11 +66,13 @@ pub(crate) async fn probe_repeatedly(probe: HealthProbe) {
     if check.protocol.is_mesos() {
         sleep(if probe.is_new_task { check.delay } else { check.delay.min(period) }).await;
     }
-    // Commands are too expensive for early probes.
-    let first_delay = if check.protocol == HealthProtocol::Command {
-        Duration::ZERO
+    let first_delay = if check.protocol != HealthProtocol::Command {
+        probe.probe_until_success(period.min(FIRST_PROBE_DELAY_MAX), EARLY_INTERVAL).await
+    } else if probe.is_new_task && check.delay.is_zero() && period > EARLY_COMMAND_INTERVAL {
+        // Without a delay, the first command usually runs before the task is up.
+        probe.probe_until_success(period, EARLY_COMMAND_INTERVAL).await
     } else {
-        probe.probe_until_success(period.min(FIRST_PROBE_DELAY_MAX)).await
+        Duration::ZERO
     };
     let mut schedule = interval_at(Instant::now() + first_delay, period);
     schedule.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -84,7 +88,7 @@ pub(crate) async fn probe_repeatedly(probe: HealthProbe) {
 impl HealthProbe {
     /// Probes at short intervals until the first success, but not longer than `limit`. This way, deployments need not
     /// wait for the first scheduled probe. Returns the delay until that probe.
-    async fn probe_until_success(&self, limit: Duration) -> Duration {
+    async fn probe_until_success(&self, limit: Duration, interval: Duration) -> Duration {
         let deadline = Instant::now() + limit;
         while Instant::now() < deadline {
             let outcome = self.probe().await;
@@ -93,7 +97,7 @@ impl HealthProbe {
             if is_success {
                 return self.launch.check.interval.max(INTERVAL_MIN);
             }
-            sleep(EARLY_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
+            sleep(interval.min(deadline.saturating_duration_since(Instant::now()))).await;
         }
         Duration::ZERO
     }
@@ -159,10 +163,12 @@ impl HealthProbe {
     }
 
     async fn probe_command(&self, limit: Duration) -> Outcome {
-        let command = self.launch.check.command.as_deref().unwrap_or_default();
-        match self.driver.run_check(&self.handle, command, limit).await {
-            Ok(0) => Some(Ok(())),
-            Ok(code) => Some(Err(format!("Command exited with status {code}").into())),
+        match self.driver.run_check(&self.handle, self.launch.check.check_command(), limit).await {
+            Ok(CheckExit { code: 0, .. }) => Some(Ok(())),
+            Ok(CheckExit { code, output }) => {
+                let response = Some(output).filter(|output| !output.is_empty());
+                Some(Err(Failure { cause: format!("Command exited with status {code}"), response }))
+            }
             // Not a failure of the check. The end of the task is reported separately.
             Err(DriverError::Unavailable { .. } | DriverError::Missing) => None,
             Err(error) => Some(Err(error.to_string().into())),

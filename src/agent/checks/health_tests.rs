@@ -37,6 +37,7 @@ fn a_check(protocol: HealthProtocol) -> HealthCheck {
         max_consecutive_failures: 3,
         delay: Duration::ZERO,
         ignore_http_1xx: false,
+        argv: Vec::new(),
         ipv6: false,
         headers: std::collections::BTreeMap::new(),
     }

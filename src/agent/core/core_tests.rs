@@ -72,6 +72,7 @@ fn a_launch_with_health_check(task: &str, protocol: HealthProtocol, failures_max
         max_consecutive_failures: failures_max,
         delay: Duration::ZERO,
         ignore_http_1xx: false,
+        argv: Vec::new(),
         ipv6: false,
         headers: std::collections::BTreeMap::new(),
     };

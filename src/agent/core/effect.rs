@@ -182,6 +182,8 @@ pub(crate) enum Effect {
         task: TaskId,
         ports: Vec<u16>,
         network: Box<TaskNetwork>,
+        /// Otherwise one open port suffices.
+        needs_all: bool,
     },
     /// Passes routes on to the proxy, if this host has one.
     UpdateRoutes(Routes),

@@ -112,6 +112,7 @@ mod tests {
             max_consecutive_failures,
             delay: Duration::ZERO,
             ignore_http_1xx: false,
+            argv: Vec::new(),
             ipv6: false,
             headers: std::collections::BTreeMap::new(),
         }

@@ -63,8 +63,10 @@ impl Task {
         if ports.is_empty() {
             return self.on_ports_checked(true, batch);
         }
+        // Compose files publish ports that a service opens only sometimes, such as a debugger's.
+        let needs_all = self.record.launch.container.as_ref().is_none_or(|it| it.project.is_none());
         let network = TaskNetwork::of(&self.record);
-        batch.act(Effect::CheckPorts { task: self.record.task().clone(), ports, network });
+        batch.act(Effect::CheckPorts { task: self.record.task().clone(), ports, network, needs_all });
     }
 
     pub(crate) fn on_ports_checked(&mut self, is_listening: bool, batch: &mut EffectBatch) {
@@ -101,6 +103,16 @@ pub(crate) async fn is_listening(context: &CheckContext, network: &TaskNetwork, 
         }
     }
     true
+}
+
+/// Whether the task accepts connections on one of these host ports.
+pub(crate) async fn has_open_port(context: &CheckContext, network: &TaskNetwork, ports: &[u16]) -> bool {
+    for port in ports {
+        if is_listening(context, network, &[*port]).await {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(all(test, not(feature = "sim")))]

@@ -12,6 +12,8 @@ use platformd_core::domain::{TaskId, TaskState};
 
 /// Time after which a start is reported as `TASK_STARTING`. Usually an image is being pulled.
 const SLOW_START_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which a task checks whether an earlier writer of its volume has ended.
+const WRITER_CHECK_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of attempts while the runtime is unavailable. They span 7.5 s; Docker restarts within about 2 s.
 const START_ATTEMPTS_MAX: u32 = 5;
 
@@ -36,6 +38,14 @@ impl Task {
         batch.save(self.record.task());
         self.send_start(check_ports, batch);
         batch.start_timer(SLOW_START_DELAY, Timer::ReportSlowStart(self.record.task().clone()));
+    }
+
+    /// Tries again shortly, while another task has to end first.
+    pub(crate) fn start_later(&mut self, batch: &mut EffectBatch) {
+        if !std::mem::replace(&mut self.is_start_retry_scheduled, true) {
+            batch.save(self.record.task());
+        }
+        batch.start_timer(WRITER_CHECK_DELAY, Timer::RetryStart(self.record.task().clone()));
     }
 
     fn send_start(&mut self, check_ports: bool, batch: &mut EffectBatch) {

@@ -5,15 +5,30 @@ use std::collections::BTreeSet;
 use super::AgentCore;
 use super::effect::Effect;
 use super::effect_batch::EffectBatch;
-use platformd_core::domain::{InstanceId, Level, StoredVolume, VolumeAction};
+use platformd_core::domain::{InstanceId, Level, StoredVolume, TaskLaunch, VolumeAction};
 use platformd_core::protocol::FromAgent;
 
 impl AgentCore {
-    /// Instances with a task here, with or without a record.
+    /// Instances with a task here, with or without a record, and the volumes of projects that these tasks mount.
     pub(crate) fn instances_with_tasks(&self) -> BTreeSet<InstanceId> {
         let orphans = self.orphaned_tasks.iter().flat_map(|orphans| orphans.keys());
         let tasks = self.tasks.keys().chain(orphans);
-        tasks.filter_map(|task| Some(task.without_container().parts()?.0)).collect()
+        let mounts = self.tasks.values().flat_map(|task| task.record.launch.project_mounts());
+        let instances = tasks.filter_map(|task| Some(task.without_container().parts()?.0));
+        instances.chain(mounts.map(|(volume, ..)| volume.clone())).collect()
+    }
+
+    /// Whether a task that is stopping may still write to a directory that `launch` writes to. The masters wait for the
+    /// tasks that they know, but a restored cluster does not know all of them.
+    pub(super) fn has_stopping_writer(&self, launch: &TaskLaunch) -> bool {
+        let mut stopping = self.live_tasks().filter(|task| task.record.stop.is_some());
+        let written = || launch.project_mounts().filter(|(.., is_written)| *is_written);
+        written().next().is_some()
+            && stopping.any(|task| {
+                let other = &task.record.launch;
+                // Nothing is known about a task without a record.
+                other.app.is_empty() || other.project_mounts().any(|mount| written().any(|own| own == mount))
+            })
     }
 
     /// A leader of an older level gets no report, since it would ask to delete every volume that it does not know.

@@ -20,9 +20,10 @@ use super::kept_output::KeptOutput;
 #[cfg(not(feature = "sim"))]
 use super::task_inputs::TaskInputs;
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
-use platformd_core::domain::TaskLaunch;
 #[cfg(not(feature = "sim"))]
-use platformd_core::domain::{InstanceId, TaskId, VolumeContent};
+use crate::driver::CheckExit;
+use platformd_core::domain::TaskLaunch;
+use platformd_core::domain::{CheckCommand, InstanceId, TaskId, VolumeContent};
 use platformd_core::protocol::ExecRequest;
 
 /// A task is considered still running if `wait` does not return within this time.
@@ -237,9 +238,9 @@ impl TaskDriver for CombinedDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: &'a str,
+        command: CheckCommand<'a>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
         match self.resolve(handle) {
             Ok((driver, handle)) => async move { driver.run_check(&handle, command, timeout).await }.boxed(),
             Err(error) => std::future::ready(Err(error)).boxed(),

@@ -13,8 +13,11 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{DriverError, Ended, Started, TaskDriver, TaskHandle};
+use crate::driver::CheckExit;
 use platformd_base::env::{Clock, SystemClock};
-use platformd_core::domain::{Exit, InstanceId, Process, TaskId, TaskLaunch, VolumeContent, VolumeSource};
+use platformd_core::domain::{
+    CheckCommand, Exit, InstanceId, Process, TaskId, TaskLaunch, VolumeContent, VolumeSource,
+};
 
 const FIRST_PID: i32 = 1000;
 const SIGTERM: i32 = 15;
@@ -363,15 +366,18 @@ impl TaskDriver for FakeDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        _command: &'a str,
+        _command: CheckCommand<'a>,
         _timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
         async move {
             let inner = self.machine.lock_current();
             inner.check_available()?;
             let task = inner.tasks.get(&handle.task).filter(|task| task.ended.is_none());
             let task = task.ok_or(DriverError::Missing)?;
-            Ok(inner.check_results.get(&task.launch.app).copied().unwrap_or(0))
+            Ok(CheckExit {
+                code: inner.check_results.get(&task.launch.app).copied().unwrap_or(0),
+                output: String::new(),
+            })
         }
         .boxed()
     }

@@ -1,5 +1,6 @@
 //! Resource limits of a task in the units of the kernel, for containers and plain processes.
 
+use platformd_core::domain::container::parameter::PIDS_MAX;
 use platformd_core::domain::{Limit, ResourceLimits, Resources, Scalar};
 
 /// The same as in Docker and Mesos.
@@ -9,8 +10,6 @@ const SHARES_MIN: u64 = 2;
 const MEMORY_BYTES_MIN: u64 = 32 << 20;
 /// The kernel accepts no less than 1 ms per 100 ms.
 const CPU_QUOTA_MIN: u64 = 10;
-/// Protects the machine against fork bombs.
-const PIDS_MAX: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -41,7 +40,7 @@ impl Limits {
             cpu_shares: (resources.cpus.thousandths().saturating_mul(SHARES_PER_CPU) / 1000).max(SHARES_MIN),
             cpu_quota,
             memory_bytes: (mem > Scalar::ZERO).then_some(memory.max(MEMORY_BYTES_MIN)),
-            pids: PIDS_MAX,
+            pids: PIDS_MAX.into(),
         }
     }
 }

@@ -36,6 +36,8 @@ mod process_output;
 #[cfg(not(feature = "sim"))]
 mod process_usage;
 #[cfg(not(feature = "sim"))]
+mod secret_archive;
+#[cfg(not(feature = "sim"))]
 mod secrets;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod task_dir;
@@ -62,7 +64,7 @@ use tokio_util::sync::CancellationToken;
 use self::command::RunningCommand;
 use self::image_store::ImageStore;
 use platformd_core::domain::{
-    AgentId, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp, VolumeContent,
+    AgentId, CheckCommand, Exit, InstanceId, PodContainer, TaskId, TaskLaunch, Timestamp, VolumeContent,
 };
 use platformd_core::protocol::ExecRequest;
 
@@ -110,13 +112,13 @@ pub trait TaskDriver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::Missing)).boxed()
     }
 
-    /// Runs a shell command in the environment of the task and returns its exit code. For COMMAND health checks.
+    /// Runs the command of a health check in the environment of the task.
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: &'a str,
+        command: CheckCommand<'a>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>>;
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>>;
 
     /// Addresses of the task's own network to which the agent can connect. Empty if the task uses the host's network, or
     /// if only its published ports can be reached.
@@ -303,6 +305,14 @@ pub struct Ended {
     pub at: Option<Timestamp>,
     #[serde(default)]
     pub message: String,
+}
+
+/// How the command of a health check ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CheckExit {
+    pub code: i32,
+    /// The beginning of what it printed in a container.
+    pub output: String,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -22,7 +22,8 @@ use super::{
     pod_output,
 };
 use crate::core::exit_text::describe_exit;
-use platformd_core::domain::{InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
+use crate::driver::CheckExit;
+use platformd_core::domain::{CheckCommand, InstanceId, KILL_GRACE, PodContainer, TaskLaunch, VolumeContent};
 use platformd_core::protocol::ExecRequest;
 
 /// How long to wait, after a container fails to start, to see whether an earlier container has exited.
@@ -224,9 +225,9 @@ impl TaskDriver for PodDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: &'a str,
+        command: CheckCommand<'a>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
         self.driver.run_check(main_container(handle), command, timeout)
     }
 

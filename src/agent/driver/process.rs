@@ -26,13 +26,14 @@ use super::{
     DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage, process_command,
     process_output, process_usage,
 };
+use crate::driver::CheckExit;
 use crate::shim::output::OUTPUT_BYTES_MAX;
 use crate::shim::records::{self, ExitRecord, LaunchRecord, RunRecord};
 use crate::shim::running::{AGENT_VARIABLE, find_shims};
 use platformd_base::env;
 use platformd_base::env::process_identity;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{self, AgentId, Process, TaskId, TaskLaunch};
+use platformd_core::domain::{self, AgentId, CheckCommand, Process, TaskId, TaskLaunch};
 use platformd_core::protocol::ExecRequest;
 
 /// Maximum time for a shim to start its task or report an error.
@@ -294,12 +295,15 @@ impl TaskDriver for ProcessDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: &'a str,
+        command: CheckCommand<'a>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
         async move {
             let dir = self.running_task_dir(&handle.task)?;
-            process_command::check(&dir, command, timeout).await
+            let CheckCommand::Shell(line) = command else {
+                return Err(DriverError::Refused("the check of a process needs command.value".to_owned()));
+            };
+            Ok(CheckExit { code: process_command::check(&dir, line, timeout).await?, output: String::new() })
         }
         .boxed()
     }

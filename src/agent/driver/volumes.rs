@@ -8,8 +8,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
+use super::secret_archive;
 use super::secrets::{self, SECRETS};
-use super::task_dir::{create_parents, create_task_dir, walk};
+use super::task_dir::{PRIVATE, create_parents, create_task_dir, walk};
 use crate::shim::user::User;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{
@@ -44,14 +45,21 @@ impl VolumeDirs {
         let owner = owner(launch)?;
         link_key_files(launch, task_dir)?;
         for (at, volume) in launch.agent_volumes.clone().iter().enumerate() {
-            let (path, is_secret) =
-                (&volume.container_path, matches!(volume.source, VolumeSource::Secret(_)));
+            let path = &volume.container_path;
+            let is_secret = matches!(volume.source, VolumeSource::Secret(_) | VolumeSource::Archive(_));
+            let read_only =
+                is_secret || matches!(volume.source, VolumeSource::Project { read_only: true, .. });
             let source = match &volume.source {
                 VolumeSource::Persistent => self.create(launch, volume),
                 VolumeSource::Pod(name) => create_shared(task_dir, &launch.task, name),
                 VolumeSource::Secret(name) => {
                     secrets::provide_file(self.secrets.as_ref(), launch, name, task_dir, at)?
                 }
+                VolumeSource::Archive(name) => {
+                    let file = secrets::provide_file(self.secrets.as_ref(), launch, name, task_dir, at)?;
+                    file.and_then(|file| secret_archive::unpack(&file))
+                }
+                VolumeSource::Project { volume, directory, .. } => self.create_for_project(volume, directory),
                 VolumeSource::File(_) => continue,
             };
             let source = source.and_then(|source| {
@@ -70,7 +78,7 @@ impl VolumeDirs {
             });
             let source = source.map_err(|error| format!("cannot provide volume {path}: {error}"))?;
             if launch.container.is_some() {
-                launch.mounts.push(HostMount { source, container_path: path.clone(), read_only: is_secret });
+                launch.mounts.push(HostMount { source, container_path: path.clone(), read_only });
             } else {
                 link(task_dir, &source, path)?;
             }
@@ -94,6 +102,24 @@ impl VolumeDirs {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(dir),
         }
+    }
+
+    /// Only the agent can enter the parent, since the containers choose the modes of the directories.
+    fn create_for_project(&self, volume: &InstanceId, directory: &str) -> io::Result<PathBuf> {
+        let parent = self.parent(volume).filter(|_| is_plain_name(directory)).ok_or_else(invalid)?;
+        fs::DirBuilder::new().recursive(true).mode(TRAVERSABLE).create(&parent)?;
+        fs::set_permissions(&parent, Permissions::from_mode(PRIVATE))?;
+        let dir = parent.join(directory);
+        match fs::create_dir(&dir) {
+            Ok(()) => fs::set_permissions(&dir, Permissions::from_mode(0o755))?,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+        // An imported archive may have put a link here, which the engine would follow.
+        if dir.symlink_metadata()?.is_dir() {
+            return Ok(dir);
+        }
+        Err(io::Error::other(format!("{} is not a directory; remove it", dir.display())))
     }
 
     /// Instances with persistent volumes. Ignores other entries, such as `lost+found`.

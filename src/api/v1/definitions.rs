@@ -7,6 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{invalid, read_for_optional_app};
@@ -26,7 +28,11 @@ use platformd_core::api_types::definitions::{
 };
 use platformd_core::domain::{AppId, DeploymentId};
 use platformd_core::state::ClusterState;
+use platformd_master::keyring::Plaintext;
 use platformd_master::service::{ServiceError, unsuccessful_versions};
+
+/// Maximum number of secrets that one request sets.
+const SECRETS_MAX: usize = 256;
 
 /// Maximum number of warnings about missing secrets in one response.
 const APP_WARNINGS_MAX: usize = 100;
@@ -36,19 +42,22 @@ pub(crate) async fn deploy(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let decode = |body: Value| {
+    let decode = |mut body: Value| {
         body.get("definitions")
             .map_or(Ok(()), |list| check_listed(list, "/definitions"))
             .map_err(AppError::from)?;
+        let secrets = decode_secrets(body.as_object_mut().and_then(|body| body.remove("secrets")))?;
         let body: DeployRequest = serde_json::from_value(body).map_err(invalid)?;
-        Ok((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune))
+        Ok((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune, secrets))
     };
-    let ((definitions, warnings), is_dry_run, prune) = decode_json(request.json_bytes()?, decode).await?;
+    let ((definitions, warnings), is_dry_run, prune, secrets) =
+        decode_json(request.json_bytes()?, decode).await?;
     let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
     definitions.prune = prune;
     if prune && definitions.groups.is_empty() {
         return Err(invalid("only groups can be pruned, and none is defined; give the group its \"id\""));
     }
+    context.service.add_secrets(&request.caller, &secrets, &mut definitions).await?;
     let apps = definitions.apps.iter().map(|(id, _)| id.clone()).collect();
     if is_dry_run {
         let (view, service) = (context.read(/* stale */ false).await?, Arc::clone(&context.service));
@@ -74,6 +83,18 @@ pub(crate) async fn deploy(
     });
     let body = json!(DeployResponse { apps, warnings, started, preview: None });
     Ok(deployment_response(StatusCode::OK, &body, &deployment))
+}
+
+/// The error quotes no value.
+fn decode_secrets(secrets: Option<Value>) -> Result<Vec<(String, Plaintext)>, ApiError> {
+    let Some(secrets) = secrets else { return Ok(Vec::new()) };
+    let decode = |(name, value): (&String, &Value)| {
+        Some((name.clone(), Plaintext::new(STANDARD.decode(value.as_str()?).ok()?)))
+    };
+    let secrets = secrets.as_object().filter(|secrets| secrets.len() <= SECRETS_MAX);
+    secrets.and_then(|secrets| secrets.iter().map(decode).collect()).ok_or_else(|| {
+        invalid(format!("'secrets' must be an object with at most {SECRETS_MAX} values in base64"))
+    })
 }
 
 /// `paths` has the place of each app in the request.

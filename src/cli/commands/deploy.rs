@@ -41,7 +41,12 @@ pub(crate) async fn deploy(
     let documents = Documents::of_apps(&flags.files)?;
     print_warnings(&documents.warnings)?;
     let post = async |dry_run: bool, force: bool| {
-        let request = DeployRequest { definitions: documents.values.clone(), dry_run, prune: flags.prune };
+        let request = DeployRequest {
+            definitions: documents.values.clone(),
+            dry_run,
+            prune: flags.prune,
+            ..DeployRequest::default()
+        };
         send_change(master, Method::POST, &format!("/v1/definitions?force={force}"), Some(Json::of(&request)))
             .await
     };

@@ -346,9 +346,9 @@ fn needed_settings(spec: &RunSpec) -> Vec<String> {
         let image = container.docker.as_ref();
         let is_privileged = image.is_some_and(|it| it.privileged);
         let has_parameters = image.is_some_and(|it| {
-            it.parameters
-                .iter()
-                .any(|(key, _)| platformd_core::domain::container::parameter::needs_permission(key))
+            it.parameters.iter().any(|(key, value)| {
+                platformd_core::domain::container::parameter::needs_permission(key, value)
+            })
         });
         let options = [(is_privileged, "privileged"), (has_parameters, "parameters")];
         let options =

@@ -43,6 +43,8 @@ pub enum AppStatus {
     /// Fewer instances run than are desired.
     Pending,
     Running,
+    /// All instances have exited with 0, which its `completion` allows.
+    Finished,
     /// Sent by another release.
     #[default]
     #[serde(other)]
@@ -59,6 +61,7 @@ impl AppStatus {
             Self::Unhealthy => "unhealthy",
             Self::Pending => "pending",
             Self::Running => "running",
+            Self::Finished => "finished",
             Self::Unknown => "unknown",
         }
     }

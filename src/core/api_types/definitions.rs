@@ -1,11 +1,13 @@
 //! `/v1/definitions` and `/v1/versions`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::domain::AppId;
 
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeployRequest {
     /// Apps, pods and groups, as `/v2` takes or returns them.
@@ -14,6 +16,9 @@ pub struct DeployRequest {
     pub dry_run: bool,
     #[serde(default)]
     pub prune: bool,
+    /// Values in base64 by the names of secrets. They are set only if the deployment starts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]

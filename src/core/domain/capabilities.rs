@@ -36,6 +36,7 @@ impl RunSpec {
             .map(|(key, _)| super::container::parameter::level(key));
         let levels = levels.chain((!self.secret_revisions.is_empty()).then_some(Level::ACCESS));
         let levels = levels.chain(self.has_private_port().then_some(Level::INGRESS));
+        let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
         let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
         let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));

@@ -58,6 +58,7 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
         disk: _, gpus: _, limits: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _,
         role: _, backoff: _, health_checks: _, readiness_checks: _, dependencies: _, upgrade: _, labels: _,
         kill_grace: _, kill_selection: _, unreachable: _, tty: _, residency: _, checks_name_host: _, port_origins: _,
+        completion: _,
     } = spec;
     let (docker, volumes) = match container {
         Some(Container { docker, volumes, kind: _, port_mappings: _ }) => {
@@ -72,8 +73,10 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
             if *privileged {
                 add("/container/docker/privileged".into(), "must be false");
             }
-            for (at, _) in parameters.iter().enumerate().filter(|(_, (key, _))| needs_permission(key)) {
-                add(format!("/container/docker/parameters({at})"), "must be 'init' or 'stop-signal'");
+            for (at, _) in
+                parameters.iter().enumerate().filter(|(_, (key, value))| needs_permission(key, value))
+            {
+                add(format!("/container/docker/parameters({at})"), "can give access to the host; remove it");
             }
         }
     }
@@ -90,6 +93,8 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
             secret: _,
             kv: _,
             file_mode: _,
+            unpack: _,
+            project: _,
         } = volume;
         if volume.is_host() && host_path.starts_with('/') {
             add(format!("/container/volumes({at})/hostPath"), HOST_VOLUME);

@@ -63,6 +63,12 @@ pub struct Volume {
     /// Mode of a secret's file, which then belongs to the task's user. Needs [`super::Level::V0_3`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_mode: Option<u32>,
+    /// Whether the secret is a tar.gz with one file or directory, which the task gets instead. Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unpack: bool,
+    /// If set, the volume is this directory of the project's volume. Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// A key of the key/value store whose value a task gets as a file.
@@ -77,7 +83,7 @@ pub struct FileKey {
 impl Volume {
     /// Whether it is a directory of the host.
     pub fn is_host(&self) -> bool {
-        self.persistent.is_none() && self.secret.is_none() && self.kv.is_none()
+        self.persistent.is_none() && self.secret.is_none() && self.kv.is_none() && self.project.is_none()
     }
 }
 
@@ -89,6 +95,10 @@ pub enum Network {
     Named {
         name: String,
         labels: BTreeMap<String, String>,
+    },
+    /// The network that the apps of one group share. Needs [`super::Level::V0_3`].
+    Project {
+        aliases: Vec<String>,
     },
 }
 

@@ -15,6 +15,9 @@ pub struct HealthCheck {
     pub port: Option<u16>,
     /// Shell command of a COMMAND check. Exit code 0 means healthy.
     pub command: Option<String>,
+    /// The command of a COMMAND check that runs without a shell. Needs [`super::Level::V0_3`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub argv: Vec<String>,
     /// Failures are ignored for this long after the start, until the first success.
     pub grace_period: Duration,
     pub interval: Duration,
@@ -29,6 +32,30 @@ pub struct HealthCheck {
     /// Of the requests of an HTTP check. Needs [`super::Level::V0_3`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
+}
+
+/// What a COMMAND check runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckCommand<'a> {
+    Shell(&'a str),
+    /// Only in a container.
+    Args(&'a [String]),
+    /// The `HEALTHCHECK` of a container's image.
+    Image,
+}
+
+impl HealthCheck {
+    pub fn check_command(&self) -> CheckCommand<'_> {
+        match &self.command {
+            Some(line) => CheckCommand::Shell(line),
+            None if self.argv.is_empty() => CheckCommand::Image,
+            None => CheckCommand::Args(&self.argv),
+        }
+    }
+
+    pub(super) fn runs_without_shell(&self) -> bool {
+        self.protocol == HealthProtocol::Command && self.command.is_none()
+    }
 }
 
 /// Marathon's check protocols. The agent runs all of them.

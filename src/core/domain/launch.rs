@@ -132,6 +132,7 @@ impl TaskLaunch {
 
     pub fn has_persistent_volumes(&self) -> bool {
         self.agent_volumes.iter().any(|volume| volume.source == VolumeSource::Persistent)
+            || self.project_mounts().next().is_some()
             || self.containers.iter().any(|container| container.launch.has_persistent_volumes())
     }
 
@@ -144,7 +145,11 @@ impl TaskLaunch {
     pub fn values_bytes(&self) -> usize {
         let files = self.agent_volumes.iter().map(|volume| match &volume.source {
             VolumeSource::File(content) => content.as_bytes().len(),
-            VolumeSource::Persistent | VolumeSource::Secret(_) | VolumeSource::Pod(_) => 0,
+            VolumeSource::Persistent
+            | VolumeSource::Secret(_)
+            | VolumeSource::Pod(_)
+            | VolumeSource::Archive(_)
+            | VolumeSource::Project { .. } => 0,
         });
         let secrets = self.secret_values.values().map(|secret| match secret {
             LaunchSecret::Value(value) => value.as_bytes().len(),
@@ -200,6 +205,10 @@ pub enum VolumeSource {
     Pod(String),
     /// A file with the value of a key.
     File(FileContent),
+    /// The file or directory in a secret that is a tar.gz.
+    Archive(String),
+    /// A directory of the project's volume.
+    Project { volume: super::InstanceId, directory: String, read_only: bool },
 }
 
 /// A file or directory of the agent that is mounted into a container.
@@ -248,6 +257,9 @@ pub struct LaunchContainer {
     /// File of the secret with the registry's credentials. The agent replaces this name with the file's path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull_secret: Option<String>,
+    /// Joins this project's network instead of the bridge. Sent only to agents of [`super::Level::V0_3`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<super::LaunchProject>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

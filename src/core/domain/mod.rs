@@ -41,6 +41,7 @@ pub mod policy;
 pub mod port;
 mod port_access;
 pub mod preferences;
+pub mod project;
 pub mod proxy_tags;
 pub mod quota;
 pub mod readiness_check;
@@ -84,7 +85,7 @@ pub use file_content::FileContent;
 pub use fingerprint::fingerprint;
 pub use framework::{ExecutorLaunch, ExecutorUpdate};
 pub use group::{GroupDefinition, GroupSettings, ROOT_GROUP};
-pub use health_check::{HealthCheck, HealthProtocol};
+pub use health_check::{CheckCommand, HealthCheck, HealthProtocol};
 pub use host_route::{HOST_ROUTES_MAX, HostError, HostRoute, PortHost};
 pub use id::{
     AgentId, AppId, ClusterId, DeploymentId, FrameworkId, IdError, InstanceId, JobId, OfferId, RunId, TaskId,
@@ -107,6 +108,7 @@ pub use policy::{Backoff, KillSelection, Millionths, UnreachableStrategy, Upgrad
 pub use port::{HostPort, Port, PortDemand, SERVICE_PORTS};
 pub use port_access::PortOrigin;
 pub use preferences::{Affinity, AttributePreference, Preferences, Spread, Strategy, Target, ValueMatch};
+pub use project::{Completion, LaunchProject};
 pub use quota::{Quota, group_role, quota_role_error, role_and_parents};
 pub use readiness_check::{ReadinessCheck, ReadinessResponse, ReadinessResult};
 pub use registry_login::{RegistryLogin, parse_registry};

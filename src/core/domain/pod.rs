@@ -68,6 +68,8 @@ impl PodVolume {
         };
         let (container_path, read_only) = (mount.path.clone(), mount.read_only);
         Volume {
+            unpack: false,
+            project: None,
             container_path,
             host_path,
             read_only,

@@ -95,6 +95,9 @@ pub struct RunSpec {
     /// Set from level 6 on.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub port_origins: BTreeMap<u16, super::PortOrigin>,
+    /// Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion: Option<super::Completion>,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -147,6 +150,7 @@ impl Default for RunSpec {
             pod: None,
             checks_name_host: false,
             port_origins: BTreeMap::new(),
+            completion: None,
         }
     }
 }

@@ -57,8 +57,11 @@ impl TaskLaunch {
     /// The names of the secrets in variables, files and registry credentials, without those of a pod's containers.
     pub fn secret_names(&self) -> BTreeSet<String> {
         let files = self.agent_volumes.iter().filter_map(|volume| match &volume.source {
-            VolumeSource::Secret(source) => Some(source),
-            VolumeSource::Persistent | VolumeSource::Pod(_) | VolumeSource::File(_) => None,
+            VolumeSource::Secret(source) | VolumeSource::Archive(source) => Some(source),
+            VolumeSource::Persistent
+            | VolumeSource::Pod(_)
+            | VolumeSource::File(_)
+            | VolumeSource::Project { .. } => None,
         });
         let credentials = self.container.as_ref().and_then(|container| container.pull_secret.as_ref());
         self.secrets.values().chain(files).chain(credentials).map(|source| secret_name(source)).collect()

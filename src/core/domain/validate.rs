@@ -7,6 +7,7 @@ mod inputs;
 mod parameters;
 mod pod;
 mod port_labels;
+mod project;
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +53,11 @@ const SINGLE_INSTANCE: &str = "MARATHON_SINGLE_INSTANCE_APP";
 /// The violations in the definition of app or pod `id`.
 pub fn run_spec(id: &AppId, spec: &RunSpec) -> Vec<Violation> {
     within_limits(spec, || match &spec.pod {
-        Some(pod) => pod::violations(id, spec, pod),
+        Some(pod) => {
+            let mut violations = pod::violations(id, spec, pod);
+            project::check(None, spec, &mut violations);
+            violations
+        }
         None => app(Some(id), spec),
     })
 }
@@ -84,6 +89,7 @@ fn app(id: Option<&AppId>, spec: &RunSpec) -> Violations {
     inputs::check_file_keys(spec, &mut violations);
     inputs::check_limits(spec, &mut violations);
     inputs::check_residency(spec, &mut violations);
+    project::check(id, spec, &mut violations);
     check_roles(id, spec, &mut violations);
     check_container(spec, &mut violations);
     check_ports(spec, &mut violations);
@@ -302,11 +308,17 @@ fn check_health_check(spec: &RunSpec, check: &HealthCheck, path: &str, violation
     );
     let is_command = check.protocol == HealthProtocol::Command;
     violations.require(
-        is_command == check.command.is_some(),
+        if check.runs_without_shell() {
+            spec.image().is_some()
+        } else {
+            is_command == check.command.is_some() && check.argv.is_empty()
+        },
         &format!("{path}/command"),
         "is required with protocol COMMAND, and not allowed with others",
     );
     violations.check_text(check.command.as_deref().unwrap_or_default(), &format!("{path}/command"));
+    violations.check_count(check.argv.len(), ARGS_MAX, &format!("{path}/command/argv"));
+    check.argv.iter().for_each(|word| violations.check_text(word, &format!("{path}/command/argv")));
     if !is_command && check.port.is_none() {
         let index = usize::try_from(check.port_index.unwrap_or(0)).unwrap_or(usize::MAX);
         let message = "Health check port indices must address an element of the ports array or container port mappings.";

@@ -169,6 +169,7 @@ pub fn update_keys(
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: false,
+        secrets: Vec::new(),
         request: None,
         origin: None,
         is_rollback: false,

@@ -48,4 +48,6 @@ pub struct Definitions {
     pub paths: BTreeMap<AppId, String>,
     /// Removes everything in `groups` that is not defined here.
     pub prune: bool,
+    /// Set together with the deployment.
+    pub secrets: Vec<(String, crate::state::SecretChange)>,
 }

@@ -79,6 +79,7 @@ pub(super) fn roll_back(
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
+        secrets: Vec::new(),
         request: None,
         origin: None,
         is_rollback: true,
@@ -112,7 +113,9 @@ fn reason_to_keep(
 
 fn has_data(spec: &RunSpec) -> bool {
     let mut volumes = spec.container.iter().flat_map(|container| &container.volumes);
-    spec.is_resident() || volumes.any(|volume| volume.is_host() && !volume.read_only)
+    spec.is_resident()
+        || spec.writes_project_data()
+        || volumes.any(|volume| volume.is_host() && !volume.read_only)
 }
 
 fn restore(state: &ClusterState, app: &AppId, version: SpecVersion) -> Option<(AppChange, Vec<Action>)> {

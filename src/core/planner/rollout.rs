@@ -62,6 +62,9 @@ fn was_ready(row: &InstanceRow) -> bool {
 ///
 /// An app that never listens on its ports is never reported as ready. Its instances only have to run for some time.
 fn ready_at(state: &ClusterState, row: &InstanceRow, app_listens: bool) -> Option<Timestamp> {
+    if row.is_finished {
+        return Some(row.pending_since);
+    }
     let task = row.task.as_ref().filter(|_| state.serves(row))?;
     if task.status.ready {
         return task.ready_at;

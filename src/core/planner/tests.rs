@@ -11,6 +11,7 @@ use crate::endpoints::RoutingTable;
 use crate::state::{ClusterState, Command, TaskRow};
 use crate::testkit::{AppBuilder, TestCluster, an_agent, an_app};
 
+mod completion;
 mod residency;
 
 const AGENTS: [&str; 3] = ["a1", "a2", "a3"];

@@ -110,7 +110,12 @@ pub fn explain(
     let check = AgentCheck::new(state, app_version, &requirements, ineligible_agents, returning);
     let (mut eligible, mut ineligible): (Vec<&AgentRow>, Vec<InfeasibleAgent>) = (Vec::new(), Vec::new());
     for agent in state.agents.values() {
-        let unmet = check.unmet(agent);
+        let unmet = match requirements.only_agent.as_ref().and_then(|only| state.agents.get(only)) {
+            Some(only) if only.info.id != agent.info.id => {
+                vec![UnmetRequirement::VolumesElsewhere { hostname: only.info.hostname.clone() }]
+            }
+            _ => check.unmet(agent),
+        };
         if unmet.is_empty() {
             eligible.push(agent);
         } else {
@@ -121,6 +126,14 @@ pub fn explain(
     let is_stuck = !pending.is_empty() && eligible.is_empty();
     let instances = InstanceCounts::of(state, app, &live, now);
     let placed = placement::placed_tasks(state, app, &live, strategy);
+    let volume_note =
+        pending.first().filter(|group| group.app_version.spec.needs_project_volume()).and_then(|group| {
+            super::project_volume::note(
+                state,
+                group.app_version,
+                &ineligible_agents.keys().cloned().collect(),
+            )
+        });
     Some(Explanation {
         index: state.index,
         app: app.clone(),
@@ -138,8 +151,10 @@ pub fn explain(
             .min_by_key(|agent| agent.distance())
             .cloned(),
         suggestions: if is_stuck {
-            let another_agent_helps =
-                returning.is_none() && !requirements.one_per_agent && check.quota.is_none();
+            let another_agent_helps = returning.is_none()
+                && requirements.only_agent.is_none()
+                && !requirements.one_per_agent
+                && check.quota.is_none();
             let mut candidates = ineligible.clone();
             // Suggest changes only for agents on which the app has to run.
             if requirements.one_per_agent {
@@ -157,7 +172,7 @@ pub fn explain(
         } else {
             Vec::new()
         },
-        notes: instances::notes(state, app, &live, now),
+        notes: volume_note.into_iter().chain(instances::notes(state, app, &live, now)).collect(),
         brake: brake_note(state, app),
         placed_left_out: (instances.running + instances.starting).saturating_sub(placed.len()),
         placed,

@@ -35,6 +35,7 @@ fn satisfies_constraints(requirements: &Requirements, capacity: &AgentCapacity<'
     let info = &capacity.agent.info;
     capacity.agent.capabilities().includes(requirements.capabilities)
         && !requirements.occupied.contains(&info.id)
+        && requirements.only_agent.as_ref().is_none_or(|only| *only == info.id)
         && requirements.constraints.allows(info)
 }
 

@@ -54,7 +54,7 @@ pub fn only_host<'a>(state: &'a ClusterState, app: &'a AppId, strategy: Strategy
     let spec = &state.current(app)?.spec;
     let is_directed =
         spec.placement.as_ref().is_some_and(|it| !it.preferences.is_empty() || !it.affinity.is_empty());
-    let is_pinned = spec.is_resident() || spec.is_on_every_agent();
+    let is_pinned = spec.stays_with_data() || spec.is_on_every_agent();
     if spec.instances < 2 || spec.strategy(strategy) != Strategy::Spread || is_directed || is_pinned {
         return None;
     }

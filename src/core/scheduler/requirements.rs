@@ -25,6 +25,8 @@ pub(super) struct Requirements {
     /// Agents that get no new instance of the app: an instance is being relocated from them, or they run an
     /// instance and `one_per_agent` is set.
     pub(super) occupied: BTreeSet<AgentId>,
+    /// The agent with the volume of the app's project, if the app needs that.
+    pub(super) only_agent: Option<AgentId>,
 }
 
 impl Requirements {
@@ -50,6 +52,10 @@ impl Requirements {
         Self {
             constraints: ConstraintSet::of(state, app_version),
             occupied: occupied_agents(state, app_version),
+            only_agent: state
+                .project_volume_for(&app_version.app)
+                .filter(|_| app_version.spec.needs_project_volume())
+                .map(|volume| volume.agent.clone()),
             ..Self::of_spec(&app_version.spec)
         }
     }
@@ -70,7 +76,7 @@ impl Requirements {
         }
     }
 
-    /// Leaves `constraints` and `occupied` empty.
+    /// Leaves `constraints`, `occupied` and `only_agent` empty.
     pub(super) fn of_spec(spec: &RunSpec) -> Self {
         Self {
             cpus: spec.cpus,
@@ -83,6 +89,7 @@ impl Requirements {
             constraints: ConstraintSet::default(),
             one_per_agent: spec.is_on_every_agent(),
             occupied: BTreeSet::new(),
+            only_agent: None,
         }
     }
 }

@@ -31,9 +31,9 @@ use super::table::Table;
 use super::tokens::TokenRow;
 use super::volumes::VolumeRow;
 use crate::domain::{
-    Action, AgentId, AppId, AppVersion, ClusterId, DeploymentId, Goal, GroupSettings, InstanceId, JobId,
-    Level, PinnedImages, PortRanges, Quota, RolloutPhase, RoutedPort, RunSpec, SpecVersion, Step, TaskId,
-    TaskState, Timestamp, TrafficMode,
+    Action, AgentId, AppId, AppVersion, ClusterId, Completion, DeploymentId, Goal, GroupSettings, InstanceId,
+    JobId, Level, PinnedImages, PortRanges, Quota, RolloutPhase, RoutedPort, RunSpec, SpecVersion, Step,
+    TaskId, TaskState, Timestamp, TrafficMode,
 };
 
 /// Everything that masters replicate, at one log index.
@@ -92,6 +92,9 @@ pub struct ClusterState {
     /// The persistent volumes that agents have reported.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volumes: Table<(AgentId, InstanceId), VolumeRow>,
+    /// By project.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub project_volumes: Table<AppId, super::ProjectVolume>,
     /// By role (`SetQuota`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub quotas: Table<String, Quota>,
@@ -282,9 +285,13 @@ impl ClusterState {
         spec.health_checks.is_empty().then(|| format!("{}:{port}", task.hostname))
     }
 
-    /// Whether an instance is desired, running, reachable and healthy.
+    /// Whether an instance is desired, and is either running, reachable and healthy, or has finished its work. One that must
+    /// end does not serve before it has.
     pub fn serves(&self, instance: &InstanceRow) -> bool {
-        instance.goal == Goal::Running && instance.is_serving(self.health_check_count(instance))
+        let spec = self.app_version_of(instance).map(|app_version| &app_version.spec);
+        let must_end = spec.is_some_and(|spec| spec.completion == Some(Completion::Required));
+        let is_serving = !must_end && instance.is_serving(spec.map_or(0, |spec| spec.health_checks.len()));
+        instance.goal == Goal::Running && (instance.is_finished || is_serving)
     }
 
     /// The `last_config_change` of the version that an instance runs. Identifies its configuration.
@@ -313,7 +320,9 @@ impl ClusterState {
         let mut instances = self.app_instances(app);
         let ready = instances.find(|row| self.has_proxies() && row.is_ready());
         let gets_requests = ready.is_some_and(|row| self.has_routed_ports(row));
-        move |instance| self.serves(instance) && (!gets_requests || instance.is_ready())
+        move |instance| {
+            self.serves(instance) && (!gets_requests || instance.is_ready() || instance.is_finished)
+        }
     }
 
     /// Whether a user has paused the upgrade of an app.

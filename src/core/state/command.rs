@@ -319,6 +319,9 @@ pub enum Command {
     ChangeSetting { key: String, change: super::SettingChange },
     /// Proposed by `dispatcher`, from [`Level::V0_3`] on. Ignores an unknown agent.
     RecordMachine { agent: AgentId, report: Arc<crate::domain::MachineReport> },
+    /// Gives a project a deleted or unclaimed volume, and its present one counts as deleted. Refused while a task uses that
+    /// one. With `None`, the project starts with an empty volume. Proposed by `service`, from [`Level::V0_3`] on.
+    SetProjectVolume { project: AppId, volume: Option<(AgentId, InstanceId)> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -387,6 +390,9 @@ pub struct StartDeployment {
     /// The API request, for the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Arc<Origin>>,
+    /// Set only if the deployment starts, from [`Level::V0_3`] on. See [`super::ClusterState::with_secrets`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<(String, SecretChange)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -495,6 +501,7 @@ impl Command {
             Self::RenameVolume { .. } => "rename_volume",
             Self::AttachVolume { .. } => "attach_volume",
             Self::AdoptVolume { .. } => "adopt_volume",
+            Self::SetProjectVolume { .. } => "set_project_volume",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

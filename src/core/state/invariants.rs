@@ -119,7 +119,7 @@ fn check_references(state: &ClusterState, broken: &mut Vec<String>) {
             broken.push(format!("unknown agent {agent} is draining"));
         }
         let desired = state.live_instances_on(agent).filter(|row| row.goal == Goal::Running);
-        let staying = desired.filter(|row| !row.is_relocating() && !state.is_resident(row));
+        let staying = desired.filter(|row| !row.is_relocating() && !state.stays_with_data(row));
         broken.extend(staying.map(|row| format!("instance {} stays on draining agent {agent}", row.id)));
     }
     for row in state.apps.values().filter(|row| state.current(&row.id).is_none()) {

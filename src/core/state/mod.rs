@@ -28,6 +28,7 @@ pub mod joins;
 pub mod kv;
 mod owner;
 pub mod packed;
+mod project_volumes;
 mod quotas;
 pub mod refusal;
 mod requests;
@@ -63,6 +64,7 @@ pub use jobs::{EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, Schedu
 pub use kv::{
     KvEntry, KvFailures, KvOperation, KvRefusal, KvResult, KvStore, KvWrite, Session, SessionBehavior,
 };
+pub use project_volumes::ProjectVolume;
 pub use quotas::{QuotaExceeded, RoleLimit};
 pub use refusal::Refusal;
 pub use requests::{RequestResult, RequestRow};

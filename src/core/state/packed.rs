@@ -149,9 +149,10 @@ fn compact(
         expunged,
         relocation_reason,
         has_volumes,
+        is_finished,
     } = row;
     let uuid = id.uuid(app)?;
-    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes {
+    if *goal != Goal::Running || *expunged || relocation_reason.is_some() || *has_volumes || *is_finished {
         return None;
     }
     let task = match task {
@@ -350,6 +351,7 @@ impl Unpacker {
             expunged: false,
             relocation_reason: None,
             has_volumes: false,
+            is_finished: false,
         })
     }
 

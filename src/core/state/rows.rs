@@ -233,6 +233,9 @@ pub struct InstanceRow {
     /// space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_volumes: bool,
+    /// Its task has exited with 0, and its app has a `completion` (`RecordStatuses`). It still counts, and gets no other task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_finished: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,6 +294,7 @@ impl InstanceRow {
     pub fn is_pending(&self) -> bool {
         self.goal == Goal::Running
             && !self.expunged
+            && !self.is_finished
             && self.task.as_ref().is_none_or(|task| task.status.state.is_terminal())
     }
 

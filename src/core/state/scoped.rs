@@ -76,7 +76,14 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
         scope.covers_app(&row.app).then(|| Arc::clone(row))
     });
     follow(&mut view.volumes, &old.volumes, &new.volumes, |_, row| {
-        row.instance.app().filter(|app| scope.covers_app(app)).map(|_| Arc::clone(row))
+        // The volume of a project is named after its group, which may be the scope itself.
+        let is_covered = |app: &AppId| {
+            scope.covers_app(app) || (scope.covers_path(app.as_str()) && new.project_volumes.contains(app))
+        };
+        row.instance.app().filter(is_covered).map(|_| Arc::clone(row))
+    });
+    follow(&mut view.project_volumes, &old.project_volumes, &new.project_volumes, |project, row| {
+        scope.covers_path(project.as_str()).then(|| Arc::clone(row))
     });
     follow(&mut view.secrets, &old.secrets, &new.secrets, |name, row| {
         scope.covers_secret(name).then(|| Arc::clone(row))

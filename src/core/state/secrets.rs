@@ -1,5 +1,6 @@
 //! The secrets of the cluster. Each value is a revision, which stays while a version of an app or a run refers to it.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Sealed};
 use crate::domain::{AppVersion, RunSpec, Timestamp};
+
+/// Stands for the log index of a deployment that sets secrets, which is not known while it is planned.
+pub(super) const PLANNED_INDEX: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRow {
@@ -34,6 +38,35 @@ pub enum SecretChange {
 }
 
 impl ClusterState {
+    /// The state on which a deployment that sets these secrets is planned. Its versions then refer to the new values by a
+    /// placeholder, which `StartDeployment` replaces with its log index.
+    pub fn with_secrets(&self, secrets: &[(String, SecretChange)]) -> Cow<'_, Self> {
+        let mut state = Cow::Borrowed(self);
+        for (name, change) in secrets {
+            if let SecretChange::Set { value, same_as } = change {
+                state.to_mut().set_secret(name, value, *same_as, PLANNED_INDEX, None);
+            }
+        }
+        state
+    }
+
+    pub(super) fn set_secret(
+        &mut self,
+        name: &str,
+        value: &Sealed,
+        same_as: Option<u64>,
+        index: u64,
+        user: Option<Arc<str>>,
+    ) {
+        let earlier = same_as.filter(|revision| self.secret_value(name, *revision).is_some());
+        if earlier.is_none() {
+            self.secret_values.insert((name.to_owned(), index), value.clone());
+        }
+        let row =
+            SecretRow { revision: earlier.unwrap_or(index), index, changed_at: self.now, changed_by: user };
+        self.secrets.insert(name.to_owned(), row);
+    }
+
     pub fn secret_value(&self, name: &str, revision: u64) -> Option<&Sealed> {
         self.secret_values.get(&(name.to_owned(), revision)).map(|value| &**value)
     }

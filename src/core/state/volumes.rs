@@ -101,6 +101,9 @@ impl ClusterState {
         if row.is_some_and(|row| row.request == Some(VolumeAction::Purge)) {
             return VolumeStatus::Purging;
         }
+        if let Some(project) = self.project_of_volume(agent, instance) {
+            return self.project_volume_status(&project);
+        }
         if let Some(owner) = self.instance_on(agent, instance) {
             let is_kept = self.has_app(owner) && (owner.has_volumes || owner.goal == Goal::Running);
             return match (is_kept, owner.is_live()) {
@@ -129,7 +132,11 @@ impl ClusterState {
 
     pub fn persistent_volume(&self, agent: &AgentId, instance: &InstanceId) -> Option<PersistentVolume> {
         let (row, owner) = (self.volume_row(agent, instance), self.instance_on(agent, instance));
-        if row.is_none() && !owner.is_some_and(|owner| self.is_resident(owner) || owner.has_volumes) {
+        let project = self.project_of_volume(agent, instance);
+        if row.is_none()
+            && project.is_none()
+            && !owner.is_some_and(|owner| self.is_resident(owner) || owner.has_volumes)
+        {
             return None;
         }
         Some(PersistentVolume {
@@ -140,7 +147,9 @@ impl ClusterState {
             reserved: owner.and_then(|owner| Some(self.app_version_of(owner)?.spec.volume_size())),
             content: row.and_then(|row| row.content.clone()),
             expires_at: row.and_then(|row| row.expires_at),
-            has_task: owner.is_some_and(InstanceRow::is_live) || row.is_some_and(|row| row.has_unknown_task),
+            has_task: owner.is_some_and(InstanceRow::is_live)
+                || row.is_some_and(|row| row.has_unknown_task)
+                || project.is_some_and(|project| self.has_volume_users(&project)),
         })
     }
 
@@ -155,6 +164,9 @@ impl ClusterState {
         let claimed = claimed.filter_map(|row| Some((&row.id, &row.task.as_ref()?.agent)));
         let reported =
             self.volumes.values().filter(|row| app.is_none_or(|app| row.instance.uuid(app).is_some()));
+        let of_projects =
+            self.project_volumes.iter().filter(|(project, _)| app.is_none_or(|app| app == *project));
+        let claimed = claimed.chain(of_projects.map(|(_, row)| (&row.volume, &row.agent)));
         let mut keys: Vec<_> = claimed.chain(reported.map(|row| (&row.instance, &row.agent))).collect();
         keys.sort_unstable();
         keys.dedup();

@@ -139,6 +139,7 @@ impl AppBuilder {
             max_consecutive_failures: 3,
             delay: Duration::from_secs(15),
             ignore_http_1xx: false,
+            argv: Vec::new(),
             ipv6: false,
             headers: std::collections::BTreeMap::new(),
         };
@@ -309,6 +310,7 @@ fn start(state: &ClusterState, id: DeploymentId, targets: &[(AppId, Option<RunSp
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
+        secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,
@@ -330,6 +332,7 @@ pub fn a_container(image: &str) -> LaunchContainer {
         volumes: Vec::new(),
         tty: false,
         pull_secret: None,
+        project: None,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Status updates of simulated agents, which start and stop tasks immediately.
 
-use crate::domain::{AgentId, Goal, HealthResult, TaskState, TaskStatus, Timestamp};
+use crate::domain::{AgentId, Completion, Goal, HealthResult, TaskState, TaskStatus, Timestamp};
 use crate::state::{ClusterState, Command, InstanceRow};
 
 /// Status updates of all agents that `is_reachable` accepts, one command per task. Launched tasks run, pass
@@ -24,10 +24,13 @@ fn simulated_update(
     let is_to_stop = row.goal == Goal::Decommissioned || task.is_stopping();
     let checks = state.health_check_count(row);
     let has_missing_results = task.is_healthy() != Some(false) && task.status.health.len() < checks;
+    let must_end =
+        state.app_version_of(row).is_some_and(|it| it.spec.completion == Some(Completion::Required));
     let next = match task.status.state {
         _ if !is_reachable(&task.agent) => return None,
         _ if is_to_stop => TaskState::Killed,
         TaskState::Staging | TaskState::Starting if !row.expunged => TaskState::Running,
+        TaskState::Running if must_end => TaskState::Finished,
         TaskState::Running if !row.expunged && has_missing_results => TaskState::Running,
         _ => return None,
     };

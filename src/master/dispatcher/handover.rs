@@ -95,7 +95,7 @@ fn can_overlap(spec: &RunSpec) -> bool {
         || spec.constraints.iter().any(|it| matches!(it.operator, Operator::Unique | Operator::MaxPer))
         || spec.port_demands().iter().any(|demand| *demand != PortDemand::Any);
     !spec.routed_ports(platformd_core::domain::Level::LATEST).is_empty()
-        && !spec.is_resident()
+        && !spec.stays_with_data()
         && !is_limited_per_agent
         && spec.upgrade.maximum_over_capacity.times_ceil(spec.instances) > 0
         && spec.upgrade.minimum_health_capacity.times_ceil(spec.instances) > 0

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{images, pod, task_env};
 use platformd_core::domain::{
-    AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
-    LaunchContainer, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port, PortBinding, Process,
-    Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
+    AppId, AppVersion, Container, DockerImage, HealthCheck, HealthProtocol, KeyChangeAction, LaunchCheck,
+    LaunchContainer, LaunchProject, LaunchReadinessCheck, LaunchVolume, Network, PinnedImages, Port,
+    PortBinding, Process, Resources, RunSpec, TaskLaunch, Volume, VolumeSource,
 };
 use platformd_core::state::{ClusterState, InstanceRow, TaskRow};
 
@@ -49,7 +49,7 @@ pub(super) fn launch(
         env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
         // Not sent to agents.
         instances: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _, role: _,
-        require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _,
+        require_ports: _, backoff: _, dependencies: _, kill_selection: _, unreachable: _, residency: _, completion: _,
     } = spec;
     let app_version = state.app_version_of(row)?;
     Some(TaskLaunch {
@@ -58,13 +58,13 @@ pub(super) fn launch(
         process: process(spec),
         container: container
             .as_ref()
-            .and_then(|container| launch_container(spec, container, state.instance_images(row))),
+            .and_then(|container| launch_container(&row.app, spec, container, state.instance_images(row))),
         env: BTreeMap::new(),
         secrets: secrets(spec),
         secret_values: BTreeMap::new(),
         fetch: fetch.clone(),
         volumes: process_volumes(spec),
-        agent_volumes: agent_volumes(state, spec)?,
+        agent_volumes: agent_volumes(state, &row.app, spec)?,
         mounts: Vec::new(),
         // As in Mesos, a DOCKER container runs as the user of its image.
         user: user.clone().filter(|_| spec.docker_image().is_none()),
@@ -99,11 +99,18 @@ fn host_volumes(container: &Container) -> Vec<Volume> {
     container.volumes.iter().filter(|volume| volume.is_host()).cloned().collect()
 }
 
-fn agent_volumes(state: &ClusterState, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
+fn agent_volumes(state: &ClusterState, app: &AppId, spec: &RunSpec) -> Option<Vec<LaunchVolume>> {
     let source = |volume: &Volume| match (&volume.secret, &volume.kv) {
+        (Some(secret), _) if volume.unpack => Some(VolumeSource::Archive(spec.secrets.get(secret)?.clone())),
         (Some(secret), _) => Some(VolumeSource::Secret(spec.secrets.get(secret)?.clone())),
         (None, Some(file)) => Some(VolumeSource::File(state.kv.file(file)?.clone())),
-        (None, None) => Some(VolumeSource::Persistent),
+        (None, None) => Some(match volume.project.clone() {
+            Some(directory) => {
+                let (read_only, volume) = (volume.read_only, state.project_volume_for(app)?.volume.clone());
+                VolumeSource::Project { volume, directory, read_only }
+            }
+            None => VolumeSource::Persistent,
+        }),
     };
     let volumes = spec.container.iter().flat_map(|container| &container.volumes);
     let provided = volumes.filter(|volume| !volume.is_host());
@@ -134,6 +141,7 @@ fn process(spec: &RunSpec) -> Process {
 }
 
 fn launch_container(
+    app: &AppId,
     spec: &RunSpec,
     container: &Container,
     pinned: Option<&PinnedImages>,
@@ -149,11 +157,14 @@ fn launch_container(
         host_network: spec.is_host_network(),
         network: spec.networks.iter().find_map(|network| match network {
             Network::Named { name, .. } => Some(name.clone()),
-            Network::Host | Network::Bridge => None,
+            Network::Host | Network::Bridge | Network::Project { .. } => None,
         }),
         volumes: host_volumes(container),
         tty: spec.tty,
         pull_secret: pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
+        project: spec
+            .is_on_project_network()
+            .then(|| LaunchProject { id: app.parent().to_owned(), names: spec.project_names(app) }),
     };
     images::pin(&mut launch, docker, pinned);
     Some(launch)

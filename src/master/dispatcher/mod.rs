@@ -196,6 +196,13 @@ impl Dispatcher {
                     self.sessions.end(change.key);
                 }
             }
+            if !current.project_volumes.is_empty() {
+                // The first and the last app that needs a volume decide whether its agent keeps it.
+                let apps = current.apps.changes_since(&previous.apps).into_iter();
+                for row in apps.filter_map(|change| current.project_volume_for(change.key)) {
+                    self.sessions.notify(&row.agent, &row.volume);
+                }
+            }
             for change in current.instances.changes_since(&previous.instances) {
                 let lost_volumes = change.before.filter(|row| row.has_volumes && change.after.is_none());
                 if let Some(task) = lost_volumes.and_then(|row| row.task.as_ref()) {

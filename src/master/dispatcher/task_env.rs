@@ -32,9 +32,12 @@ pub(super) fn environment(
     set("MARATHON_APP_RESOURCE_GPUS", (spec.gpus.thousandths() / 1000).to_string());
     let enforces_role = if state.enforces_role(row.app.as_str()) { "TRUE" } else { "FALSE" };
     set("MARATHON_APP_ENFORCE_GROUP_ROLE", enforces_role.to_owned());
-    set("HOST", task.hostname.clone());
+    // Images made for Compose listen on the address in HOST and the port in PORT.
+    if !spec.is_on_project_network() {
+        set("HOST", task.hostname.clone());
+        add_ports(&mut env, &ports(spec, &task.ports));
+    }
     add_labels(&mut env, spec);
-    add_ports(&mut env, &ports(spec, &task.ports));
     let keys = spec.env_keys.iter();
     env.extend(keys.filter_map(|(name, source)| Some((name.clone(), source.value.clone()?))));
     env.extend(spec.env.clone());

@@ -197,6 +197,7 @@ impl TestDispatcher {
                 groups: GroupChanges::new(),
                 assigned_ports: Vec::new(),
                 force: false,
+                secrets: Vec::new(),
                 request: None,
                 is_rollback: false,
                 failed: None,

@@ -68,6 +68,9 @@ fn health<'a>(
     let tasks = || instances.iter().filter_map(|it| it.task.as_ref()).filter(|task| task.is_live());
     let running =
         tasks().filter(|it| it.unreachable_since.is_none() && it.status.state == TaskState::Running).count();
+    let finished = || instances.iter().filter(|it| it.is_finished && it.is_counted());
+    let current_finished = finished().filter(|it| !state.is_outdated(it)).count();
+    let running = running + finished().count();
     let has = |wanted| instances.iter().any(|it| state.instance_state(it) == Some(wanted));
     let desired = current.spec.instances as usize;
     let ready = instances.iter().filter(|it| it.is_counted() && state.serves(it)).count().min(desired);
@@ -81,7 +84,7 @@ fn health<'a>(
     });
     // An app that keeps crashing runs between two crashes.
     let is_repeated = |failure: &TaskFailure| failure.task.parts().is_some_and(|(_, attempt)| attempt > 1);
-    let is_failing = desired > 0
+    let is_failing = desired > current_finished
         && failure.is_some_and(|it| running < desired || is_repeated(it) || is_during_deployment(it));
     let status = match () {
         () if unknown_tasks > 0 => AppStatus::Differs,
@@ -90,6 +93,7 @@ fn health<'a>(
         () if desired == 0 && running == 0 => AppStatus::Stopped,
         () if tasks().any(|task| task.is_healthy() == Some(false)) => AppStatus::Unhealthy,
         () if running < desired => AppStatus::Pending,
+        () if desired > 0 && current_finished >= desired => AppStatus::Finished,
         () => AppStatus::Running,
     };
 

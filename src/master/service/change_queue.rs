@@ -19,7 +19,8 @@ use platformd_core::domain::validate::SPEC_BYTES_MAX;
 use platformd_core::domain::{AppId, DeploymentId, Timestamp};
 use platformd_core::planner::next_version;
 use platformd_core::state::{
-    Applied, ClusterState, Command, DeploymentRow, LogEntry, Refusal, StartDeployment, apply, codec,
+    Applied, ClusterState, Command, DeploymentRow, LogEntry, Refusal, SecretChange, StartDeployment, apply,
+    codec,
 };
 
 /// Maximum number of requests that wait to be planned.
@@ -48,6 +49,13 @@ pub(super) enum Change {
 }
 
 impl Change {
+    fn secrets(&self) -> &[(String, SecretChange)] {
+        match self {
+            Self::Definitions(definitions) => &definitions.secrets,
+            Self::Apps(_) | Self::Group(_) | Self::Undo(_) => &[],
+        }
+    }
+
     /// Whether planning it takes about as long as waking another thread.
     fn is_small(&self, state: &ClusterState) -> bool {
         let Self::Apps(apps) = self else { return false };
@@ -228,7 +236,12 @@ fn plan_entry(
                 Err(error) => (None, Err(error)),
             },
         };
+        // The revisions of secrets are the index of this entry, to which later requests could not refer.
+        let is_last = command.is_some() && !request.change.change.secrets().is_empty();
         entry.requests.push(PlannedRequest { request, command, outcome });
+        if is_last {
+            break;
+        }
     }
     entry
 }
@@ -249,10 +262,20 @@ fn plan_request(
     let edits = match change {
         Change::Apps(apps) => Edits::of_apps(state, apps.clone()),
         Change::Group(edit) => Edits::of_group(state, edit)?,
-        Change::Definitions(definitions) => Edits::of_definitions(state, definitions),
+        Change::Definitions(definitions) => {
+            super::projects::check_omitted_writers(state, definitions)?;
+            Edits::of_definitions(state, definitions)
+        }
         Change::Undo(edits) => edits.clone(),
     };
-    let planned = plan(access, state, &edits, instances_to_kill, version, service_ports)?;
+    let planned = plan(
+        access,
+        &state.with_secrets(change.secrets()),
+        &edits,
+        instances_to_kill,
+        version,
+        service_ports,
+    )?;
     if options.force {
         let affected = planned.plan.affected_apps();
         let mut cancelled =
@@ -271,6 +294,7 @@ fn plan_request(
         is_rollback: edits.apps.iter().any(|(_, edit)| matches!(edit, Edit::Rollback(_))),
         failed: None,
         origin: Some(Arc::new(options.caller.origin(options.app_uri.clone()))),
+        secrets: change.secrets().to_vec(),
     };
     check_size(&start)?;
     let mut commands = try_apply(state, now, vec![Command::StartDeployment(Box::new(start))])?;

@@ -62,6 +62,8 @@ impl ClusterService {
     ) -> Result<Preview, ServiceError> {
         caller.note_unchanged();
         authorize(definitions, caller)?;
+        super::projects::check_omitted_writers(state, definitions)?;
+        let state = &*state.with_secrets(&definitions.secrets);
         let version = next_version(state, Timestamp::from_millis(self.clock.now_millis()));
         let edits = Edits::of_definitions(state, definitions);
         let planned =

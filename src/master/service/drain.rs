@@ -128,11 +128,12 @@ impl ClusterService {
             return Err(in_service_error());
         }
         let occupying: Vec<&InstanceRow> = view.instances_occupying(&agent).collect();
-        if !occupying.is_empty() && !force {
+        let projects: Vec<&AppId> = view.projects_with_volume_on(&agent).collect();
+        if occupying.len() + projects.len() > 0 && !force {
             return Err(ServiceError::Conflict(format!(
                 "agent '{name}' has {} tasks or persistent volumes. With --force, they count as lost: other agents \
                  replace the tasks, and volumes start empty. In the API, that is force=true",
-                occupying.len()
+                occupying.len() + projects.len()
             )));
         }
         let wiped = occupying.iter().filter(|row| row.has_volumes).map(|row| row.id.clone()).collect();
@@ -157,9 +158,14 @@ impl ClusterService {
         let commands = lost
             .into_iter()
             .chain(removal)
+            .chain(
+                projects
+                    .into_iter()
+                    .map(|project| Command::SetProjectVolume { project: project.clone(), volume: None }),
+            )
             .chain(forget)
             .chain(revoke)
-            .chain([Command::RemoveAgent { agent }]);
+            .chain([Command::RemoveAgent { agent: agent.clone() }]);
         let applied = self.propose(caller, commands.collect()).await?;
         match applied
             .refusals
@@ -265,7 +271,7 @@ fn relocation_obstacle(
     now: Timestamp,
     strategy: Strategy,
 ) -> Option<String> {
-    if state.current(app).is_some_and(|app_version| app_version.spec.is_resident()) {
+    if state.current(app).is_some_and(|app_version| app_version.spec.stays_with_data()) {
         return Some(
             "persistent volumes stay on the agent; a deadline for the drain stops such instances".to_owned(),
         );

@@ -136,6 +136,7 @@ pub(super) fn plan(
         warnings: Vec::new(),
     };
     let mut targets: Vec<(AppId, TargetApp)> = Vec::new();
+    let mut released: Vec<AppId> = Vec::new();
     for (app, edit) in &edits.apps {
         let Some((mut spec, source)) = target(state, app, edit)? else {
             targets.push((app.clone(), None));
@@ -216,11 +217,16 @@ pub(super) fn plan(
         let change = change_app(state, app, spec.clone(), version, source);
         let is_replaced = change.as_ref().is_some_and(|change| replaces_instances(state, change));
         planned.changes.extend(change);
+        if is_replaced && source == SpecSource::Edited && !spec.dependencies.is_empty() {
+            released.push(app.clone());
+        }
         let unjudged =
             current.filter(|_| is_replaced).and_then(|_| super::rollouts::unjudged_ports(state, &spec));
         planned.warnings.extend(unjudged.map(|warning| (app.clone(), warning)));
         targets.push((app.clone(), Some((spec, is_replaced))));
     }
+    super::projects::repeat_steps(access, state, &released, version, &mut targets, &mut planned.changes);
+    planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     check_paths(state, &targets, &edits.groups)?;
     super::hosts::check(access, state, &planned.changes)?;
     planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {

@@ -23,6 +23,7 @@ mod joins;
 mod key_status;
 mod kv;
 mod level;
+mod projects;
 mod quotas;
 mod rebalance;
 mod rollouts;

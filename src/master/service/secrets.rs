@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Caller, ClusterService, ServiceError};
+use super::{Caller, ClusterService, Definitions, ServiceError};
 use crate::keyring::{Plaintext, RecoveryKey};
 use platformd_base::store::View;
 use platformd_core::api_types::secrets::SecretStorage;
@@ -97,6 +97,63 @@ impl ClusterService {
         caller: &Caller,
         secrets: &[(String, Plaintext)],
     ) -> Result<Vec<SecretOutcome>, ServiceError> {
+        let (state, names) = self.check_secrets(caller, secrets).await?;
+        let (mut outcomes, mut commands) = (Vec::new(), Vec::new());
+        for (name, (_, value)) in names.into_iter().zip(secrets) {
+            let change = self.secret_change(&state, &name, value)?;
+            outcomes.push(match change {
+                None => SecretOutcome::Unchanged,
+                Some(_) if state.secrets.contains(&name) => SecretOutcome::Changed,
+                Some(_) => SecretOutcome::Created,
+            });
+            commands.extend(change.map(|change| Command::ChangeSecret { name, change }));
+        }
+        if !commands.is_empty() {
+            self.record(caller, commands).await?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Adds the secrets that a deployment of `definitions` has to set. Records nothing.
+    pub async fn add_secrets(
+        &self,
+        caller: &Caller,
+        secrets: &[(String, Plaintext)],
+        definitions: &mut Definitions,
+    ) -> Result<(), ServiceError> {
+        if secrets.is_empty() {
+            return Ok(());
+        }
+        let (state, names) = self.check_secrets(caller, secrets).await?;
+        if state.level() < Level::V0_3 {
+            return Err(ServiceError::NeedsLevel(Level::V0_3));
+        }
+        for (name, (_, value)) in names.into_iter().zip(secrets) {
+            let mut users = definitions.apps.iter().filter_map(|(app, _)| state.current(app));
+            let change = match self.secret_change(&state, &name, value)? {
+                // After a rollback, the same request tries the value again.
+                None if users
+                    .any(|it| it.spec.has_secret(&name) && state.keeps_earlier_secret(it, &name)) =>
+                {
+                    let same_as = state.secrets.get(&name).map(|row| row.revision);
+                    Some(SecretChange::Set {
+                        value: self.keyring.seal_secret(&state, &name, value)?,
+                        same_as,
+                    })
+                }
+                change => change,
+            };
+            definitions.secrets.extend(change.map(|change| (name, change)));
+        }
+        Ok(())
+    }
+
+    /// Returns the state, and the names under which the secrets are stored.
+    async fn check_secrets(
+        &self,
+        caller: &Caller,
+        secrets: &[(String, Plaintext)],
+    ) -> Result<(View, Vec<String>), ServiceError> {
         let mut names = Vec::new();
         for (name, value) in secrets {
             let name = authorized_name(caller, name)?;
@@ -117,20 +174,7 @@ impl ClusterService {
             let message = format!("The cluster has {SECRETS_MAX} secrets, which is the limit. Delete some.");
             return Err(ServiceError::Conflict(message));
         }
-        let (mut outcomes, mut commands) = (Vec::new(), Vec::new());
-        for (name, (_, value)) in names.into_iter().zip(secrets) {
-            let change = self.secret_change(&state, &name, value)?;
-            outcomes.push(match change {
-                None => SecretOutcome::Unchanged,
-                Some(_) if state.secrets.contains(&name) => SecretOutcome::Changed,
-                Some(_) => SecretOutcome::Created,
-            });
-            commands.extend(change.map(|change| Command::ChangeSecret { name, change }));
-        }
-        if !commands.is_empty() {
-            self.record(caller, commands).await?;
-        }
-        Ok(outcomes)
+        Ok((state, names))
     }
 
     /// `None` if the secret has this value.

@@ -109,6 +109,10 @@ pub fn check_restore(
     mode: &RestoreMode,
 ) -> Result<Option<InstanceId>, ServiceError> {
     check_can_change(state)?;
+    if state.apps_needing_volume(app).next().is_some() {
+        check_agent(state, agent)?;
+        return check_project_restore(state, app, mode).map(|()| None);
+    }
     let Some(spec) = state.current(app).map(|current| &current.spec) else {
         return Err(ServiceError::NotFound(format!(
             "App '{app}' does not exist; deploy it first, best with \"instances\": 0"
@@ -119,12 +123,7 @@ pub fn check_restore(
             "App '{app}' has no persistent volume in its definition"
         )));
     }
-    if !volume_agent(state, agent)?.can_run_tasks() || state.drains.contains(agent) {
-        return Err(ServiceError::Conflict(format!(
-            "Agent {} takes no new tasks; 'platformd agents list' shows why",
-            hostname(state, agent)
-        )));
-    }
+    check_agent(state, agent)?;
     let holders: Vec<&InstanceRow> = state.app_instances(app).filter(|row| row.has_volumes).collect();
     let is_complete = holders.len() >= usize::try_from(spec.instances).unwrap_or(usize::MAX);
     match (mode, holders.first().filter(|_| is_complete)) {
@@ -152,8 +151,53 @@ pub fn check_restore(
     }
 }
 
+fn check_agent(state: &ClusterState, agent: &AgentId) -> Result<(), ServiceError> {
+    if !volume_agent(state, agent)?.can_run_tasks() || state.drains.contains(agent) {
+        return Err(ServiceError::Conflict(format!(
+            "Agent {} takes no new tasks; 'platformd agents list' shows why",
+            hostname(state, agent)
+        )));
+    }
+    Ok(())
+}
+
+/// A project has one volume, which can be replaced while no task uses it.
+fn check_project_restore(
+    state: &ClusterState,
+    project: &AppId,
+    mode: &RestoreMode,
+) -> Result<(), ServiceError> {
+    let Some(present) = state.project_volumes.get(project) else { return Ok(()) };
+    if state.has_volume_users(project) {
+        return Err(ServiceError::Conflict(format!(
+            "The volume of project '{project}' is in use; stop it first with 'platformd stop {project}'"
+        )));
+    }
+    match mode {
+        RestoreMode::Replace(name) if find_volume(state, name)?.instance == present.volume => Ok(()),
+        _ => Err(ServiceError::Conflict(format!(
+            "Project '{project}' already has a volume. Pass --replace {} to use this volume instead of that one, which \
+             then counts as deleted",
+            present.volume.short()
+        ))),
+    }
+}
+
 /// An app that finds none of its directories in the volume would start without the data.
 fn check_paths(state: &ClusterState, volume: &PersistentVolume, app: &AppId) -> Result<(), ServiceError> {
+    let directories: Vec<&str> = state
+        .apps_needing_volume(app)
+        .flat_map(|it| it.spec.project_volumes())
+        .map(|(name, _)| name)
+        .collect();
+    if let Some((content, first)) = volume.content.as_ref().zip(directories.first())
+        && !content.paths.iter().any(|path| directories.contains(&path.as_str()))
+    {
+        return Err(ServiceError::Conflict(format!(
+            "The volume has the directories {:?}, but project '{app}' mounts others, such as '{first}'; rename them",
+            content.paths
+        )));
+    }
     let Some((content, current)) = volume.content.as_ref().zip(state.current(app)) else { return Ok(()) };
     if current.spec.persistent_volumes().any(|defined| content.paths.contains(&defined.container_path)) {
         return Ok(());
@@ -235,12 +279,14 @@ impl ClusterService {
             Command::RenameVolume { agent: agent.clone(), volume: volume.instance, to: instance.clone() };
         self.propose_accepted(caller, rename).await?;
         self.wait_for_volume(&agent, &instance).await?;
-        let replace = check_restore(&self.store.snapshot(), &agent, &app, mode)?;
-        self.propose_accepted(
-            caller,
-            Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace },
-        )
-        .await?;
+        let view = self.store.snapshot();
+        let replace = check_restore(&view, &agent, &app, mode)?;
+        let attach = if view.apps.contains(&app) {
+            Command::AttachVolume { agent: agent.clone(), volume: instance.clone(), replace }
+        } else {
+            Command::SetProjectVolume { project: app, volume: Some((agent.clone(), instance.clone())) }
+        };
+        self.propose_accepted(caller, attach).await?;
         self.wait_for_volume(&agent, &instance).await
     }
 

@@ -179,6 +179,7 @@ fn apply_scenario(
         groups: edits.groups,
         assigned_ports: planned.assigned_ports,
         force: scenario.force,
+        secrets: Vec::new(),
         request: None,
         is_rollback: false,
         failed: None,

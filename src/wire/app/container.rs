@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use super::super::reader::{Fields, Item, Problems};
 use super::volumes;
 use platformd_core::domain::{Container, ContainerKind, DockerImage, PortMapping, PortProtocol};
@@ -28,10 +30,13 @@ pub(super) struct ContainerDraft {
 }
 
 pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
+    let networks = fields.value("networks").and_then(Value::as_array);
+    let is_project =
+        networks.into_iter().flatten().any(|it| it.get("mode").is_some_and(|mode| mode == "project"));
     let mut inner = fields.object("container")?;
     let kinds = [("DOCKER", ContainerKind::Docker), ("MESOS", ContainerKind::Mesos)];
     let kind = inner.choice("type", &kinds).unwrap_or_default();
-    let docker = read_docker(&mut inner, kind);
+    let docker = read_docker(&mut inner, kind, is_project);
     let mappings = read_mappings(&mut inner);
     let volumes = volumes::read_all(&mut inner);
     inner.unsupported("linuxInfo", "seccomp and IPC settings");
@@ -51,7 +56,7 @@ pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
 /// The image, the legacy port mappings and the legacy network of `container.docker`.
 type DockerFields = (Option<DockerImage>, Option<Vec<PortMapping>>, Option<LegacyNetwork>);
 
-fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFields> {
+fn read_docker(container: &mut Fields, kind: ContainerKind, is_project: bool) -> Option<DockerFields> {
     let mut inner = container.object("docker")?;
     let image = inner.one_line("image");
     let image = inner.required("image", image);
@@ -66,7 +71,7 @@ fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFiel
     ];
     let network = inner.choice("network", &networks);
     let mappings = read_mappings(&mut inner);
-    let pull_secret = read_pull_secret(&mut inner, kind);
+    let pull_secret = read_pull_secret(&mut inner, is_project || kind == ContainerKind::Mesos);
     inner.unsupported("credential", "credentials of the Docker containerizer");
     if kind == ContainerKind::Mesos && (privileged || !parameters.is_empty()) {
         // Marathon ignores both for this type.
@@ -79,12 +84,12 @@ fn read_docker(container: &mut Fields, kind: ContainerKind) -> Option<DockerFiel
 }
 
 /// The name of the secret with the registry's credentials.
-fn read_pull_secret(docker: &mut Fields, kind: ContainerKind) -> Option<String> {
+fn read_pull_secret(docker: &mut Fields, is_supported: bool) -> Option<String> {
     let mut inner = docker.object("pullConfig")?;
     let secret = inner.non_empty_text("secret");
     let secret = inner.required("secret", secret);
     inner.finish();
-    if kind == ContainerKind::Docker {
+    if !is_supported {
         let message =
             "pullConfig is not supported with Docker containerizer; set the container's type to MESOS";
         docker.violation("pullConfig", message);

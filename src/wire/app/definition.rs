@@ -11,8 +11,8 @@ use super::super::pod::containers_json;
 use super::super::reader::{Fields, Item, Problems, items_at, text_at};
 use super::{encode, health, inputs, network, placement, readiness, roles, volumes};
 use platformd_core::domain::{
-    AppId, Backoff, Canary, Constraint, IdError, KeyChangeAction, KillSelection, Millionths, Operator,
-    RolloutOptions, RunSpec, Scalar, Timestamp, UnreachableStrategy, UpgradeStrategy,
+    AppId, Backoff, Canary, Completion, Constraint, IdError, KeyChangeAction, KillSelection, Millionths,
+    Operator, RolloutOptions, RunSpec, Scalar, Timestamp, UnreachableStrategy, UpgradeStrategy,
 };
 
 /// Largest integer in Marathon's JSON.
@@ -21,6 +21,9 @@ pub(crate) const INT_MAX: u32 = i32::MAX as u32;
 pub(crate) const AMOUNT_MAX: f64 = 1e12;
 /// Largest value of [`Millionths`].
 pub(crate) const FACTOR_MAX: f64 = 1e9;
+
+const COMPLETIONS: [(&str, Completion); 2] =
+    [("allowed", Completion::Allowed), ("required", Completion::Required)];
 
 /// Read-only fields of responses. Clients may send them back, and they are ignored.
 const READ_ONLY: [&str; 12] = [
@@ -104,6 +107,8 @@ pub(in super::super) fn read_app(
     volumes::read_residency(&mut fields, &mut spec);
     warn_about_ignored_user(&fields, &spec);
     spec.networks = settings.networks;
+    volumes::apply_writer_defaults(&mut fields, &mut spec);
+    spec.completion = fields.choice("completion", &COMPLETIONS);
     spec.port_definitions = settings.port_definitions;
     spec.require_ports = settings.require_ports;
     spec.health_checks = health::read_all(&mut fields);
@@ -121,7 +126,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         cmd, args, user, fetch, instances, cpus, mem, disk, gpus, limits, executor, constraints, placement,
         accepted_resource_roles, role, container, networks, port_definitions, require_ports, backoff,
         health_checks, readiness_checks, dependencies, upgrade, labels, kill_grace, kill_selection,
-        unreachable, tty, residency, pod,
+        unreachable, tty, residency, pod, completion,
         // Written by `inputs`.
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
@@ -165,6 +170,10 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
     put("placement", placement.as_ref().map(placement::write));
     put("taskKillGracePeriodSeconds", kill_grace.map(|grace| json!(grace.as_secs())));
     put("residency", residency.map(volumes::write_residency));
+    put(
+        "completion",
+        COMPLETIONS.iter().find(|(_, it)| Some(*it) == *completion).map(|(name, _)| json!(name)),
+    );
     put("tty", tty.then_some(Value::Bool(true)));
     put("containers", pod.as_ref().map(|pod| json!(containers_json(pod))));
     put("portDefinitions", is_host.then(|| port_definitions.iter().map(encode::port_definition).collect()));

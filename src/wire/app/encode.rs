@@ -99,6 +99,8 @@ pub(crate) fn network(network: &Network) -> Value {
     match network {
         Network::Host => json!({"mode": "host"}),
         Network::Bridge => json!({"mode": "container/bridge"}),
+        Network::Project { aliases } if aliases.is_empty() => json!({"mode": "project"}),
+        Network::Project { aliases } => json!({"mode": "project", "aliases": aliases}),
         Network::Named { name, labels } if labels.is_empty() => json!({"mode": "container", "name": name}),
         Network::Named { name, labels } => json!({"mode": "container", "name": name, "labels": labels}),
     }

@@ -42,11 +42,13 @@ fn read(item: &Item, problems: &Problems) -> Option<HealthCheck> {
     // client sends it back.
     let needs_index = protocol != HealthProtocol::Command && fixed_port.is_none();
     let ignore_http_1xx = inner.flag("ignoreHttp1xx").unwrap_or_default();
+    let (command, argv) = read_command(&mut inner).unwrap_or_default();
     let check = HealthCheck {
         path: inner.text("path"),
         port_index: if needs_index { Some(index.unwrap_or(0)) } else { index },
         port: fixed_port,
-        command: read_command(&mut inner),
+        command,
+        argv,
         ignore_http_1xx: ignore_http_1xx && supports_ignore_http_1xx(protocol),
         ipv6: read_ipv6(&mut inner),
         headers: read_headers(&mut inner, protocol),
@@ -64,6 +66,7 @@ pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> Heal
         port_index: None,
         port: None,
         command: None,
+        argv: Vec::new(),
         grace_period: seconds(fields, "gracePeriodSeconds").unwrap_or(GRACE_PERIOD),
         interval: seconds(fields, "intervalSeconds").unwrap_or(INTERVAL),
         timeout: seconds(fields, "timeoutSeconds").unwrap_or(TIMEOUT),
@@ -75,12 +78,16 @@ pub(crate) fn read_timing(fields: &mut Fields, protocol: HealthProtocol) -> Heal
     }
 }
 
-fn read_command(fields: &mut Fields) -> Option<String> {
+/// The shell command, or else the words of a command that runs without a shell.
+fn read_command(fields: &mut Fields) -> Option<(Option<String>, Vec<String>)> {
     let mut inner = fields.object("command")?;
-    let value = inner.non_empty_text("value");
-    let value = inner.required("value", value);
+    let (value, argv) = (inner.non_empty_text("value"), inner.texts("argv").unwrap_or_default());
+    let value = if argv.is_empty() { inner.required("value", value) } else { value };
+    if value.is_some() && !argv.is_empty() {
+        inner.violation("argv", "must not be set together with 'value'");
+    }
     inner.finish();
-    value
+    Some((value, argv))
 }
 
 fn read_headers(fields: &mut Fields, protocol: HealthProtocol) -> BTreeMap<String, String> {
@@ -134,7 +141,7 @@ pub(crate) fn write_timing(check: &HealthCheck) -> Map<String, Value> {
 pub fn write(check: &HealthCheck) -> Value {
     #[rustfmt::skip]
     let HealthCheck {
-        protocol, ipv6, path, port, port_index, command, ignore_http_1xx, headers,
+        protocol, ipv6, path, port, port_index, command, argv, ignore_http_1xx, headers,
         // Written by `write_timing`.
         grace_period: _, interval: _, max_consecutive_failures: _, timeout: _, delay: _,
     } = check;
@@ -152,6 +159,9 @@ pub fn write(check: &HealthCheck) -> Value {
     }
     if let Some(command) = command {
         map.insert("command".to_owned(), json!({"value": command}));
+    }
+    if !argv.is_empty() {
+        map.insert("command".to_owned(), json!({"argv": argv}));
     }
     if !headers.is_empty() {
         map.insert("headers".to_owned(), json!(headers));

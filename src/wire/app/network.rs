@@ -44,8 +44,7 @@ pub(super) fn read(fields: &mut Fields) -> NetworkSettings {
         let port_definitions = definitions.unwrap_or_else(|| vec![default_definition()]);
         return NetworkSettings { container, networks, port_definitions, require_ports };
     }
-    let is_bridge = networks.contains(&Network::Bridge);
-    let container = with_mappings(draft, ip_address, is_bridge);
+    let container = with_mappings(draft, ip_address, &networks);
     NetworkSettings {
         container: Some(container),
         networks,
@@ -56,14 +55,20 @@ pub(super) fn read(fields: &mut Fields) -> NetworkSettings {
 
 /// Adds port mappings to the container. Creates a container if there is none, since only
 /// host networking works without one.
-fn with_mappings(draft: Option<ContainerDraft>, ip_address: Option<IpAddress>, is_bridge: bool) -> Container {
+fn with_mappings(
+    draft: Option<ContainerDraft>,
+    ip_address: Option<IpAddress>,
+    networks: &[Network],
+) -> Container {
     let (mut container, mappings) = match draft {
         Some(draft) => (draft.container, draft.mappings),
         None => (Container { kind: ContainerKind::Mesos, ..Container::default() }, None),
     };
     let discovered = ip_address.and_then(|ip_address| ip_address.discovery);
-    let mut mappings = mappings.or(discovered).unwrap_or_else(|| vec![container::default_mapping()]);
-    if is_bridge {
+    let is_project = networks.iter().any(|network| matches!(network, Network::Project { .. }));
+    let default = || if is_project { Vec::new() } else { vec![container::default_mapping()] };
+    let mut mappings = mappings.or(discovered).unwrap_or_else(default);
+    if is_project || networks.contains(&Network::Bridge) {
         for mapping in &mut mappings {
             mapping.host_port.get_or_insert(0);
         }
@@ -82,7 +87,8 @@ pub(crate) fn read_networks(fields: &mut Fields) -> Option<Vec<Network>> {
 
 fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let mode = inner.choice("mode", &["host", "container/bridge", "container"].map(|mode| (mode, mode)));
+    let mode =
+        inner.choice("mode", &["host", "container/bridge", "container", "project"].map(|mode| (mode, mode)));
     // The default applies only to a missing mode. If the mode is invalid, `choice` has already reported it.
     let mode = mode.unwrap_or(if inner.value("mode").is_some() { "invalid" } else { "container" });
     let name = read_network_name(&mut inner, "name");
@@ -104,6 +110,13 @@ fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
         ("container/bridge", Some(_)) => {
             inner.violation("name", "Bridge networks may not have names");
             Some(Network::Bridge)
+        }
+        ("project", name) => {
+            if name.is_some() || !labels.is_empty() {
+                problems
+                    .violation(inner.path(), "the project's network has no name or labels; use 'aliases'");
+            }
+            Some(Network::Project { aliases: inner.texts("aliases").unwrap_or_default() })
         }
         ("container", Some(name)) => Some(Network::Named { name, labels }),
         ("container", None) => Some(default_network(problems, inner.path(), labels)),

@@ -28,6 +28,11 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     let secret = inner.non_empty_text("secret");
     let kv = inner.non_empty_text("kv").map(|key| FileKey { key, index: None });
     let file_mode = read_file_mode(&mut inner, secret.is_some());
+    let project = inner.non_empty_text("project");
+    let unpack = inner.flag("unpack").unwrap_or_default();
+    if unpack && (secret.is_none() || file_mode.is_some()) {
+        inner.violation("unpack", "is only for a secret without fileMode");
+    }
     let is_persistent = inner.value("persistent").is_some();
     let persistent = inner.object("persistent").and_then(read_size);
     let host_path = inner.non_empty_text("hostPath");
@@ -35,6 +40,8 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     let sources = [secret.is_some(), kv.is_some(), is_persistent, host_path.is_some()];
     if sources.into_iter().filter(|is_given| *is_given).count() > 1 {
         problems.violation(inner.path(), "must have only one of hostPath, persistent, secret and kv");
+    } else if project.is_some() && sources.contains(&true) {
+        inner.violation("project", "must not be set together with hostPath, persistent, secret or kv");
     }
     if is_persistent && read_only == Some(true) {
         inner.violation("mode", "must be RW for a persistent volume");
@@ -46,7 +53,7 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
     // Files with a secret or the value of a key are read-only, and need no mode.
     let read_only = if is_file { Some(true) } else { inner.required("mode", read_only) };
     let host_path = match host_path {
-        None if is_file || is_persistent => Some(String::new()),
+        None if is_file || is_persistent || project.is_some() => Some(String::new()),
         host_path => inner.required("hostPath", host_path),
     };
     inner.finish();
@@ -61,6 +68,8 @@ fn read(item: &Item, problems: &Problems) -> Option<Volume> {
         secret,
         kv,
         file_mode,
+        unpack,
+        project,
     })
 }
 
@@ -128,10 +137,22 @@ pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
         return;
     }
     spec.residency = Some(residency.unwrap_or_default());
+    apply_defaults(fields, spec, Millionths(500_000));
+}
+
+/// Call this after `spec.container` and `spec.networks` are set. An app that writes data of its project stops before it
+/// starts again.
+pub(super) fn apply_writer_defaults(fields: &mut Fields, spec: &mut RunSpec) {
+    if spec.writes_project_data() {
+        apply_defaults(fields, spec, Millionths(0));
+    }
+}
+
+fn apply_defaults(fields: &mut Fields, spec: &mut RunSpec, minimum_health_capacity: Millionths) {
     let upgrade = fields.value("upgradeStrategy");
     let is_missing = |name: &str| upgrade.and_then(|upgrade| upgrade.get(name)).is_none_or(Value::is_null);
     if is_missing("minimumHealthCapacity") {
-        spec.upgrade.minimum_health_capacity = Millionths(500_000);
+        spec.upgrade.minimum_health_capacity = minimum_health_capacity;
     }
     if is_missing("maximumOverCapacity") {
         spec.upgrade.maximum_over_capacity = Millionths(0);
@@ -142,14 +163,30 @@ pub(super) fn read_residency(fields: &mut Fields, spec: &mut RunSpec) {
 }
 
 pub(super) fn write(volume: &Volume) -> Value {
-    let Volume { container_path: path, host_path, read_only, persistent, secret, kv, file_mode } = volume;
+    let Volume {
+        container_path: path,
+        host_path,
+        read_only,
+        persistent,
+        secret,
+        kv,
+        file_mode,
+        unpack,
+        project,
+    } = volume;
     if let Some(secret) = secret {
+        if *unpack {
+            return json!({"containerPath": path, "secret": secret, "unpack": true});
+        }
         return with_file_mode(json!({"containerPath": path, "secret": secret}), *file_mode);
     }
     if let Some(file) = kv {
         return json!({"containerPath": path, "kv": file.key});
     }
     let mode = if *read_only { "RO" } else { "RW" };
+    if let Some(directory) = project {
+        return json!({"containerPath": path, "mode": mode, "project": directory});
+    }
     match *persistent {
         Some(size) => {
             let persistent = json!({"type": "root", "size": scalar(size), "constraints": []});

@@ -86,6 +86,7 @@ impl TestRuntime for Containers {
             volumes: Vec::new(),
             tty: false,
             pull_secret: None,
+            project: None,
         });
         launch
     }
@@ -368,10 +369,21 @@ async fn returns_check_exit_code_and_enforces_timeout() {
     let Some(runtime) = runtime().await else { return };
     let driver = runtime.driver();
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
-    let code =
-        within(driver.run_check(&handle, "test \"$GREETING\" = hello && exit 3", DEADLINE)).await.unwrap();
+    let code = within(driver.run_check(
+        &handle,
+        platformd::domain::CheckCommand::Shell("test \"$GREETING\" = hello && exit 3"),
+        DEADLINE,
+    ))
+    .await
+    .unwrap()
+    .code;
     assert_eq!(code, 3);
-    let late = within(driver.run_check(&handle, "sleep 777", Duration::from_millis(500))).await;
+    let late = within(driver.run_check(
+        &handle,
+        platformd::domain::CheckCommand::Shell("sleep 777"),
+        Duration::from_millis(500),
+    ))
+    .await;
     assert!(matches!(&late, Err(DriverError::Failed(text)) if text.contains("500ms")), "{late:?}");
     eventually("the processes of the check are gone", || {
         let processes = docker(&["top", container_id(&handle)]).unwrap();

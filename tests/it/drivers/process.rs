@@ -216,9 +216,21 @@ async fn runs_task_and_checks_as_configured_user() {
     let check = "test \"$(id -un)\" = nobody && test -O mine && test \"$GREETING\" = hello";
     eventually("the file is there", || runtime.task_dir(&handle).join("sandbox/mine").exists().then_some(()))
         .await;
-    assert_eq!(within(driver.run_check(&handle, check, suite::DEADLINE)).await.unwrap(), 0);
+    assert_eq!(
+        within(driver.run_check(&handle, platformd::domain::CheckCommand::Shell(check), suite::DEADLINE))
+            .await
+            .unwrap()
+            .code,
+        0
+    );
     let forge = "echo forged > ../run || echo forged > ../stdout || cat ../launch";
-    assert_ne!(within(driver.run_check(&handle, forge, suite::DEADLINE)).await.unwrap(), 0);
+    assert_ne!(
+        within(driver.run_check(&handle, platformd::domain::CheckCommand::Shell(forge), suite::DEADLINE))
+            .await
+            .unwrap()
+            .code,
+        0
+    );
     clean_up(&driver, &handle).await;
 }
 
@@ -227,12 +239,20 @@ async fn returns_check_exit_code_and_enforces_timeout() {
     let runtime = Processes::new();
     let driver = runtime.driver();
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
-    assert_eq!(within(driver.run_check(&handle, "exit 3", suite::DEADLINE)).await.unwrap(), 3);
+    assert_eq!(
+        within(driver.run_check(&handle, platformd::domain::CheckCommand::Shell("exit 3"), suite::DEADLINE))
+            .await
+            .unwrap()
+            .code,
+        3
+    );
     let slow = "sleep 600 & echo $! > pid; wait";
     // On a busy machine, a check may time out before it has started its child.
     let pid: i32 = within(async {
         loop {
-            let late = driver.run_check(&handle, slow, Duration::from_millis(300)).await;
+            let late = driver
+                .run_check(&handle, platformd::domain::CheckCommand::Shell(slow), Duration::from_millis(300))
+                .await;
             let Err(DriverError::Failed(text)) = late else { panic!("{late:?}") };
             assert!(text.contains("300ms"), "{text}");
             if let Ok(pid) = read(runtime.task_dir(&handle).join("sandbox/pid")).trim().parse::<i32>() {

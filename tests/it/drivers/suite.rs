@@ -291,9 +291,16 @@ pub async fn does_not_list_removed_tasks(runtime: &impl TestRuntime) {
 pub async fn runs_checks_only_while_task_exists(runtime: &impl TestRuntime) {
     let driver = runtime.driver();
     let handle = start(&driver, &runtime.launch("sleep 600")).await;
-    assert_eq!(within(driver.run_check(&handle, "true", DEADLINE)).await.expect("runs"), 0);
+    assert_eq!(
+        within(driver.run_check(&handle, platformd::domain::CheckCommand::Shell("true"), DEADLINE))
+            .await
+            .expect("runs")
+            .code,
+        0
+    );
     clean_up(&driver, &handle).await;
-    let after = within(driver.run_check(&handle, "true", DEADLINE)).await;
+    let after =
+        within(driver.run_check(&handle, platformd::domain::CheckCommand::Shell("true"), DEADLINE)).await;
     assert!(matches!(after, Err(DriverError::Missing)), "{after:?}");
 }
 

@@ -31,6 +31,7 @@ fn reads_log_entry_with_image_digests() {
         groups: GroupChanges::new(),
         assigned_ports: Vec::new(),
         force: true,
+        secrets: Vec::new(),
         request: None,
         is_rollback: true,
         failed: None,

@@ -117,6 +117,7 @@ fn version_1_commands() -> LogEntry {
         groups: GroupChanges::new(),
         assigned_ports: vec![10_000],
         force: true,
+        secrets: Vec::new(),
         request: Some(RequestKey { key: "key".into(), digest: "digest".into() }),
         is_rollback: false,
         failed: None,

@@ -26,7 +26,7 @@ impl Allow {
         if container.privileged && !self.privileged {
             return Err(not_allowed("privileged containers", "privileged"));
         }
-        if container.parameters.iter().any(|(key, _)| needs_permission(key)) && !self.parameters {
+        if container.parameters.iter().any(|(key, value)| needs_permission(key, value)) && !self.parameters {
             return Err(not_allowed("docker parameters", "parameters"));
         }
         Ok(())

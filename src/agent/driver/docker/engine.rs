@@ -88,7 +88,7 @@ pub(super) struct ContainerInfo {
 
 #[derive(Debug)]
 pub(super) enum ExecResult {
-    Exited(i32),
+    Exited(crate::driver::CheckExit),
     /// Contains the process id on the host, if known.
     TimedOut {
         pid: Option<i32>,
@@ -304,21 +304,23 @@ impl Engine {
     pub(super) async fn execute(
         &self,
         id: &str,
-        shell_command: &str,
+        words: Vec<String>,
         limit: Duration,
     ) -> Result<ExecResult, CallError> {
         let config = ExecConfig {
-            cmd: Some(["/bin/sh", "-c", shell_command].map(str::to_owned).to_vec()),
+            cmd: Some(words),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             ..ExecConfig::default()
         };
         let exec = within(QUERY_TIMEOUT, self.docker()?.create_exec(id, config)).await?.id;
+        let mut printed = Vec::new();
         let run = async {
             let started = self.docker()?.start_exec(&exec, None::<StartExecOptions>).await?;
             if let StartExecResults::Attached { mut output, .. } = started {
                 while let Some(part) = output.next().await {
-                    drop(part?);
+                    let room = platformd_core::domain::evidence::RESPONSE_BYTES_MAX - printed.len();
+                    printed.extend(part?.as_ref().iter().take(room));
                 }
             }
             Ok::<(), CallError>(())
@@ -332,7 +334,10 @@ impl Engine {
             found = self.inspect_command(&exec).await?;
         }
         Ok(match found {
-            (Some(code), _) if in_time => ExecResult::Exited(code),
+            (Some(code), _) if in_time => {
+                let output = String::from_utf8_lossy(&printed).into_owned();
+                ExecResult::Exited(crate::driver::CheckExit { code, output })
+            }
             (_, pid) => ExecResult::TimedOut { pid },
         })
     }

@@ -7,6 +7,7 @@ mod adapt;
 mod addresses;
 mod allow;
 mod archive;
+mod check;
 mod command;
 mod create;
 mod credential_helper;
@@ -15,6 +16,7 @@ mod end;
 mod engine;
 mod engine_images;
 mod host_volumes;
+mod image_files;
 mod images;
 mod leftovers;
 mod name_server;
@@ -45,7 +47,7 @@ use self::adapt::CachedInfo;
 pub use self::allow::Allow;
 pub(crate) use self::create::SANDBOX_INSIDE;
 pub use self::credentials::check_config;
-use self::engine::{CallError, ContainerInfo, Engine, ExecResult, unavailable};
+use self::engine::{CallError, ContainerInfo, Engine, unavailable};
 use self::images::Images;
 use self::name_server::FirewallCheck;
 use self::pull::{ChosenImage, PullRequest};
@@ -54,10 +56,11 @@ use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
 use super::kill_deadlines::{KillDeadlines, StopRequest};
 use super::task_dir::{self, SANDBOX, create_task_dir, create_tasks_dir, task_dir};
 use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
+use crate::driver::CheckExit;
 use crate::proxy::ResolverClient;
 use platformd_base::env;
 use platformd_core::domain::Sorting as _;
-use platformd_core::domain::{AgentId, ImageName, LaunchContainer, TaskId, TaskLaunch};
+use platformd_core::domain::{AgentId, CheckCommand, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use platformd_core::protocol::ExecRequest;
 
 /// A task directory with this file belongs to the process driver.
@@ -362,24 +365,6 @@ impl DockerDriver {
         Ok(())
     }
 
-    async fn check(
-        &self,
-        handle: &TaskHandle,
-        shell_command: &str,
-        limit: Duration,
-    ) -> Result<i32, DriverError> {
-        let found = self.find_running(handle).await?;
-        match self.engine.execute(&found.id, shell_command, limit).await {
-            Ok(ExecResult::Exited(code)) => Ok(code),
-            Ok(ExecResult::TimedOut { pid }) => {
-                command::kill_command(pid, &handle.task);
-                Err(DriverError::Failed(format!("health check timed out after {limit:?}")))
-            }
-            Err(CallError::NotFound(_) | CallError::Conflict(_)) => Err(DriverError::Missing),
-            Err(error) => Err(error.into_driver_error("cannot run the health check")),
-        }
-    }
-
     async fn remove_task(&self, handle: &TaskHandle) -> Result<(), DriverError> {
         match self.find(handle).await {
             // Only a container that has never run is removed by force, since a late start may be under way.
@@ -476,9 +461,9 @@ impl TaskDriver for DockerDriver {
     fn run_check<'a>(
         &'a self,
         handle: &'a TaskHandle,
-        command: &'a str,
+        command: CheckCommand<'a>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<i32, DriverError>> {
+    ) -> BoxFuture<'a, Result<CheckExit, DriverError>> {
         self.check(handle, command, timeout).boxed()
     }
 

@@ -73,6 +73,7 @@ fn apply_one(
         P::GroupAdd(group) => push(&mut host.group_add, group),
         P::Hostname(name) => body.hostname = Some(name),
         P::Init(is_set) => host.init = Some(is_set),
+        P::Interactive(is_set) => body.open_stdin = Some(is_set),
         P::Ipc(mode) => host.ipc_mode = Some(mode),
         P::Label(name, value) => insert(&mut body.labels, name, value),
         P::LogDriver(name) => host.log_config.get_or_insert_default().typ = Some(name),

@@ -342,6 +342,7 @@ fn health_check(check: &mesos::HealthCheck) -> Result<HealthCheck, String> {
         max_consecutive_failures: check.consecutive_failures,
         delay: seconds(check.delay_seconds, "delay_seconds")?,
         ignore_http_1xx: false,
+        argv: Vec::new(),
         ipv6: false,
         headers: std::collections::BTreeMap::new(),
     };

@@ -5,10 +5,15 @@ use crate::domain::{Level, Scalar};
 /// Apps cannot set labels with this prefix.
 pub const RESERVED_LABEL_PREFIX: &str = "platformd.";
 
+/// Maximum number of processes and threads of a task. Protects the machine against fork bombs.
+pub const PIDS_MAX: u32 = 4096;
+/// Highest `ulimit` without a permission. Source: systemd's hard limit for open files.
+const ULIMIT_MAX: i64 = 524_288;
+
 /// All supported keys.
 pub const KEYS: &str = "add-host, blkio-weight, cap-add, cap-drop, cgroup-parent, cpu-period, cpu-quota, cpu-shares, cpus, \
     cpuset-cpus, cpuset-mems, device, dns, dns-option, dns-search, domainname, entrypoint, env, gpus, group-add, hostname, \
-    init, ipc, label, log-driver, log-opt, memory, memory-reservation, memory-swap, memory-swappiness, mount, net, \
+    init, interactive, ipc, label, log-driver, log-opt, memory, memory-reservation, memory-swap, memory-swappiness, mount, net, \
     net-alias, network, network-alias, oom-kill-disable, oom-score-adj, pid, pids-limit, privileged, read-only, runtime, \
     security-opt, shm-size, stop-signal, sysctl, tmpfs, ulimit, user, userns, uts, volume, volume-driver, volumes-from, \
     workdir";
@@ -43,6 +48,7 @@ pub enum DockerParameter {
     GroupAdd(String),
     Hostname(String),
     Init(bool),
+    Interactive(bool),
     Ipc(String),
     Label(String, String),
     LogDriver(String),
@@ -148,6 +154,7 @@ impl DockerParameter {
             "group-add" => Self::GroupAdd(text()),
             "hostname" => Self::Hostname(text()),
             "init" => Self::Init(flag()?),
+            "interactive" => Self::Interactive(flag()?),
             "ipc" => Self::Ipc(text()),
             "label" if value.starts_with(RESERVED_LABEL_PREFIX) => {
                 return Err(Expected("a name that does not start with 'platformd.'"));
@@ -193,14 +200,50 @@ impl DockerParameter {
     }
 }
 
-/// Whether the key can give access to the host, so that it needs the agent's `--allow parameters`.
-pub fn needs_permission(key: &str) -> bool {
-    !matches!(key, "init" | "stop-signal")
+/// Whether the parameter can give access to the host or lift a limit of the agent, so that it needs `--allow parameters`.
+pub fn needs_permission(key: &str, value: &str) -> bool {
+    use DockerParameter as P;
+    let is_within = |amount: i64, max: i64| (1..=max).contains(&amount);
+    match DockerParameter::parse(key, value) {
+        Ok(
+            P::AddHost(_)
+            | P::CapDrop(_)
+            | P::Entrypoint(_)
+            | P::GroupAdd(_)
+            | P::Hostname(_)
+            | P::Interactive(_)
+            | P::ReadOnly(_)
+            | P::ShmSize(_)
+            | P::User(_)
+            | P::Workdir(_),
+        ) => false,
+        Ok(P::PidsLimit(count)) => !is_within(count, PIDS_MAX.into()),
+        Ok(P::SecurityOpt(option)) => {
+            !matches!(option.strip_prefix("no-new-privileges"), Some("" | ":true" | "=true"))
+        }
+        Ok(P::Tmpfs { options, .. }) => !options.split(',').all(is_plain_tmpfs_option),
+        Ok(P::Ulimit { name, soft, hard }) => {
+            let is_known = ["nofile", "nproc"].contains(&name.as_str());
+            !(is_known && is_within(soft, ULIMIT_MAX) && is_within(hard, ULIMIT_MAX))
+        }
+        _ => !matches!(key, "init" | "stop-signal"),
+    }
+}
+
+/// The engine also accepts options that bind other directories or share mounts with the host.
+fn is_plain_tmpfs_option(option: &str) -> bool {
+    let name = option.split_once('=').map_or(option, |(name, _)| name);
+    ["", "size", "mode", "uid", "gid", "rw", "ro", "exec", "noexec", "nosuid", "nodev", "noatime"]
+        .contains(&name)
 }
 
 /// The level that an agent needs for the key.
 pub fn level(key: &str) -> Level {
-    if KEYS_OF_V0_2.split(", ").any(|new| new == key) { Level::V0_2 } else { Level::INITIAL }
+    match key {
+        "interactive" => Level::V0_3,
+        _ if KEYS_OF_V0_2.split(", ").any(|new| new == key) => Level::V0_2,
+        _ => Level::INITIAL,
+    }
 }
 
 fn pair(text: &str) -> Option<(String, String)> {
@@ -323,6 +366,21 @@ mod tests {
             parse("mount", "src=data,dst=/data,ro,volume-opt=o=addr=nfs"),
             DockerParameter::Mount(mount)
         );
+    }
+
+    #[test]
+    fn needs_permission_only_for_values_that_reach_the_host() {
+        let (free, guarded) = (
+            [("user", "0"), ("tmpfs", "/run:size=1m,exec"), ("pids-limit", "100"), ("ulimit", "nofile=1:2")],
+            [("cap-add", "ALL"), ("tmpfs", "/run:rbind"), ("pids-limit", "-1"), ("ulimit", "memlock=1")],
+        );
+        for ((key, value), (other_key, other_value)) in free.into_iter().zip(guarded) {
+            assert!(!needs_permission(key, value), "{key}");
+            assert!(needs_permission(other_key, other_value), "{other_key}");
+        }
+        assert!(!needs_permission("security-opt", "no-new-privileges:true"));
+        assert!(needs_permission("security-opt", "no-new-privileges:false"));
+        assert!(needs_permission("security-opt", "seccomp=unconfined"));
     }
 
     #[test]

@@ -91,6 +91,7 @@ pub(super) struct Demand {
     /// Whether it is for the current configuration. Set by [`App::update_ranking`], as is `avoided`.
     pub(super) is_current: bool,
     pub(super) avoided: AvoidedAgents,
+    pub(super) needs_project_volume: bool,
     /// The search of the last cycle, as long as it can continue.
     pub(super) search: Option<Search>,
 }
@@ -108,6 +109,7 @@ impl Demand {
             counts_from: app_version.last_config_change,
             is_current: true,
             avoided: AvoidedAgents::default(),
+            needs_project_volume: app_version.spec.needs_project_volume(),
             search: None,
         }
     }

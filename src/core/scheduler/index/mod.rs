@@ -37,6 +37,7 @@ use self::search::{Context, Order, Search};
 use self::update::mark_changed;
 use super::cycle::{CycleReport, PLACEMENTS_MAX, group_by_agent};
 use super::hash_map::FixedHashMap;
+use super::project_volume;
 use super::requirements::Requirements;
 use super::scorer::Scorer;
 use crate::domain::{AgentId, AppId, AppVersion, ClusterId, InstanceId, SpecVersion, Strategy, Timestamp};
@@ -71,6 +72,8 @@ pub struct PlacementIndex {
 
 /// A cycle in progress.
 struct Cycle<'a> {
+    state: &'a ClusterState,
+    excluded: &'a BTreeSet<AgentId>,
     now: Timestamp,
     /// Maximum number of placements.
     max: usize,
@@ -153,7 +156,8 @@ impl PlacementIndex {
     ) -> CycleReport {
         self.update(state);
         self.agents.exclude(excluded);
-        let mut cycle = Cycle { now, max, report: CycleReport::default(), roles: Roles::new(state) };
+        let mut cycle =
+            Cycle { state, excluded, now, max, report: CycleReport::default(), roles: Roles::new(state) };
         self.place_returning(state, &mut cycle);
         let queue = std::mem::take(&mut self.queue);
         if cycle.roles.has_quotas() {
@@ -265,9 +269,13 @@ impl PlacementIndex {
         let size = demand.requirements.resources(&[]);
         let possible = pending.min(cycle.max - report.placements.len());
         let count = possible.min(roles.turn(&size));
-        let mut placements = match count.min(roles.allowed(id, &size)) {
-            0 => Vec::new(),
-            allowed => self.place(id, version, &mut demand, allowed),
+        let with_data = demand.needs_project_volume.then(|| cycle.state.versions.get(&(id.clone(), version)));
+        let only_agent =
+            with_data.flatten().map(|it| project_volume::agent_for(cycle.state, it, cycle.excluded));
+        let mut placements = match (count.min(roles.allowed(id, &size)), only_agent) {
+            (0, _) | (_, Some(Err(_))) => Vec::new(),
+            (allowed, Some(Ok(agent))) => self.place_on(agent, id, version, &mut demand, allowed),
+            (allowed, None) => self.place(id, version, &mut demand, allowed),
         };
         if demand.has_interchangeable_instances() {
             group_by_agent(&mut placements);
@@ -322,6 +330,36 @@ impl PlacementIndex {
         if search.can_resume() {
             self.search_entries += search.len();
             demand.search = Some(search);
+        }
+        placements
+    }
+
+    /// Places up to `count` instances on one agent, the longest pending first.
+    fn place_on(
+        &mut self,
+        agent: &AgentId,
+        id: &AppId,
+        version: SpecVersion,
+        demand: &mut Demand,
+        count: usize,
+    ) -> Vec<Placement> {
+        let (number, mut placements) = (self.agents.number(agent), Vec::new());
+        let Some(App { groups, instances, .. }) = self.apps.get_mut(id) else { return placements };
+        let Some((group, row)) = groups.get_mut(&version).zip(self.indexed.agents.get(agent)) else {
+            return placements;
+        };
+        let requirements = &mut demand.requirements;
+        while placements.len() < count
+            && row.capabilities().includes(requirements.capabilities)
+            && requirements.constraints.allows(&row.info)
+            && self.agents.get(number).has_room(requirements)
+            && let Some(((_, instance), attempt)) = group.pending.pop_first()
+        {
+            placements.push(self.agents.place(number, requirements, instance, attempt));
+            let on_agent = instances.entry(number).or_default();
+            on_agent.live += 1;
+            on_agent.current += u32::from(demand.is_current);
+            requirements.constraints.add_instance(&row.info);
         }
         placements
     }

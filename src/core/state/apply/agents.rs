@@ -181,7 +181,7 @@ pub(super) fn drain(
     state.drains.insert(agent.clone(), drain);
     super::frameworks::drain(state, agent, record);
     // Instances with persistent volumes stay with their data.
-    let moving = state.live_instances_on(agent).filter(|row| !state.is_resident(row));
+    let moving = state.live_instances_on(agent).filter(|row| !state.stays_with_data(row));
     for id in moving.map(|row| row.id.clone()).collect::<Vec<_>>() {
         if let Some(row) = state.instances.get_mut(&id).filter(|row| row.goal == Goal::Running) {
             row.relocation_reason.get_or_insert_with(|| "its agent is draining".to_owned());
@@ -211,10 +211,13 @@ pub(super) fn remove(state: &mut ClusterState, agent: &AgentId, record: &mut Rec
     if row.availability == AgentAvailability::Registered {
         return record.refuse(Refusal::AgentReturned(agent.clone()));
     }
-    if state.instances_occupying(agent).next().is_some() {
+    if state.instances_occupying(agent).next().is_some()
+        || state.projects_with_volume_on(agent).next().is_some()
+    {
         return record.refuse(Refusal::AgentInUse(agent.clone()));
     }
     record.agent_event(row, AgentChange::Removed);
+    super::project_volumes::forget_deleted(state, agent, |_| true);
     state.drains.remove(agent);
     state.agents.remove(agent);
     state.agents_changed_at = DerivedIndex(state.index);

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::instances::{remove_detached, upgrade_pending};
 use super::rollouts::{adopt_instances, begin_step};
-use super::{Recorder, is_repeated};
+use super::{Recorder, is_repeated, project_volumes, secrets};
 use crate::domain::{AppId, AppVersion, DeploymentId, Plan, SpecChange, SpecVersion, Step};
 use crate::state::event::{AppEvent, AppEventKind, DeploymentChange, DeploymentEvent, LivePlan};
 use crate::state::{
     AppChange, AppChangeRecord, AppRow, ClusterState, DeploymentOutcome, DeploymentRow, EndedDeployment,
-    Event, Refusal, RequestResult, RequestRow, StartDeployment,
+    Event, Refusal, RequestResult, RequestRow, SecretChange, StartDeployment,
 };
 
 /// Number of ended deployments that are kept.
@@ -28,6 +28,8 @@ pub(super) fn start(state: &mut ClusterState, start: &StartDeployment, record: &
         Ok(conflicts) => conflicts,
         Err(refusal) => return record.refuse(refusal),
     };
+    let with_secrets = (!start.secrets.is_empty()).then(|| secrets::set_for_deployment(state, start, record));
+    let start = with_secrets.as_ref().unwrap_or(start);
     for id in conflicts {
         let failure = start.failed.as_ref().filter(|(failed, _)| *failed == id);
         let outcome = match failure {
@@ -182,6 +184,11 @@ fn admit(state: &ClusterState, start: &StartDeployment) -> Result<Vec<Deployment
     if let Some(conflict) = start.origin.as_ref().and_then(|_| state.host_conflict(&start.changes)) {
         return Err(Refusal::HostTaken(conflict.route.to_string()));
     }
+    let has_lost_key = |change: &SecretChange| matches!(change, SecretChange::Set { value, .. } if state.has_lost_key_of(value));
+    if start.secrets.iter().any(|(_, change)| has_lost_key(change)) {
+        return Err(Refusal::DataKeyChanged);
+    }
+    let state = state.with_secrets(&start.secrets);
     let app_versions = start.changes.iter().filter_map(|change| change.content.as_ref());
     let mut specs = app_versions.map(|app_version| &app_version.spec);
     match specs.find_map(|spec| state.kv.missing_file(spec).or_else(|| state.missing_secret(spec))) {
@@ -211,6 +218,7 @@ fn record_change(
     record: &mut Recorder,
 ) -> AppChangeRecord {
     let (app, version) = (change.app.clone(), start.version);
+    project_volumes::record_use(state, &app);
     let kind = kind_of(state.current(&app), change.content.as_deref());
     let event = AppEvent {
         app: app.clone(),

@@ -3,7 +3,7 @@
 use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
 use super::owner;
-use crate::domain::{AppId, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
+use crate::domain::{AppId, Completion, Goal, InstanceId, Reserved, Resources, Scalar, SpecVersion};
 use crate::state::event::InstanceChange;
 use crate::state::{ClusterState, InstanceRow, Refusal, TaskRow};
 
@@ -57,9 +57,16 @@ pub(super) fn insert_pending(
         expunged: false,
         relocation_reason: None,
         has_volumes: false,
+        is_finished: is_run_before(state, owner),
     };
     record.instance_event(&row, InstanceChange::Created);
     state.instances.insert(id.clone(), row);
+}
+
+/// Whether a rollback restores an app that must end. That version has done its work, such as a migration, before.
+fn is_run_before(state: &ClusterState, app: &AppId) -> bool {
+    state.current(app).is_some_and(|current| current.spec.completion == Some(Completion::Required))
+        && state.app_deployments(app).any(|deployment| deployment.is_rollback)
 }
 
 /// Sets the goal of instances and stops their tasks. With `is_final`, an instance that drains before it stops cannot
@@ -241,7 +248,7 @@ pub(super) fn relocate(state: &mut ClusterState, instances: &[(InstanceId, Strin
         let can_relocate = |row: &InstanceRow| {
             let is_reachable = row.task.as_ref().is_some_and(|task| task.unreachable_since.is_none());
             let is_desired = row.goal == Goal::Running && !row.expunged && row.owner().can_relocate();
-            let can_leave = row.relocation_reason.is_none() && !state.is_resident(row);
+            let can_leave = row.relocation_reason.is_none() && !state.stays_with_data(row);
             row.is_live() && is_reachable && is_desired && can_leave
         };
         if !state.instances.get(id).is_some_and(|row| can_relocate(row)) {

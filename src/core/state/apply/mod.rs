@@ -14,6 +14,7 @@ mod images;
 mod instances;
 mod jobs;
 mod owner;
+mod project_volumes;
 mod rollouts;
 mod secrets;
 mod tasks;
@@ -207,6 +208,9 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         }
         Command::AdoptVolume { agent, volume, replace } => {
             volumes::adopt(state, agent, volume, replace.as_ref(), record);
+        }
+        Command::SetProjectVolume { project, volume } => {
+            project_volumes::set(state, project, volume.as_ref(), record)
         }
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::Recorder;
-use crate::state::{ClusterState, DataKey, Refusal, Sealed, SecretChange, SecretRow};
+use crate::state::secrets::PLANNED_INDEX;
+use crate::state::{ClusterState, DataKey, Refusal, Sealed, SecretChange, StartDeployment};
 
 pub(super) fn set_data_key(
     state: &mut ClusterState,
@@ -25,17 +26,7 @@ pub(super) fn change(state: &mut ClusterState, name: &str, change: &SecretChange
             record.refuse(Refusal::DataKeyChanged);
         }
         SecretChange::Set { value, same_as } => {
-            let earlier = same_as.filter(|revision| state.secret_value(name, *revision).is_some());
-            if earlier.is_none() {
-                state.secret_values.insert((name.to_owned(), state.index), value.clone());
-            }
-            let row = SecretRow {
-                revision: earlier.unwrap_or(state.index),
-                index: state.index,
-                changed_at: state.now,
-                changed_by: record.user.clone(),
-            };
-            state.secrets.insert(name.to_owned(), row);
+            state.set_secret(name, value, *same_as, state.index, record.user.clone())
         }
         SecretChange::Delete => drop(state.secrets.remove(name)),
         SecretChange::Encrypt { revision, value } => {
@@ -44,4 +35,27 @@ pub(super) fn change(state: &mut ClusterState, name: &str, change: &SecretChange
             }
         }
     }
+}
+
+/// Sets the secrets of a deployment that was admitted. Returns it with the revisions that they got.
+pub(super) fn set_for_deployment(
+    state: &mut ClusterState,
+    start: &StartDeployment,
+    record: &mut Recorder,
+) -> StartDeployment {
+    let mut start = start.clone();
+    for (name, secret) in std::mem::take(&mut start.secrets) {
+        change(state, &name, &secret, record);
+    }
+    for version in start.changes.iter_mut().filter_map(|change| change.content.as_mut()) {
+        if version.keys_index == PLANNED_INDEX {
+            version.keys_index = state.index;
+        }
+        for (name, revision) in
+            version.spec.secret_revisions.iter_mut().filter(|(_, it)| **it == PLANNED_INDEX)
+        {
+            *revision = state.secrets.get(name).map_or(state.index, |row| row.revision);
+        }
+    }
+    start
 }

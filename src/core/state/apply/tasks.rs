@@ -4,8 +4,8 @@ use super::Recorder;
 use super::drains::{drain_before_stop, request_stop};
 use super::failures;
 use super::instances::{remove, upgrade_pending};
-use super::owner;
 use super::rollouts::record_progress;
+use super::{owner, project_volumes};
 use crate::domain::{
     AgentId, AppId, AppVersion, Goal, HealthResult, InstanceId, Level, SpecVersion, TaskId, TaskState,
     TaskStatus, Timestamp,
@@ -39,7 +39,8 @@ pub(super) fn launch_one(
     let stale = || Refusal::OfferStale { agent: placement.agent.clone(), instance: id.clone() };
     // Shares the memory of the id in the instances table.
     let id = instance.id.clone();
-    if state.drains.contains(&placement.agent) {
+    if state.drains.contains(&placement.agent) || !project_volumes::admits(state, instance, &placement.agent)
+    {
         return Err(stale());
     }
     let returning = instance.returning_task().cloned();
@@ -91,6 +92,7 @@ pub(super) fn launch_one(
         record.instance_event(row, InstanceChange::Launched);
         restart_delay(state, &app, version);
     }
+    project_volumes::record_launch(state, &id, &placement.agent);
     state.update_role_usage(&id);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use super::Recorder;
 use super::drains::return_to_service;
 use super::instances::{set_goal, wipe};
+use super::project_volumes;
 use crate::domain::{
     AgentId, Goal, InstanceId, Reserved, Resources, Scalar, StoredVolume, TaskId, TaskState, TaskStatus,
     VolumeAction, VolumeStatus,
@@ -28,6 +29,7 @@ pub(super) fn record_report(
     for row in rows {
         put(state, row);
     }
+    project_volumes::forget_deleted(state, agent, |id| reported.iter().all(|volume| volume.instance != *id));
 }
 
 fn put(state: &mut ClusterState, row: VolumeRow) {
@@ -48,7 +50,12 @@ fn change_used_disk(state: &mut ClusterState, agent: &AgentId, before: Scalar, a
     }
 }
 
-fn update(state: &mut ClusterState, agent: &AgentId, id: &InstanceId, change: impl FnOnce(&mut VolumeRow)) {
+pub(super) fn update(
+    state: &mut ClusterState,
+    agent: &AgentId,
+    id: &InstanceId,
+    change: impl FnOnce(&mut VolumeRow),
+) {
     let known = state.volumes.get(&(agent.clone(), id.clone()));
     let mut row = known.map_or_else(|| VolumeRow::new(agent, id), |row| VolumeRow::clone(row));
     change(&mut row);
@@ -78,6 +85,7 @@ pub(super) fn purge(
             continue;
         }
         update(state, agent, id, |row| row.request = Some(VolumeAction::Purge));
+        project_volumes::release(state, agent, id);
         if state.instance_on(agent, id).is_some() {
             retire(state, id, "killed and wiped by request", record);
         }
@@ -85,7 +93,7 @@ pub(super) fn purge(
 }
 
 /// Whether the volume exists, and neither an instance nor a task has it.
-fn is_free(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> bool {
+pub(super) fn is_free(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> bool {
     state.persistent_volume(agent, id).is_some_and(|volume| volume.status.is_restorable() && !volume.has_task)
 }
 
@@ -100,6 +108,7 @@ pub(super) fn rename(
         return record.refuse(Refusal::VolumeChanged(id.clone()));
     }
     update(state, agent, id, |row| row.request = Some(VolumeAction::Rename(to.clone())));
+    project_volumes::release(state, agent, id);
 }
 
 pub(super) fn attach(
@@ -192,5 +201,6 @@ fn detached_instance(state: &ClusterState, agent: &AgentId, id: &InstanceId) -> 
         expunged: true,
         relocation_reason: None,
         has_volumes: true,
+        is_finished: false,
     })
 }

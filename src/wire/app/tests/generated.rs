@@ -86,6 +86,7 @@ fn health_check() -> impl Strategy<Value = HealthCheck> {
                 port_index: (port.is_none() && !is_command).then_some(index),
                 port,
                 command: is_command.then(|| "true".to_owned()),
+                argv: Vec::new(),
                 grace_period,
                 interval,
                 timeout,

@@ -1,0 +1,126 @@
+//! Unpacks a secret that is a tar.gz with one file or directory.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use flate2::read::GzDecoder;
+use tar::{Archive, EntryType};
+
+/// Largest archive after decompression. Each entry takes at least 512 bytes, so this also limits their number.
+const UNPACKED_BYTES_MAX: u64 = 16 << 20;
+
+/// Returns the path of the file or directory, which is beside the archive. An earlier result is kept, because a container
+/// may have mounted it.
+pub(super) fn unpack(archive: &Path) -> io::Result<PathBuf> {
+    let (unpacked, partial) = (archive.with_extension("unpacked"), archive.with_extension("partial"));
+    if !unpacked.exists() {
+        let _may_not_exist = fs::remove_dir_all(&partial);
+        fs::create_dir(&partial)?;
+        // The library's errors may quote the content, which is a secret.
+        let top =
+            write_entries(File::open(archive)?, &partial).map_err(|error| match error.raw_os_error() {
+                Some(_) => error,
+                None => invalid(),
+            })?;
+        fs::rename(partial.join(top), &unpacked)?;
+    }
+    Ok(unpacked)
+}
+
+fn invalid() -> io::Error {
+    io::Error::other(format!(
+        "the secret must be a tar.gz of one file or directory, with at most {} MiB and without links; create it with \
+         'tar -czh NAME'",
+        UNPACKED_BYTES_MAX >> 20
+    ))
+}
+
+/// Returns the name of the only entry at the top.
+fn write_entries(file: File, dir: &Path) -> io::Result<PathBuf> {
+    let mut archive = Archive::new(GzDecoder::new(file).take(UNPACKED_BYTES_MAX));
+    let mut tops: BTreeSet<PathBuf> = BTreeSet::new();
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let name: PathBuf = entry.path()?.components().filter(|part| *part != Component::CurDir).collect();
+        if !name.components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(invalid());
+        }
+        let Some(top) = name.iter().next() else { continue };
+        tops.insert(top.into());
+        let (path, mode) = (dir.join(&name), entry.header().mode()? & 0o777);
+        for parent in path.ancestors().skip(1).take_while(|it| !it.exists()).collect::<Vec<_>>().iter().rev()
+        {
+            create_dir(parent, 0o755)?;
+        }
+        match entry.header().entry_type() {
+            // The agent must be able to add the entries, and to delete them later.
+            EntryType::Directory => create_dir(&path, mode | 0o700)?,
+            EntryType::Regular => {
+                let mut file = File::create_new(&path)?;
+                if io::copy(&mut entry, &mut file)? != entry.size() {
+                    return Err(invalid());
+                }
+                file.set_permissions(Permissions::from_mode(mode))?;
+            }
+            _ => return Err(invalid()),
+        }
+    }
+    let is_whole = archive.into_inner().limit() > 0;
+    tops.pop_first().filter(|_| is_whole && tops.is_empty()).ok_or_else(invalid)
+}
+
+fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unpacked(dir: &Path, entries: &[(&str, EntryType, usize)]) -> io::Result<PathBuf> {
+        let path = dir.join("0");
+        let encoder = flate2::write::GzEncoder::new(File::create(&path)?, flate2::Compression::fast());
+        let mut builder = tar::Builder::new(encoder);
+        for (name, kind, size) in entries {
+            let mut header = tar::Header::new_old();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_entry_type(*kind);
+            header.set_size(*size as u64);
+            header.set_mode(0o4755);
+            header.set_cksum();
+            builder.append(&header, vec![b'x'; *size].as_slice())?;
+        }
+        builder.into_inner()?.finish()?;
+        unpack(&path)
+    }
+
+    #[test]
+    fn keeps_modes_without_setuid() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = unpacked(dir.path(), &[("./conf/bin/run", EntryType::Regular, 2)]).unwrap();
+        assert_eq!(fs::read(top.join("bin/run")).unwrap(), b"xx");
+        assert_eq!(top.join("bin/run").metadata().unwrap().permissions().mode() & 0o7777, 0o755);
+    }
+
+    #[test]
+    fn rejects_links_other_paths_and_large_archives() {
+        let file = |name| (name, EntryType::Regular, 1);
+        for entries in [
+            vec![("link", EntryType::Symlink, 0)],
+            vec![file("../out")],
+            vec![file("/out")],
+            vec![file("a"), file("b")],
+            vec![("large", EntryType::Regular, 17 << 20)],
+            vec![],
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let error = unpacked(dir.path(), &entries).unwrap_err();
+            assert!(error.to_string().contains("one file or directory"), "{entries:?}: {error}");
+            assert!(!dir.path().join("out").exists());
+        }
+    }
+}

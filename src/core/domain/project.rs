@@ -1,0 +1,112 @@
+//! Projects: groups whose apps share a network and a volume.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AppId, InstanceId, Millionths, Network, RunSpec, TaskLaunch, Volume, VolumeSource};
+
+/// Maximum number of aliases of an app.
+pub const ALIASES_MAX: usize = 32;
+
+/// Whether the instances of an app end by themselves. One that exits with 0 is not replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Completion {
+    /// It may keep running.
+    Allowed,
+    /// A deployment waits until it has ended.
+    Required,
+}
+
+/// The project whose network a container joins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchProject {
+    /// The id of the group, such as `/shop`.
+    pub id: String,
+    /// The names of the app in the project. See [`RunSpec::project_names`].
+    pub names: Vec<String>,
+}
+
+impl AppId {
+    /// The group of the app, which identifies its project. `None` for an app in the root group.
+    pub fn project(&self) -> Option<Self> {
+        Self::parse(self.parent()).ok()
+    }
+}
+
+impl RunSpec {
+    pub fn is_on_project_network(&self) -> bool {
+        self.networks.iter().any(|network| matches!(network, Network::Project { .. }))
+    }
+
+    /// The names under which the other apps of its project reach `app`, in lower case. The first is the last segment of
+    /// its id. Empty unless the app is on the project's network.
+    pub fn project_names(&self, app: &AppId) -> Vec<String> {
+        let Some(Network::Project { aliases }) = self.networks.first() else { return Vec::new() };
+        let mut names: Vec<String> = app.as_str().rsplit('/').take(1).map(str::to_owned).collect();
+        for alias in aliases.iter().map(|alias| alias.to_ascii_lowercase()) {
+            if !names.contains(&alias) {
+                names.push(alias);
+            }
+        }
+        names
+    }
+
+    /// The mounts of the project's volume, each with the name of its directory.
+    pub fn project_volumes(&self) -> impl Iterator<Item = (&str, &Volume)> {
+        let volumes = self.container.iter().flat_map(|container| &container.volumes);
+        volumes.filter_map(|volume| Some((volume.project.as_deref()?, volume)))
+    }
+
+    /// The directories of the project's volume and of the host that an app of a project can change.
+    pub fn written_directories(&self) -> impl Iterator<Item = &str> {
+        let volumes = self.container.iter().flat_map(|container| &container.volumes);
+        volumes.filter(|volume| !volume.read_only).filter_map(|volume| {
+            let is_of_host = self.is_on_project_network() && volume.host_path.starts_with('/');
+            volume.project.as_deref().or(is_of_host.then_some(&volume.host_path))
+        })
+    }
+
+    /// A directory to which both apps of a project write.
+    pub fn shared_directory(&self, other: &Self) -> Option<&str> {
+        self.written_directories().find(|own| other.written_directories().any(|it| it == *own))
+    }
+
+    /// Whether instances run only on the agent that has their data.
+    pub fn stays_with_data(&self) -> bool {
+        self.is_resident() || self.needs_project_volume()
+    }
+
+    pub fn writes_project_data(&self) -> bool {
+        self.written_directories().next().is_some()
+    }
+
+    /// Whether the app runs only on the agent that has its project's volume.
+    pub fn needs_project_volume(&self) -> bool {
+        self.project_volumes().next().is_some() || self.writes_project_data()
+    }
+
+    /// Whether no instance may start while one of another version can still write.
+    pub fn is_exclusive_writer(&self) -> bool {
+        self.upgrade.maximum_over_capacity == Millionths(0) && self.writes_project_data()
+    }
+
+    /// Whether the definition has a field that came with projects.
+    pub(super) fn has_project_fields(&self) -> bool {
+        let mut volumes = self.container.iter().flat_map(|container| &container.volumes);
+        self.is_on_project_network()
+            || self.completion.is_some()
+            || volumes.any(|volume| volume.project.is_some() || volume.unpack)
+            || self.health_checks.iter().any(super::HealthCheck::runs_without_shell)
+    }
+}
+
+impl TaskLaunch {
+    /// The mounts of a project's volume: its id, the directory, and whether the task can write to it.
+    pub fn project_mounts(&self) -> impl Iterator<Item = (&InstanceId, &str, bool)> {
+        self.agent_volumes.iter().filter_map(|volume| match &volume.source {
+            VolumeSource::Project { volume, directory, read_only } => {
+                Some((volume, directory.as_str(), !read_only))
+            }
+            _ => None,
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Apps whose instances end by themselves.
+
+use crate::domain::{AppId, Completion, InstanceId, Level, TaskState};
+use crate::state::Command;
+use crate::testkit::{AppBuilder, TestCluster, an_app};
+
+fn release(version: &str) -> [AppBuilder; 2] {
+    let migrate =
+        an_app("/shop/migrate").cmd(version).with(|spec| spec.completion = Some(Completion::Required));
+    [migrate, an_app("/shop/web").cmd(version).after("/shop/migrate")]
+}
+
+fn released() -> TestCluster {
+    let mut cluster = TestCluster::with_agents(2);
+    cluster.record(vec![Command::RaiseLevel { level: Level::LATEST }]);
+    cluster.deploy_together(&release("one"));
+    cluster.settle();
+    assert!(cluster.state.deployments.is_empty());
+    cluster
+}
+
+fn live(cluster: &TestCluster, app: &str) -> Vec<InstanceId> {
+    let app = AppId::parse(app).unwrap();
+    cluster.state.app_instances(&app).filter(|row| row.is_live()).map(|row| row.id.clone()).collect()
+}
+
+/// Runs until a new instance of `app` has started.
+fn start(cluster: &mut TestCluster, app: &str) -> InstanceId {
+    let before = live(cluster, app);
+    for _ in 0..10 {
+        cluster.advance_time(std::time::Duration::from_secs(2));
+        cluster.plan();
+        cluster.place();
+        if let Some(id) = live(cluster, app).into_iter().find(|id| !before.contains(id)) {
+            cluster.report_state(&id, TaskState::Running);
+            return id;
+        }
+    }
+    panic!("{app} does not start");
+}
+
+fn fail_until_rollback(cluster: &mut TestCluster, app: &str) {
+    for _ in 0..3 {
+        let id = start(cluster, app);
+        cluster.report_state(&id, TaskState::Failed);
+    }
+    cluster.settle_with(|state| {
+        let migrate = AppId::parse("/shop/migrate").unwrap();
+        assert!(state.app_instances(&migrate).all(|row| !row.is_live()), "the old migration runs again");
+    });
+    assert!(cluster.state.deployments.is_empty());
+    assert_eq!(
+        cluster.state.current(&AppId::parse("/shop/web").unwrap()).unwrap().spec.cmd.as_deref(),
+        Some("one")
+    );
+}
+
+#[test]
+fn upgrades_dependent_app_only_after_the_exit() {
+    let mut cluster = released();
+    let old = live(&cluster, "/shop/web");
+    cluster.deploy_together(&release("two"));
+    let migration = start(&mut cluster, "/shop/migrate");
+    cluster.advance_time(std::time::Duration::from_secs(60));
+    assert_eq!((cluster.plan(), live(&cluster, "/shop/web")), (0, old.clone()));
+    cluster.report_state(&migration, TaskState::Finished);
+    cluster.settle();
+    assert!(cluster.state.deployments.is_empty() && live(&cluster, "/shop/web") != old);
+    assert_eq!(cluster.counted_instances("/shop/migrate"), std::slice::from_ref(&migration));
+    cluster.mark_unreachable(cluster.row(&migration).task.clone().unwrap().agent.as_str());
+    cluster.settle();
+    assert_eq!(live(&cluster, "/shop/migrate"), []);
+}
+
+#[test]
+fn keeps_old_version_if_the_migration_fails() {
+    let mut cluster = released();
+    let old = live(&cluster, "/shop/web");
+    cluster.deploy_together(&release("two"));
+    fail_until_rollback(&mut cluster, "/shop/migrate");
+    assert_eq!(live(&cluster, "/shop/web"), old);
+}
+
+#[test]
+fn rollback_does_not_run_the_old_migration() {
+    let mut cluster = released();
+    cluster.deploy_together(&release("two"));
+    let migration = start(&mut cluster, "/shop/migrate");
+    cluster.report_state(&migration, TaskState::Finished);
+    fail_until_rollback(&mut cluster, "/shop/web");
+}
+
+#[test]
+fn replaces_an_app_that_may_end_only_after_a_failure() {
+    let mut cluster = TestCluster::with_agents(1);
+    cluster.deploy(&an_app("/seed").with(|spec| spec.completion = Some(Completion::Allowed)));
+    let id = start(&mut cluster, "/seed");
+    cluster.settle();
+    assert!(cluster.state.deployments.is_empty());
+    cluster.report_state(&id, TaskState::Failed);
+    assert_eq!(start(&mut cluster, "/seed"), id);
+    cluster.report_state(&id, TaskState::Finished);
+    cluster.advance_time(std::time::Duration::from_secs(3600));
+    cluster.settle();
+    assert!(cluster.row(&id).is_finished && live(&cluster, "/seed").is_empty());
+}

@@ -1,0 +1,119 @@
+//! The rules for deployments that concern several apps of a project.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Definitions, ServiceError, authorization};
+use platformd_core::domain::{
+    Access, AppId, Completion, RunSpec, SpecVersion, VOLUME_PATHS_MAX, Violation, VolumeStatus,
+};
+use platformd_core::planner::{SpecSource, TargetApp, change_app};
+use platformd_core::state::{AppChange, ClusterState};
+
+/// Lets the apps that must end run again before the `released` apps of their project that depend on them.
+pub(super) fn repeat_steps(
+    access: &Access,
+    state: &ClusterState,
+    released: &[AppId],
+    version: SpecVersion,
+    targets: &mut Vec<(AppId, TargetApp)>,
+    changes: &mut Vec<AppChange>,
+) {
+    let released: BTreeSet<&AppId> = released.iter().collect();
+    let specs = targets.iter().filter(|(app, _)| released.contains(app));
+    let specs = specs
+        .filter_map(|(app, target)| Some((app, &target.as_ref()?.0)))
+        .filter(|(_, spec)| spec.instances > 0);
+    let steps = specs.flat_map(|(app, spec)| {
+        let dependencies =
+            spec.dependencies.iter().filter_map(|id| state.current(state.apps.key(id.as_str())?));
+        dependencies
+            .filter(|it| it.spec.completion == Some(Completion::Required) && it.app.parent() == app.parent())
+    });
+    let steps: BTreeMap<&AppId, &RunSpec> = steps.map(|it| (&it.app, &it.spec)).collect();
+    for (app, current) in steps.into_iter().filter(|(app, _)| authorization::app(access, state, app).is_ok())
+    {
+        let spec = match targets.iter().find(|(other, _)| other == app) {
+            None => current.clone(),
+            Some((_, Some((spec, false)))) => spec.clone(),
+            // It is removed, or runs again anyway.
+            Some(_) => continue,
+        };
+        changes.retain(|change| change.app != *app);
+        changes.extend(change_app(state, app, spec.clone(), version, SpecSource::Restarted));
+        targets.retain(|(other, _)| other != app);
+        targets.push((app.clone(), Some((spec, true))));
+    }
+}
+
+/// Checks the number of directories of each changed project. Returns a warning for each that gets a deleted volume back.
+pub(super) fn check_volumes(
+    state: &ClusterState,
+    changes: &[AppChange],
+) -> Result<Vec<(AppId, String)>, ServiceError> {
+    let changed = changes.iter().filter_map(|change| change.content.as_deref());
+    let mut projects: BTreeMap<AppId, (&AppId, BTreeSet<&str>)> = BTreeMap::new();
+    for version in changed.filter(|it| it.spec.needs_project_volume()) {
+        let Some(project) = version.app.project() else { continue };
+        let (_, directories) = projects.entry(project).or_insert((&version.app, BTreeSet::new()));
+        directories.extend(version.spec.project_volumes().map(|(name, _)| name));
+    }
+    let mut warnings = Vec::new();
+    for (project, (app, directories)) in &projects {
+        let others =
+            state.apps_needing_volume(project).filter(|it| changes.iter().all(|change| change.app != it.app));
+        let mut directories = directories.clone();
+        directories.extend(others.flat_map(|it| it.spec.project_volumes()).map(|(name, _)| name));
+        if directories.len() > VOLUME_PATHS_MAX {
+            let count = directories.len();
+            let message = format!(
+                "project {project} would have {count} directories in its volume; use at most {VOLUME_PATHS_MAX}"
+            );
+            return Err(ServiceError::Violations(vec![Violation::new("/", message)]));
+        }
+        let Some(row) = state.project_volumes.get(project) else { continue };
+        if matches!(
+            state.volume_status(&row.agent, &row.volume),
+            VolumeStatus::Deleted | VolumeStatus::Unclaimed
+        ) {
+            let name = row.volume.short();
+            warnings.push((
+                (*app).clone(),
+                format!("{project} gets its earlier volume {name} back, with the data in it"),
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Refuses to start a writer of a directory beside one that the definition of their group omits. That is usually the same
+/// database under its earlier name.
+pub(super) fn check_omitted_writers(
+    state: &ClusterState,
+    definitions: &Definitions,
+) -> Result<(), ServiceError> {
+    let is_defined = |app: &AppId| definitions.apps.iter().any(|(other, _)| other == app);
+    for (app, edit) in definitions.apps.iter().filter(|_| !definitions.prune) {
+        let Some(spec) = super::edits::requested_spec(edit).filter(|spec| spec.writes_project_data()) else {
+            continue;
+        };
+        let is_whole = |project: &AppId| definitions.groups.iter().any(|group| group.id == project.as_str());
+        let Some(project) = app.project().filter(is_whole) else { continue };
+        let is_new =
+            |other: &RunSpec| state.current(app).is_none_or(|it| it.spec.shared_directory(other).is_none());
+        for other in
+            state.apps_needing_volume(&project).filter(|it| it.spec.instances > 0 && !is_defined(&it.app))
+        {
+            let Some(directory) = spec.shared_directory(&other.spec).filter(|_| is_new(&other.spec)) else {
+                continue;
+            };
+            let message = format!(
+                "{} is not in the definition, and would keep writing to '{directory}' beside {app}; deploy with --prune \
+                 to delete it, or stop it first",
+                other.app
+            );
+            let path = definitions.paths.get(app).map_or("/", String::as_str);
+            return Err(ServiceError::Violations(vec![Violation::new(path, message)]));
+        }
+    }
+    Ok(())
+}
