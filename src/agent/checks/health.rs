@@ -70,7 +70,7 @@ pub(crate) async fn probe_repeatedly(probe: HealthProbe) {
         probe.probe_until_success(period.min(FIRST_PROBE_DELAY_MAX), EARLY_INTERVAL).await
     } else if probe.is_new_task && check.delay.is_zero() && period > EARLY_COMMAND_INTERVAL {
         // Without a delay, the first command usually runs before the task is up.
-        probe.probe_until_success(period, EARLY_COMMAND_INTERVAL).await
+        probe.probe_until_success(period.min(check.grace_period), EARLY_COMMAND_INTERVAL).await
     } else {
         Duration::ZERO
     };

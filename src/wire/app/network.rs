@@ -87,8 +87,12 @@ pub(crate) fn read_networks(fields: &mut Fields) -> Option<Vec<Network>> {
 
 fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let mut inner = Fields::open(item.value, item.path.clone(), problems)?;
-    let mode =
-        inner.choice("mode", &["host", "container/bridge", "container", "project"].map(|mode| (mode, mode)));
+    // The error for another mode is Marathon's, and lists only its modes.
+    let mode = if inner.value("mode").is_some_and(|mode| mode == "project") {
+        Some("project")
+    } else {
+        inner.choice("mode", &["host", "container/bridge", "container"].map(|mode| (mode, mode)))
+    };
     // The default applies only to a missing mode. If the mode is invalid, `choice` has already reported it.
     let mode = mode.unwrap_or(if inner.value("mode").is_some() { "invalid" } else { "container" });
     let name = read_network_name(&mut inner, "name");
