@@ -14,6 +14,7 @@ pub mod args;
 pub mod client;
 mod command;
 pub mod commands;
+pub mod compose;
 mod definitions;
 pub mod documents;
 mod exit;

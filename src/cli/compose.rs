@@ -1,0 +1,4 @@
+//! Compose files. The loader merges them into one [`project::Project`], and the converter makes a group of apps of it.
+
+pub mod problems;
+pub mod project;
