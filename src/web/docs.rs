@@ -83,6 +83,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         "Reference",
         pages! {
             "app-definition" "docs/reference/app-definition.md"
+            "projects" "docs/reference/projects.md"
             "cli" "docs/reference/cli.md"
             "configuration" "docs/reference/configuration.md"
             "http-api" "docs/reference/http-api.md"

@@ -97,6 +97,9 @@ fn read_network(item: &Item, problems: &Problems) -> Option<Network> {
     let mode = mode.unwrap_or(if inner.value("mode").is_some() { "invalid" } else { "container" });
     let name = read_network_name(&mut inner, "name");
     let labels = inner.text_map("labels").unwrap_or_default();
+    if mode != "project" {
+        inner.ignored_list("aliases");
+    }
     let network = match (mode, name) {
         ("host", None) if labels.is_empty() => Some(Network::Host),
         ("host", _) => {
