@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use rustls::ServerConfig;
 use rustls::crypto::ring::Ticketer;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
@@ -44,6 +44,36 @@ impl SniAcceptor {
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
         let server_name = stream.get_ref().1.server_name().map(str::to_owned);
         Ok(AcceptedStream { stream: Box::new(stream), is_http2, server_name })
+    }
+}
+
+/// What the first bytes from a client say about the host that it wants.
+pub enum NamedHost {
+    Incomplete,
+    /// The client names no host, or does not speak TLS.
+    Absent,
+    Name(String),
+}
+
+impl NamedHost {
+    pub fn of(mut received: &[u8]) -> Self {
+        let mut acceptor = Acceptor::default();
+        while !received.is_empty() {
+            if !acceptor.read_tls(&mut received).is_ok_and(|length| length > 0) {
+                return Self::Absent;
+            }
+            match acceptor.accept() {
+                Ok(None) => {}
+                Ok(Some(accepted)) => {
+                    return accepted
+                        .client_hello()
+                        .server_name()
+                        .map_or(Self::Absent, |it| Self::Name(it.into()));
+                }
+                Err(_) => return Self::Absent,
+            }
+        }
+        Self::Incomplete
     }
 }
 

@@ -88,6 +88,13 @@ impl RunSpec {
         routed
     }
 
+    /// Whether proxies forward datagrams beside the connections of `port`. They do so only for projects.
+    pub fn publishes_both_protocols(&self, port: &RoutedPort) -> bool {
+        self.is_on_project_network()
+            && port.mode != TrafficMode::Udp
+            && self.ports().nth(port.index).is_some_and(|it| it.transport == PortProtocol::UdpTcp)
+    }
+
     /// Whether proxies count the requests to any port.
     pub fn has_counted_requests(&self, level: Level) -> bool {
         self.routed_ports(level).iter().any(|port| port.mode.has_requests())

@@ -17,6 +17,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::domain::{AppId, AppVersion, Level, RolloutPhase, RoutedPort, RunSpec, SpecVersion, TaskId};
+use crate::protocol::SharedPort;
 use crate::state::{AppRow, ClusterState, InstanceRow, Table, TaskRow};
 
 pub use catalog::{Catalog, ExportedCatalog};
@@ -227,8 +228,11 @@ fn apps_with_changed_traffic(old: &ClusterState, new: &ClusterState) -> BTreeSet
 fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, Claim> {
     let created = state.apps.get(app).and_then(|row| row.created);
     let claim = |spec: &RunSpec, port: &RoutedPort, is_former| {
+        let is_private = state.level() >= Level::INGRESS && state.is_private_service_port(spec, port.index);
         let exposure = Exposure {
-            is_private: state.level() >= Level::INGRESS && state.is_private_service_port(spec, port.index),
+            is_private,
+            shared: SharedPort::of(port.service_port, is_private).filter(|_| spec.is_on_project_network()),
+            has_udp: spec.publishes_both_protocols(port),
             group: spec.marathon_lb_group(port.index).map(str::to_owned),
             ..Exposure::default()
         };

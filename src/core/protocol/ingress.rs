@@ -26,6 +26,33 @@ pub struct Exposure {
     /// Routes that a running deployment has taken from the port. They serve only in place of one that is awaited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_hosts: Vec<HostRoute>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<SharedPort>,
+    /// Datagrams are forwarded, too, although the mode is not UDP.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_udp: bool,
+}
+
+/// A port that a project publishes, although platformd usually listens on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SharedPort {
+    /// The default route: it gets the plain requests to the ingress that no host name matches.
+    Http,
+    /// It gets the TLS connections to the ingress that name no known host, still encrypted.
+    Https,
+    /// Loopback is left to the API of a master.
+    Api,
+}
+
+impl SharedPort {
+    pub fn of(service_port: u16, is_private: bool) -> Option<Self> {
+        match service_port {
+            80 if !is_private => Some(Self::Http),
+            443 if !is_private => Some(Self::Https),
+            8080 => Some(Self::Api),
+            _ => None,
+        }
+    }
 }
 
 /// Changes that belong to no single service port. A full table of routes keeps what is not mentioned here.

@@ -36,7 +36,9 @@ pub use catalog::{
 };
 pub use datacenters::{CatalogExport, DatacenterChanges};
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
-pub use ingress::{AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport};
+pub use ingress::{
+    AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport, SharedPort,
+};
 pub use measurements::{
     MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
     RequestTotals, UsageTotals, Watch,

@@ -227,6 +227,7 @@ pub(super) fn plan(
     }
     super::projects::repeat_steps(access, state, &released, version, &mut targets, &mut planned.changes);
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
+    super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;
     super::hosts::check(access, state, &planned.changes)?;
     planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {

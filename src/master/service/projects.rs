@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Definitions, ServiceError, authorization};
 use platformd_core::domain::{
-    Access, AppId, Completion, RunSpec, SpecVersion, VOLUME_PATHS_MAX, Violation, VolumeStatus,
+    Access, AppId, AppVersion, Completion, Object, RunSpec, SpecVersion, VOLUME_PATHS_MAX, Violation,
+    VolumeStatus,
 };
 use platformd_core::planner::{SpecSource, TargetApp, change_app};
 use platformd_core::state::{AppChange, ClusterState};
@@ -83,6 +84,43 @@ pub(super) fn check_volumes(
         }
     }
     Ok(warnings)
+}
+
+/// Refuses to add a service port that another app has, if one of the two is in a project. Other apps may share one, as in
+/// Marathon.
+pub(super) fn check_ports(
+    access: &Access,
+    state: &ClusterState,
+    changes: &[AppChange],
+) -> Result<(), ServiceError> {
+    let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();
+    let mut users: BTreeMap<u16, Vec<&AppVersion>> = BTreeMap::new();
+    for version in changes.iter().filter_map(|change| change.content.as_deref()) {
+        for port in version.spec.ports().filter(|port| port.service_port != 0) {
+            users.entry(port.service_port).or_default().push(version);
+        }
+    }
+    for (port, users) in &users {
+        let unchanged = state.apps_with_service_port(*port).iter().filter(|app| !changed.contains(app));
+        let all: Vec<&AppVersion> =
+            unchanged.filter_map(|app| state.current(app)).chain(users.iter().copied()).collect();
+        let is_added = |it: &&&AppVersion| {
+            state.current(&it.app).is_none_or(|old| old.spec.port_origin(*port).is_none())
+        };
+        if all.iter().any(|it| it.spec.is_on_project_network())
+            && let Some(new) = users.iter().find(is_added)
+            && let Some(other) = all.iter().find(|it| it.app != new.app)
+        {
+            let other = match access.can_see(Object::App(&other.app)) {
+                true => other.app.to_string(),
+                false => "an app of another scope".to_owned(),
+            };
+            let message =
+                format!("port {port} of {} is already published by {other}; choose another port", new.app);
+            return Err(ServiceError::Violations(vec![Violation::new("/", message)]));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to start a writer of a directory beside one that the definition of their group omits. That is usually the same

@@ -13,13 +13,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::{self, Accepted, Destination, HANDSHAKE_TIMEOUT};
-use super::headers;
 use super::preface::{Preface, ProxyHeader};
 use super::response_body::Reply;
 use super::router::{Router, host_name};
 use super::service::Service;
 use super::slots::{Slot, Slots};
-use platformd_base::transport::{AcceptedStream, SniAcceptor};
+use super::{headers, tunnel};
+use platformd_base::transport::{AcceptedStream, Io, SniAcceptor};
+use platformd_core::protocol::SharedPort;
 
 const HTTPS_PORT: u16 = 443;
 
@@ -39,6 +40,16 @@ pub struct IngressConnection {
     /// Whether the client is a proxy whose forwarding headers are kept.
     pub is_trusted: bool,
     pub slot: Slot,
+}
+
+/// A connection after its handshake.
+enum Opened {
+    Http {
+        stream: AcceptedStream,
+        is_trusted: bool,
+    },
+    /// For the default route, which has its own certificates.
+    Encrypted(Box<dyn Io>, Arc<Service>),
 }
 
 impl Ingress {
@@ -61,9 +72,17 @@ impl Ingress {
             let handshake = Box::pin(self.handshake(stream, &mut accepted.address, is_tls));
             let opened = closed.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, handshake)).await;
             // Errors affect only this client, so they are not logged.
-            let Some(Ok(Ok((stream, is_trusted)))) = opened else { return };
-            let connection = IngressConnection { ingress: self, is_tls, is_trusted, slot };
-            client::serve(stream, accepted, Destination::Ingress(connection)).await;
+            let Some(Ok(Ok(opened))) = opened else { return };
+            match opened {
+                Opened::Http { stream, is_trusted } => {
+                    let connection = IngressConnection { ingress: self, is_tls, is_trusted, slot };
+                    client::serve(stream, accepted, Destination::Ingress(connection)).await;
+                }
+                Opened::Encrypted(stream, service) => {
+                    slot.assign(service.port);
+                    Box::pin(tunnel::forward_connection(stream, &service)).await;
+                }
+            }
         };
         tokio::select! {
             biased;
@@ -72,13 +91,8 @@ impl Ingress {
         }
     }
 
-    /// Replaces `client` by the address in a header of the PROXY protocol. Also returns whether the client is trusted.
-    async fn handshake(
-        &self,
-        stream: TcpStream,
-        client: &mut IpAddr,
-        is_tls: bool,
-    ) -> io::Result<(AcceptedStream, bool)> {
+    /// Replaces `client` by the address in a header of the PROXY protocol.
+    async fn handshake(&self, stream: TcpStream, client: &mut IpAddr, is_tls: bool) -> io::Result<Opened> {
         let mut preface = Preface::new(stream);
         // A proxy that uses the PROXY protocol passes the headers of its clients on, unchecked.
         let is_trusted = self.is_trusted(*client)
@@ -90,12 +104,19 @@ impl Ingress {
                     self.is_trusted(address)
                 }
             };
+        let default = is_tls.then(|| self.router.read().default_route(SharedPort::Https)).flatten();
+        if let Some(service) = default {
+            let name = preface.named_host().await?;
+            if !name.as_deref().and_then(host_name).is_some_and(|host| self.router.read().has_host(&host)) {
+                return Ok(Opened::Encrypted(preface.into_stream(), service));
+            }
+        }
         let stream = if is_tls {
             self.tls.accept(preface.into_stream()).await
         } else {
             preface.detect_version().await
         };
-        Ok((stream?, is_trusted))
+        Ok(Opened::Http { stream: stream?, is_trusted })
     }
 
     fn is_trusted(&self, address: IpAddr) -> bool {
@@ -117,6 +138,9 @@ impl IngressConnection {
         }
         let host = request.headers().get(header::HOST).and_then(|host| host_name(host.to_str().ok()?));
         let Some((found, host)) = host.and_then(|host| Some((names.route(&host, path)?, host))) else {
+            if let Some(service) = names.default_route(SharedPort::Http).filter(|_| !self.is_tls) {
+                return Ok(service);
+            }
             return Err(if names.has_table {
                 Reply::error(StatusCode::NOT_FOUND, "no app has this host name and path")
             } else {

@@ -26,6 +26,7 @@ mod instance_stream;
 mod listener;
 mod name_server;
 mod outcome;
+mod port_sockets;
 mod preface;
 mod private;
 mod replay;

@@ -1,4 +1,4 @@
-//! What a connection may start with: a header of the PROXY protocol, or the preface of HTTP/2.
+//! What a connection may start with: a header of the PROXY protocol, the preface of HTTP/2, or the hello of TLS.
 
 use std::io::{self, Cursor};
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use ppp::{PartialResult as _, v1, v2};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
-use platformd_base::transport::{AcceptedStream, Io};
+use platformd_base::transport::{AcceptedStream, Io, NamedHost};
 
 /// Source: RFC 9113, section 3.4. No request of HTTP/1 starts like this.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
@@ -15,6 +15,8 @@ const VERSION_1_PREFIX: &[u8] = b"PROXY ";
 const READ_BYTES: usize = 512;
 /// Longest header of the PROXY protocol, with its extensions.
 const HEADER_BYTES_MAX: usize = 4 << 10;
+/// Source: the largest record of TLS.
+const HELLO_BYTES_MAX: usize = 16 << 10;
 
 /// A new connection, and what has been read from it.
 pub struct Preface {
@@ -71,6 +73,17 @@ impl Preface {
         Ok(AcceptedStream { stream: self.into_stream(), is_http2, server_name: None })
     }
 
+    /// The host that a client of TLS asks for. Consumes nothing. The caller limits the time.
+    pub async fn named_host(&mut self) -> io::Result<Option<String>> {
+        loop {
+            match NamedHost::of(&self.received) {
+                NamedHost::Incomplete => self.read_up_to(HELLO_BYTES_MAX).await?,
+                NamedHost::Absent => return Ok(None),
+                NamedHost::Name(name) => return Ok(Some(name)),
+            }
+        }
+    }
+
     /// The connection, from the first byte that was not consumed.
     pub fn into_stream(self) -> Box<dyn Io> {
         if self.received.is_empty() {
@@ -88,7 +101,11 @@ impl Preface {
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        if self.received.len() >= HEADER_BYTES_MAX {
+        self.read_up_to(HEADER_BYTES_MAX).await
+    }
+
+    async fn read_up_to(&mut self, bytes_max: usize) -> io::Result<()> {
+        if self.received.len() >= bytes_max {
             return Err(io::ErrorKind::InvalidData.into());
         }
         self.received.reserve_exact(READ_BYTES);

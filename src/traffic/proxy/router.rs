@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::certificates::Certificate;
 use super::service::Service;
 use platformd_base::transport::ServerCertificate;
-use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, TrafficMode};
+use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, SharedPort, TrafficMode};
 
 /// Source: RFC 8555, section 8.3.
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -24,6 +24,8 @@ pub struct Names {
     pub has_table: bool,
     /// Longest path first.
     routes: HashMap<String, Vec<PathRoute>>,
+    /// The apps for requests and connections that no route matches.
+    defaults: HashMap<SharedPort, Arc<Service>>,
     /// The last one is served. A name has several only while one replaces another.
     certificates: HashMap<String, Vec<Arc<Certificate>>>,
     /// Key authorizations by token.
@@ -72,6 +74,14 @@ impl Names {
         Some(Match { service: Arc::clone(&route.service), redirects: route.redirects })
     }
 
+    pub fn default_route(&self, port: SharedPort) -> Option<Arc<Service>> {
+        self.defaults.get(&port).cloned()
+    }
+
+    pub fn has_host(&self, host: &str) -> bool {
+        self.routes_of(host).any(|route| !route.is_former)
+    }
+
     pub fn has_grpc(&self, host: &str) -> bool {
         self.routes_of(host).any(|route| route.service.mode() == TrafficMode::Grpc)
     }
@@ -90,6 +100,7 @@ impl Names {
     }
 
     pub fn add_routes(&mut self, service: &Arc<Service>, exposure: &Exposure) {
+        self.defaults.extend(exposure.shared.map(|port| (port, Arc::clone(service))));
         let current = exposure.hosts.iter().map(|route| (route, false));
         let all = current.chain(exposure.former_hosts.iter().map(|route| (route, true)));
         for (HostRoute { host, path, redirects }, is_former) in all {
@@ -102,6 +113,7 @@ impl Names {
     }
 
     pub fn remove_routes(&mut self, service_port: u16, exposure: &Exposure) {
+        self.defaults.retain(|_, service| service.port != service_port);
         for route in exposure.hosts.iter().chain(&exposure.former_hosts) {
             remove_from(&mut self.routes, &route.host, |route| route.service.port == service_port);
         }

@@ -10,6 +10,7 @@ use super::balancer::Balancer;
 use super::handover::{Inheritance, ProxyState, SharedSocket};
 use super::ingress_table::IngressTable;
 use super::listener::{Listeners, bind_error};
+use super::port_sockets::PortSockets;
 use super::service::{ActiveRoutes, Service};
 use super::upstream::Upstream;
 use super::workers::{Shared, Workers};
@@ -51,13 +52,13 @@ struct ServicePort {
     upstreams: BTreeMap<TaskId, Arc<Upstream>>,
     state: PortState,
     /// Listeners on the gateways of [`RoutingTable::networks`].
-    gateways: BTreeMap<ContainerNetwork, Listeners>,
+    gateways: BTreeMap<ContainerNetwork, PortSockets>,
 }
 
 impl ServicePort {
     fn listeners(&mut self) -> impl Iterator<Item = &mut Listeners> {
-        let own = if let PortState::Open(listeners) = &mut self.state { Some(listeners) } else { None };
-        own.into_iter().chain(self.gateways.values_mut())
+        let own = if let PortState::Open(sockets) = &mut self.state { Some(sockets) } else { None };
+        own.into_iter().chain(self.gateways.values_mut()).flat_map(PortSockets::listeners)
     }
 
     async fn close_listeners(&mut self) {
@@ -71,16 +72,16 @@ impl ServicePort {
     fn listen_on_gateways(&mut self, networks: &BTreeSet<ContainerNetwork>, workers: &mut Workers) {
         for network in networks.iter().filter(|_| matches!(self.state, PortState::Open(_))) {
             if !self.gateways.contains_key(network)
-                && let Ok(listeners) = workers.listen_on_port(&self.service, Some(*network))
+                && let Ok(sockets) = PortSockets::open(&self.service, &self.routes, Some(*network), workers)
             {
-                self.gateways.insert(*network, listeners);
+                self.gateways.insert(*network, sockets);
             }
         }
     }
 }
 
 enum PortState {
-    Open(Listeners),
+    Open(PortSockets),
     /// Left to a task of this host.
     Withheld,
     Closed {
@@ -95,8 +96,8 @@ impl PortState {
         if routes.exposure.is_withheld {
             return Self::Withheld;
         }
-        match workers.listen_on_port(service, None) {
-            Ok(listeners) => Self::Open(listeners),
+        match PortSockets::open(service, routes, None, workers) {
+            Ok(sockets) => Self::Open(sockets),
             Err(error) => Self::Closed { reason: bind_error(&error, None), was_searched: false },
         }
     }
@@ -213,7 +214,9 @@ impl RoutingTable {
         let mut port = match previous {
             Some(mut previous) => {
                 previous.service.publish(active);
-                let sockets = |it: &ServiceRoutes| (it.mode == TrafficMode::Udp, it.exposure.is_withheld);
+                let sockets = |ServiceRoutes { mode, exposure, .. }: &ServiceRoutes| {
+                    (*mode == TrafficMode::Udp, exposure.is_withheld, exposure.shared, exposure.has_udp)
+                };
                 if sockets(&previous.routes) != sockets(&routes) {
                     previous.close_listeners().await;
                     previous.state = PortState::open(&previous.service, &routes, &mut self.workers);
@@ -319,7 +322,7 @@ impl RoutingTable {
         }
         for port in self.ports.values_mut() {
             for removed in self.networks.difference(&networks) {
-                port.gateways.remove(removed).iter_mut().for_each(Listeners::stop);
+                port.gateways.remove(removed).iter_mut().for_each(PortSockets::stop);
             }
             port.listen_on_gateways(&networks, &mut self.workers);
         }
@@ -381,9 +384,13 @@ impl RoutingTable {
         let mut searches = 0;
         for (number, port) in &mut self.ports {
             port.listen_on_gateways(&self.networks, &mut self.workers);
+            if let PortState::Open(sockets) = &mut port.state {
+                let _is_tried_again =
+                    sockets.add_missing(&port.service, &port.routes, None, &mut self.workers);
+            }
             let PortState::Closed { reason, was_searched } = &mut port.state else { continue };
-            match self.workers.listen_on_port(&port.service, None) {
-                Ok(listeners) => port.state = PortState::Open(listeners),
+            match PortSockets::open(&port.service, &port.routes, None, &mut self.workers) {
+                Ok(sockets) => port.state = PortState::Open(sockets),
                 Err(error) if !*was_searched && searches < SEARCHES_MAX => {
                     searches += 1;
                     let number = *number;
@@ -421,6 +428,11 @@ fn host_routes(routes: &ServiceRoutes) -> Exposure {
     if routes.mode == TrafficMode::Udp {
         return Exposure::default();
     }
-    let Exposure { hosts, former_hosts, .. } = &routes.exposure;
-    Exposure { hosts: hosts.clone(), former_hosts: former_hosts.clone(), ..Exposure::default() }
+    let Exposure { hosts, former_hosts, shared, .. } = &routes.exposure;
+    Exposure {
+        hosts: hosts.clone(),
+        former_hosts: former_hosts.clone(),
+        shared: *shared,
+        ..Exposure::default()
+    }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::activity::{Activity, Monitored, StallDetector};
@@ -21,7 +20,7 @@ const HALF_CLOSED_CHECKS_MAX: u32 = 60;
 const LAST_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects a client to an instance. If no instance accepts, closes the client's connection.
-pub async fn forward_connection(client: TcpStream, service: &Service) {
+pub async fn forward_connection(client: impl AsyncRead + AsyncWrite + Unpin, service: &Service) {
     let mut tried = Vec::new();
     while let Some(request) = service.begin_request(&tried) {
         if !tried.is_empty() {

@@ -19,9 +19,8 @@ use tokio_util::sync::CancellationToken;
 use super::handover::SharedSocket;
 use super::listener::{Frontend, Listener, Listeners, PortFrontend};
 use super::private::PrivateClients;
-use super::service::Service;
 use super::udp;
-use platformd_core::protocol::{ContainerNetwork, TrafficMode};
+use platformd_core::protocol::ContainerNetwork;
 
 /// More threads would not help: one serves tens of thousands of requests per second, and each needs a socket per port.
 const WORKERS_MAX: usize = 16;
@@ -49,7 +48,7 @@ pub struct Shared {
     pub ingress_connections: Limit,
     pub udp_flows: Limit,
     pub private_clients: Arc<PrivateClients>,
-    /// Cancelled when the proxy stops. Parent of all [`Service::closed`].
+    /// Cancelled when the proxy stops. Parent of all [`super::service::Service::closed`].
     pub closed: CancellationToken,
     /// Cancelled when another proxy has taken over.
     pub replaced: CancellationToken,
@@ -158,29 +157,36 @@ impl Workers {
         }
     }
 
-    /// Serves a service port until [`Service::closed`] is cancelled. With a `network`, it listens on the gateway, and only
-    /// for clients in that network.
+    /// The address of the service ports.
+    pub fn address(&self) -> IpAddr {
+        self.listen
+    }
+
+    pub fn is_reserved(&self, address: SocketAddr) -> bool {
+        self.reserved.iter().any(|reserved| overlaps(*reserved, address))
+    }
+
+    /// Serves one socket of a service port until its service is closed.
     pub fn listen_on_port(
         &mut self,
-        service: &Arc<Service>,
-        network: Option<ContainerNetwork>,
+        port: PortFrontend,
+        address: SocketAddr,
+        is_udp: bool,
     ) -> io::Result<Listeners> {
         if self.shared.is_replaced() {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let address = SocketAddr::new(network.map_or(self.listen, |it| it.gateway.into()), service.port);
-        let port = PortFrontend { service: Arc::clone(service), network };
-        if service.mode() != TrafficMode::Udp {
-            if self.reserved.iter().any(|reserved| overlaps(*reserved, address)) {
+        if !is_udp {
+            if self.is_reserved(address) {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
             return self.listen(address, &Frontend::Port(port));
         }
         let socket = self.inherited_udp.remove(&address).map_or_else(|| UdpSocket::bind(address), Ok)?;
         socket.set_nonblocking(true)?;
-        let runtime = self.runtimes.iter().cycle().nth(usize::from(service.port) % self.count().max(1));
+        let runtime = self.runtimes.iter().cycle().nth(usize::from(address.port()) % self.count().max(1));
         let runtime = runtime.ok_or(io::ErrorKind::NotFound)?;
-        let stop = service.closed.child_token();
+        let stop = port.service.closed.child_token();
         let _registers_sockets = runtime.enter();
         let relay = udp::Relay::new(socket.try_clone()?, port, Arc::clone(&self.shared))?;
         let tasks = vec![runtime.spawn(relay.run(stop.clone()))];

@@ -207,3 +207,26 @@ fn runs_the_check_of_the_image_and_keeps_its_output() {
     fs::write(volume(&cluster, api, "inUse").1.join("up"), "").unwrap();
     wait_for_deployments(api);
 }
+
+#[test]
+fn refuses_a_published_port_that_another_app_has() {
+    let cluster = Cluster::start(1, 0, "process");
+    let api = &cluster.http[0];
+    let web = |name: &str, port: u16| {
+        json!({"id": name, "instances": 0, "networks": [{"mode": "project"}], "container": {"type": "DOCKER",
+            "docker": {"image": "unused"}, "portMappings": [{"containerPort": 80, "servicePort": port}]}})
+    };
+    let refused = |apps: &[Value]| {
+        let response = post(api, apps, &json!({}));
+        assert!(
+            response.status == 422 && response.body.contains("already published by"),
+            "{}",
+            response.body
+        );
+    };
+    refused(&[web("a", 80), web("b", 80)]);
+    deploy(api, &[web("a", 80), web("b", 81)], &json!({}));
+    refused(&[web("c", 80)]);
+    refused(&[json!({"id": "plain", "cmd": "true", "instances": 0, "portDefinitions": [{"port": 81}]})]);
+    deploy(api, &[web("a", 81), web("b", 80)], &json!({}));
+}

@@ -12,6 +12,7 @@ mod lifecycle;
 mod outcomes;
 mod private;
 mod raw;
+mod shared_ports;
 mod switch;
 mod tcp;
 mod transparency;
