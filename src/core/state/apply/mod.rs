@@ -210,7 +210,7 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             volumes::adopt(state, agent, volume, replace.as_ref(), record);
         }
         Command::SetProjectVolume { project, volume } => {
-            project_volumes::set(state, project, volume.as_ref(), record)
+            project_volumes::set(state, project, volume.as_ref(), record);
         }
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),

@@ -26,7 +26,7 @@ pub(super) fn change(state: &mut ClusterState, name: &str, change: &SecretChange
             record.refuse(Refusal::DataKeyChanged);
         }
         SecretChange::Set { value, same_as } => {
-            state.set_secret(name, value, *same_as, state.index, record.user.clone())
+            state.set_secret(name, value, *same_as, state.index, record.user.clone());
         }
         SecretChange::Delete => drop(state.secrets.remove(name)),
         SecretChange::Encrypt { revision, value } => {
