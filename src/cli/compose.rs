@@ -1,4 +1,5 @@
 //! Compose files. The loader merges them into one [`project::Project`], and the converter makes a group of apps of it.
 
+pub mod load;
 pub mod problems;
 pub mod project;

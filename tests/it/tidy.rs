@@ -214,6 +214,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
 /// The parts of the command line that may handle JSON without a type. All but the first handle users' files and definitions.
 const UNTYPED_JSON: &[&str] = &[
     "src/cli/client/json.rs",
+    "src/cli/compose/",
     "src/cli/documents",
     "src/cli/definitions.rs",
     "src/cli/args/host_flags.rs",

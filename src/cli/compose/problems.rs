@@ -10,7 +10,7 @@ use crate::{ExitError, exit_code};
 const KEPT_MAX: usize = 100;
 
 /// Where a value was written.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The name of the file, as messages show it.
     pub file: Arc<str>,
