@@ -84,6 +84,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "app-definition" "docs/reference/app-definition.md"
             "projects" "docs/reference/projects.md"
+            "compose-files" "docs/reference/compose-files.md"
             "cli" "docs/reference/cli.md"
             "configuration" "docs/reference/configuration.md"
             "http-api" "docs/reference/http-api.md"

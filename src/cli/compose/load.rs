@@ -12,6 +12,8 @@ mod merge;
 mod reader;
 mod scalars;
 mod short_syntax;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod yaml;
 

@@ -129,6 +129,10 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
                 escaped if quote == '\'' => value.extend(['\\', escaped]),
                 '$' => value.push_str("$$"),
                 '\\' => value.push('\\'),
+                '0' => match characters.as_str().get(..3).and_then(|it| u8::from_str_radix(it, 8).ok()) {
+                    Some(code) => value.extend(characters.nth(2).and(Some(char::from(code)))),
+                    None => value.push_str("\\0"),
+                },
                 escaped => {
                     match "abfnrtv".find(escaped).and_then(|at| "\x07\x08\x0c\n\r\t\x0b".chars().nth(at)) {
                         Some(control) => value.push(control),

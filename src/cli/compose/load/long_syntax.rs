@@ -328,9 +328,12 @@ impl Step<'_, '_> {
         hosts
     }
 
-    /// Turns the old `external: {name: ...}` into `external` and `name`.
+    /// The old `external: {name: ...}` becomes `external` and `name`.
     fn resource(&mut self, node: &mut Node) -> Option<()> {
         self.apply(Form::Map, node)?;
+        if node.get("driver_opts").and_then(|options| options.text_of("o")) == Some("bind") {
+            node.retain("driver_opts.device", &mut |device| self.reader.resolve(device, self.directory));
+        }
         let Some(external) = node.child_mut("external").filter(|it| it.as_map().is_some()) else {
             return Some(());
         };

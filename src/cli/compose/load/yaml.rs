@@ -235,7 +235,8 @@ impl<'a> Expansion<'a, '_> {
             return Some(());
         };
         for (key, value) in entries.iter().filter(|(key, _)| *key != "<<") {
-            if !seen.insert(key) {
+            // Compose drops a key with `!reset` first, so it does not hide that of `<<`.
+            if value.tag != Tag::Reset && !seen.insert(key) {
                 self.reader.count(&value.place, key.len())?;
                 continue;
             }
