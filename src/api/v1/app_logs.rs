@@ -1,4 +1,6 @@
-//! `GET /v1/apps/{id}/logs`: output of all instances of an app, from their agents.
+//! `GET /v1/apps/{id}/logs`: output of all instances of an app or a group, from their agents.
+
+mod group;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
+use self::group::Group;
 use super::{agent_client, logs};
 use crate::context::Context;
 use crate::error::ApiError;
@@ -43,12 +46,20 @@ pub(crate) async fn stream(
 ) -> Result<Response, ApiError> {
     let app = AppId::parse(&id).map_err(|_| ApiError::unknown_uri())?;
     let permit = logs::permit()?;
-    let find = |state: &ClusterState| state.apps.contains(&app).then_some(());
+    let find = |state: &ClusterState| {
+        (state.apps.contains(&app) || state.apps_in_group(app.as_str()).next().is_some()).then_some(())
+    };
     let missing = || ApiError::missing_app(&app);
     agent_client::wait_for(&context, find).await?.ok_or_else(missing)?;
 
-    let (tasks, notes) = select_tasks(&*context.read(/* stale */ true).await?, &app, &query)?;
-    let has_prefix = tasks.len() > 1;
+    let view = context.read(/* stale */ true).await?;
+    let group = (!view.apps.contains(&app)).then(|| Group::of(&view, &app));
+    let (tasks, notes) = match &group {
+        Some(group) => group.select_tasks(&view, &query)?,
+        None => select_tasks(&view, &app, &query)?,
+    };
+    drop(view);
+    let has_prefix = tasks.len() > 1 || group.is_some();
     let follower = Follower {
         shown: tasks.iter().cloned().collect(),
         query: logs::agent_query(&query),
@@ -56,6 +67,7 @@ pub(crate) async fn stream(
         context,
         headers,
         app,
+        group,
     };
     let mut outputs = Vec::new();
     for (task, output) in
@@ -117,12 +129,11 @@ fn last_failed_task<'a>(state: &'a ClusterState, app: &AppId) -> Option<&'a Task
     ended.map(|ended| &ended.task).or_else(|| failed.map(|failed| &failed.task))
 }
 
-/// Tasks that have started, oldest first.
+/// Tasks that have started, oldest first. Those of instances that have done their work are always included.
 fn started_tasks(state: &ClusterState, app: &AppId, with_ended: bool) -> Vec<TaskId> {
-    let tasks = state.app_instances(app).filter_map(|row| row.task.as_ref());
-    let has_started = |state| {
-        !matches!(state, TaskState::Staging | TaskState::Starting) && (with_ended || !state.is_terminal())
-    };
+    let rows = state.app_instances(app).filter(|row| with_ended || row.is_live() || row.is_finished);
+    let has_started = |state| !matches!(state, TaskState::Staging | TaskState::Starting);
+    let tasks = rows.filter_map(|row| row.task.as_ref());
     let mut tasks: Vec<_> = tasks.filter(|task| has_started(task.status.state)).collect();
     tasks.order_by_key(|task| (task.staged_at, task.id.clone()));
     tasks.into_iter().map(|task| task.id.clone()).collect()
@@ -136,6 +147,8 @@ struct Follower {
     context: Context,
     headers: HeaderMap,
     app: AppId,
+    /// Set if `app` is a group.
+    group: Option<Group>,
     /// Query string of the requests to agents.
     query: String,
     with_times: bool,
@@ -158,7 +171,8 @@ impl Follower {
         // The last part of the instance's UUID, as in the output of the command line.
         let instance = task.parts().map(|(instance, _)| instance.as_str().to_owned()).unwrap_or_default();
         let start = instance.len().saturating_sub(8);
-        format!("{} | ", instance.get(start..).unwrap_or_default()).into()
+        let name = self.group.as_ref().map(|group| group.column(task)).unwrap_or_default();
+        format!("{name}{} | ", instance.get(start..).unwrap_or_default()).into()
     }
 
     fn note(&self, task: &TaskId, error: &ApiError) -> Lines {
@@ -189,14 +203,20 @@ impl Follower {
     /// Also includes tasks that have ended since the last call.
     async fn add_new(&mut self, all: &mut SelectAll<Lines>) {
         let Ok(view) = self.context.read(/* stale */ true).await else { return };
-        let new: Vec<TaskId> = started_tasks(&view, &self.app, true);
+        let new: Vec<TaskId> = match &mut self.group {
+            Some(group) => {
+                *group = Group::of(&view, &self.app);
+                group.apps().flat_map(|app| started_tasks(&view, app, true)).collect()
+            }
+            None => started_tasks(&view, &self.app, true),
+        };
         for task in new.into_iter().filter(|task| !self.shown.contains(task)).collect::<Vec<_>>() {
             if all.len() >= INSTANCES_MAX {
                 return;
             }
             // The output of a new task is shown from its beginning.
             "follow=true".clone_into(&mut self.query);
-            let has_prefix = !self.shown.is_empty();
+            let has_prefix = !self.shown.is_empty() || self.group.is_some();
             self.shown.insert(task.clone());
             match self.open(&task, has_prefix).await {
                 Ok(output) => all.push(output),

@@ -55,7 +55,7 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app stale")
             .ok("AppSummaries"),
-        route("GET /v1/apps/{app}/logs", View, app_logs::stream, "Read the output of an app")
+        route("GET /v1/apps/{app}/logs", View, app_logs::stream, "Read the output of an app or a group")
             .scoped(Path)
             .query(LOG_QUERY)
             .ok(TEXT)
@@ -271,6 +271,11 @@ pub(crate) fn all() -> Vec<Route> {
         )
         .query("stale")
         .ok("Resilience"),
+        route("POST /v1/restart", Deploy, apps::restart, "Replace all instances of several apps together")
+            .scoped(Handler)
+            .query("force")
+            .body("RestartRequest")
+            .ok("Started"),
         route("POST /v1/recovery-key", Admin, secrets::create_recovery_key, "Create a recovery key")
             .parameter("replace", FLAG, "Replace the cluster's recovery key")
             .parameter("discardSecrets", FLAG, "Also replace a data key that the leader cannot open")

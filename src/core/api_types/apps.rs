@@ -15,7 +15,12 @@ pub struct AppSummaries {
 #[serde(default, rename_all = "camelCase")]
 pub struct AppSummary {
     pub id: String,
+    /// Its name in its project, if it is on the project's network or comes from a Compose file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
     pub status: AppStatus,
+    /// Instances of the current definition that have exited with 0, which its `completion` allows.
+    pub finished: usize,
     /// The most urgent one.
     pub problem: Option<ProblemCode>,
     /// Tasks that run although a restored state does not know them.

@@ -65,6 +65,7 @@ pub struct InstanceCounts {
     pub stopping: usize,
     pub below_min_ready: usize,
     pub unknown: usize,
+    pub finished: usize,
 }
 
 /// By one instance.

@@ -112,9 +112,11 @@ fn instances(counts: &InstanceCounts, kind: ChangeKind) -> InstanceProgress {
     let running =
         counts.running.saturating_sub(outdated + counts.unhealthy + counts.below_min_ready + counts.stopping);
     let ready = running.min(counts.desired);
+    let finished = counts.finished.min(counts.desired - ready);
     InstanceProgress {
         desired: counts.desired,
-        ready,
+        ready: ready + finished,
+        finished,
         starting: counts.starting + counts.below_min_ready,
         unhealthy: counts.unhealthy,
         pending: counts.pending + counts.pending_replacements,
@@ -126,8 +128,9 @@ fn instances(counts: &InstanceCounts, kind: ChangeKind) -> InstanceProgress {
 
 /// Whether all instances are ready or outdated, so that only a deployment would change anything.
 fn has_only_outdated_left(instances: &InstanceProgress) -> bool {
-    let InstanceProgress { desired, ready, outdated, .. } = *instances;
-    let is_quiet = *instances == InstanceProgress { desired, ready, outdated, ..InstanceProgress::default() };
+    let InstanceProgress { desired, ready, finished, outdated, .. } = *instances;
+    let is_quiet =
+        *instances == InstanceProgress { desired, ready, finished, outdated, ..InstanceProgress::default() };
     is_quiet && outdated > 0 && ready + outdated >= desired
 }
 

@@ -131,6 +131,8 @@ pub struct InstanceProgress {
     pub desired: usize,
     /// Healthy, and with the current definition. At most `desired`.
     pub ready: usize,
+    /// Those of `ready` that have exited with 0, which their `completion` allows.
+    pub finished: usize,
     pub starting: usize,
     pub unhealthy: usize,
     pub pending: usize,
@@ -142,7 +144,8 @@ pub struct InstanceProgress {
 impl InstanceProgress {
     /// Whether the desired instances are ready, and there are no others.
     pub fn is_settled(&self) -> bool {
-        *self == Self { desired: self.desired, ready: self.desired, ..Self::default() }
+        *self
+            == Self { desired: self.desired, ready: self.desired, finished: self.finished, ..Self::default() }
     }
 }
 

@@ -42,6 +42,7 @@ pub mod port;
 mod port_access;
 pub mod preferences;
 pub mod project;
+mod project_label;
 pub mod proxy_tags;
 pub mod quota;
 pub mod readiness_check;

@@ -16,21 +16,22 @@ pub type TargetApp = Option<(RunSpec, bool)>;
 /// Plans the changes in `target` and `groups`.
 ///
 /// Removed apps stop first. The next step starts new apps; it has no effect, but clients of Marathon expect it.
-/// New and changed apps follow in the order of their dependencies.
+/// New and changed apps follow in the order of their dependencies. If all of them get no instances, the order is reversed,
+/// so that an app stops before those that it needs.
 pub fn plan_deployment(
     state: &ClusterState,
     target: &[(AppId, TargetApp)],
     groups: &GroupChanges,
 ) -> Result<Plan, CyclicDependencies> {
     let target = Target::of(state, target, groups);
-    let mut stops = Vec::new();
+    let mut removed = Vec::new();
     let mut starts = Vec::new();
     let mut changes: BTreeMap<&AppId, ActionKind> = BTreeMap::new();
     for (app, edit) in &target.apps {
         let current = state.current(app).map(|app_version| &app_version.spec);
         match (current, edit) {
             (None, None) => {}
-            (Some(_), None) => stops.push(action(app, ActionKind::Stop)),
+            (Some(_), None) => removed.push(*app),
             (None, Some(_)) => {
                 starts.push(action(app, ActionKind::Start));
                 changes.insert(app, ActionKind::Scale);
@@ -41,12 +42,38 @@ pub fn plan_deployment(
             }
         }
     }
-    let mut steps = vec![stops, starts];
-    for layer in layers(&target.dependencies())? {
+    let is_stop = starts.is_empty()
+        && changes
+            .keys()
+            .all(|app| matches!(target.apps.get(app), Some(Some((spec, _))) if spec.instances == 0));
+    let mut layers = layers(&target.dependencies())?;
+    if is_stop {
+        layers.reverse();
+    }
+    let mut steps = removal_steps(state, &removed);
+    steps.push(starts);
+    for layer in layers {
         steps.push(layer.iter().filter_map(|app| Some(action(app, *changes.get(app)?))).collect());
     }
     steps.retain(|actions| !actions.is_empty());
     Ok(Plan { steps: steps.into_iter().map(|actions| Step { actions }).collect() })
+}
+
+/// One step, as in Marathon. If all apps are on the network of a project, each stops before those that it needs.
+fn removal_steps(state: &ClusterState, removed: &[&AppId]) -> Vec<Vec<Action>> {
+    let stop = |app: &AppId| action(app, ActionKind::Stop);
+    let in_project = |app: &&AppId| {
+        let spec = Some(&state.current(app)?.spec).filter(|spec| spec.is_on_project_network())?;
+        Some(((*app).clone(), Some((spec.clone(), false))))
+    };
+    let before: Option<Vec<(AppId, TargetApp)>> = removed.iter().map(in_project).collect();
+    let order =
+        |before: Vec<_>| layers(&Target::of(state, &before, &GroupChanges::new()).dependencies()).ok();
+    let Some(layers) = before.and_then(order) else {
+        return vec![removed.iter().copied().map(stop).collect()];
+    };
+    let is_removed = |app: &&AppId| removed.binary_search(app).is_ok();
+    layers.iter().rev().map(|layer| layer.iter().filter(is_removed).map(stop).collect()).collect()
 }
 
 fn action(app: &AppId, kind: ActionKind) -> Action {
@@ -180,6 +207,25 @@ mod tests {
     fn plans_stop_for_removed_app() {
         check(&[an_app("/web")], &[("/web", None)], &["Stop /web"]);
         check(&[], &[("/web", None)], &[]);
+    }
+
+    #[test]
+    fn stops_apps_before_those_that_they_need() {
+        let old = [an_app("/shop/db"), an_app("/shop/web").after("/shop/db")];
+        let scaled = |db: u32, web: u32| {
+            [
+                ("/shop/db", Some(old[0].clone().instances(db))),
+                ("/shop/web", Some(old[1].clone().instances(web))),
+            ]
+        };
+        check(&old, &scaled(0, 0), &["Scale /shop/web", "Scale /shop/db"]);
+        check(&old, &scaled(2, 2), &["Scale /shop/db", "Scale /shop/web"]);
+
+        let removed = [("/shop/db", None), ("/shop/web", None)];
+        check(&old, &removed, &["Stop /shop/db, Stop /shop/web"]);
+        let network = || vec![crate::domain::Network::Project { aliases: Vec::new() }];
+        let project = old.map(|app| app.with(|spec| spec.networks = network()));
+        check(&project, &removed, &["Stop /shop/web", "Stop /shop/db"]);
     }
 
     #[test]

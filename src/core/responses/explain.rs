@@ -72,6 +72,7 @@ impl From<scheduler::InstanceCounts> for InstanceCounts {
             stopping: it.stopping,
             below_min_ready: it.below_min_ready,
             unknown: it.unknown,
+            finished: it.finished,
         }
     }
 }

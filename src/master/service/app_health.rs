@@ -25,6 +25,8 @@ pub struct AppHealth<'a> {
     pub desired: usize,
     /// At most `desired`, although more may be ready during an upgrade.
     pub ready: usize,
+    /// Instances of the current definition that have done their work. They count as `ready`.
+    pub finished: usize,
     /// Tasks that count as `ready`, but have no checks and have not opened their ports.
     pub not_listening: Vec<TaskId>,
     /// Tasks that run although a restored state does not know them.
@@ -104,6 +106,7 @@ fn health<'a>(
     let (problem, since) = match status {
         // The brake lists these apps, whose instances are missing only in the restored state.
         AppStatus::Differs => (None, None),
+        _ if desired > 0 && current_finished >= desired => (None, None),
         // The brake names the number of agents that it waits for.
         _ if !unconfirmed.is_empty() => (None, None),
         AppStatus::Failing => (Some(ProblemCode::AppFailing), failure.map(|it| it.at)),
@@ -118,5 +121,6 @@ fn health<'a>(
     };
     let not_listening = instances.iter().filter(|it| state.is_not_listening(it, now));
     let not_listening = not_listening.filter_map(|it| Some(it.task.as_ref()?.id.clone())).collect();
-    AppHealth { app: &row.id, status, problem, since, desired, ready, not_listening, unknown_tasks, failure }
+    let (app, finished) = (&row.id, current_finished);
+    AppHealth { app, status, problem, since, desired, ready, finished, not_listening, unknown_tasks, failure }
 }

@@ -27,6 +27,8 @@ pub struct InstanceCounts {
     pub below_min_ready: usize,
     /// Tasks that run although a restored state does not know them. Not part of any other count.
     pub unknown: usize,
+    /// Have done their work with the current definition. Not part of any other count.
+    pub finished: usize,
 }
 
 /// Why running instances of an app do not pass their health checks.
@@ -71,6 +73,10 @@ impl InstanceCounts {
                 .count(),
             below_min_ready: reachable().filter(|row| is_below_min_ready(state, row, now)).count(),
             unknown: unknown_tasks(state, app),
+            finished: state
+                .app_instances(app)
+                .filter(|row| row.is_finished && row.is_counted() && !state.is_outdated(row))
+                .count(),
         }
     }
 }
