@@ -194,6 +194,32 @@ def show_hostile_text(browser, master):
     print("escapes text on every page")
 
 
+def show_project(browser, master):
+    """The apps of a project have the names of its file, and a step that has ended is no problem."""
+    def service(name, cmd, **fields):
+        return {"id": name.replace("_", "-"), "cmd": cmd, "cpus": 0.1, "mem": 32, "portDefinitions": [],
+                "labels": {"compose.service": name}, "upgradeStrategy": {"minReadySeconds": 1}, **fields}
+
+    apps = [service("my_db", "sleep 1000"), service("migrate", "echo migrated", completion="required", dependencies=["my-db"])]
+    send("POST", f"{master}/v1/definitions", {"definitions": [{"id": "/blog", "apps": apps}]})
+    browser.open(f"{master}/ui/#/apps")
+    project = "//main//tbody[tr/th[a='/blog' and span='Project: 1 healthy, 1 finished']]"
+    browser.wait(f"{project}/tr[th='my_db']")
+    browser.wait(f"{project}/tr[th='migrate']/td/span[.='finished']")
+    browser.save("project")
+    browser.press("migrate")
+    browser.wait("//h1[.='migrate']/following-sibling::*[.='finished']")
+    browser.wait("//main//tbody/tr[td='finished']")
+    browser.save("finished")
+    browser.press("Logs")
+    browser.wait("//main//*[@role='log'][contains(., 'migrated')]")
+    browser.open(f"{master}/ui/#/overview")
+    browser.wait("//main//ul[@class='problems']//a[@data-app='/data/big']")
+    if browser.find("//main//ul[@class='problems']//a[starts-with(@data-app, '/blog/')]"):
+        raise SystemExit("error: an app of /blog needs attention")
+    print("shows a project with a step that has finished")
+
+
 def read_reference(browser, master):
     browser.open(f"{master}/ui/#/api?q=post+/v2/apps")
     browser.click("//main//summary[code='POST /v2/apps']")
@@ -245,6 +271,7 @@ def main():
         show_hostile_text(browser, master)
         edit_only_what_changed(browser, master, send)
         name_volumes_before_deletion(browser, master, send)
+        show_project(browser, master)
         read_reference(browser, master)
         read_documentation(browser, master)
         take_screenshots(browser, master)

@@ -2,7 +2,7 @@
 
 import { showDialog } from './dialog.js';
 import { html } from './html.js';
-import { goTo, linkTo, linkToAgent, linkToApp } from './router.js';
+import { goTo, linkTo, linkToAgent, linkToApp, linkToGroup } from './router.js';
 import { may } from './session.js';
 import { agentState, APP_STATES, icon } from './status.js';
 
@@ -10,7 +10,8 @@ const LISTED = 9;
 const dialog = document.getElementById('dialog');
 
 const entriesOf = (cluster, sections) => [
-  ...[...cluster.apps.values()].map((app) => ({ name: app.id, note: APP_STATES[app.state].label, shape: APP_STATES[app.state].shape, link: linkToApp(app.id) })),
+  ...[...cluster.apps.values()].map((app) => ({ name: app.project ? `${app.project}/${app.name}` : app.id, note: APP_STATES[app.state].label, shape: APP_STATES[app.state].shape, link: linkToApp(app.id) })),
+  ...[...new Set([...cluster.apps.values()].map((app) => app.project))].filter(Boolean).map((name) => ({ name, note: 'Project', shape: 'folder', link: linkToGroup(name) })),
   ...[...cluster.agents.values()].map((agent) => ({ name: agent.hostname, note: `Agent, ${agentState(agent).label.toLowerCase()}`, shape: agentState(agent).shape, link: linkToAgent(agent.id) })),
   ...sections.map(([page, name]) => ({ name, note: 'Page', shape: page, link: linkTo(page) })),
   { name: 'API', note: 'Reference', shape: 'events', link: linkTo('api') },

@@ -1,7 +1,7 @@
 // What state an app or agent is in, in words, and how states look.
 
 import { html } from './html.js';
-import { formatPercent } from './format.js';
+import { formatPercent, groupOf, nameOf } from './format.js';
 
 /** In the order in which health bars show them. Every state has a colour, a shape and a word. */
 export const INSTANCE_STATES = {
@@ -12,6 +12,7 @@ export const INSTANCE_STATES = {
   unreachable: 'its agent does not answer; it may still run',
   pending: 'waits for an agent with enough room',
   stopping: 'finishes its open requests and stops',
+  finished: 'has done its work, such as a migration, and is not replaced',
 };
 
 /** By urgency. The shape is one of those in index.html. */
@@ -26,8 +27,9 @@ export const APP_STATES = {
   starting: { label: 'Starting', shape: 'starting', rank: 5 },
   not_listening: { label: 'Not listening', shape: 'not_listening', rank: 6 },
   healthy: { label: 'Healthy', shape: 'healthy', rank: 6 },
+  finished: { label: 'Finished', shape: 'finished', rank: 8 },
   stopped: { label: 'Stopped', shape: 'stopped', rank: 7 },
-  unknown: { label: 'Unknown', shape: 'stopped', rank: 8 },
+  unknown: { label: 'Unknown', shape: 'stopped', rank: 9 },
 };
 
 export const nameOfState = (state) => state.replace('_', ' ');
@@ -38,14 +40,14 @@ export const icon = (shape, label = '') =>
 /** The states for the `problem` and the `status` of /v1/apps that have another name here. */
 const STATE_OF = { app_unhealthy: 'unhealthy', app_pending: 'pending', app_unreachable: 'unreachable', app_starting: 'starting', pending: 'starting', running: 'healthy' };
 
-/** Adds `counts` and `state` to an app of /v2/apps, its running deployment, and the latest one if that has failed. `summary` is from /v1/apps. */
+/** Adds `counts`, `state` and `name` to an app of /v2/apps, its running deployment, and the latest one if that has failed. `summary` is from /v1/apps. */
 export function summarizeApp(app, { placed, queued, deployment, failed, problems = [], summary = {} }) {
-  const counts = { healthy: 0, not_listening: 0, starting: 0, unhealthy: 0, unreachable: 0, pending: 0, stopping: 0, ...placed };
+  const counts = { healthy: 0, not_listening: 0, starting: 0, unhealthy: 0, unreachable: 0, pending: 0, stopping: 0, ...placed, finished: summary.finished ?? 0 };
   let state = STATE_OF[summary.problem] ?? STATE_OF[summary.status] ?? (APP_STATES[summary.status] ? summary.status : 'unknown');
   if (state === 'healthy' && problems.some(({ code }) => ['app_errors', 'upgrade_errors'].includes(code))) state = 'errors';
   if (state === 'healthy' && counts.not_listening) state = 'not_listening';
   if (state === 'failing') Object.assign(counts, { pending: 0, unhealthy: counts.unhealthy + counts.pending });
-  return { ...app, counts, state, problems, unknown: summary.unknownTasks, deployment, failed: deployment ? undefined : failed, retryInSeconds: queued?.delay.timeLeftSeconds ?? 0 };
+  return { ...app, counts, state, name: summary.service ?? nameOf(app.id), project: summary.service && groupOf(app.id), problems, unknown: summary.unknownTasks, deployment, failed: deployment ? undefined : failed, retryInSeconds: queued?.delay.timeLeftSeconds ?? 0 };
 }
 
 /** What the bar cannot say: "keeps crashing", "1 of 5 unreachable". Empty for a healthy app. */
@@ -55,6 +57,7 @@ export function describeState({ state, counts, instances, deployment, unknown })
   if (state === 'errors') return 'requests fail';
   if (state === 'deploying') return deployment?.old?.instances.length ? `deploying, ${formatPercent(deployment.new.share)} moved` : 'deploying';
   if (state === 'stopped') return 'scaled to 0';
+  if (state === 'finished') return 'finished';
   if (state === 'unknown') return 'the leader does not say how it is doing';
   const worst = ['unhealthy', 'pending', 'unreachable', 'starting', 'not_listening'].find((it) => counts[it]);
   return worst ? `${counts[worst]} of ${instances} ${nameOfState(worst)}` : '';

@@ -5,7 +5,7 @@ import { autoscalingActions, autoscalingPanel, autoscalingPath } from '../autosc
 import { styledLines } from '../colours.js';
 import { apiButton, placeholder, tableHead, tabs } from '../controls.js';
 import { deploymentPanel } from '../deployment.js';
-import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, nameOf, plural, shortId, versionLabel } from '../format.js';
+import { capitalize, contentOf, formatAgo, formatDuration, formatMemory, formatMillis, formatNumber, groupOf, plural, shortId, versionLabel } from '../format.js';
 import { followPointer, graphs, historyPath, loadHistory, sparkline } from '../graphs.js';
 import { html } from '../html.js';
 import { problemNote } from '../problems.js';
@@ -25,6 +25,7 @@ const idOf = ({ route }) => `/${route.rest}`;
 
 function taskState(task) {
   if (/UNREACHABLE/.test(task.state)) return 'unreachable';
+  if (task.state === 'TASK_FINISHED') return 'finished';
   if (task.state === 'TASK_KILLING') return 'stopping';
   if (task.state !== 'TASK_RUNNING') return 'starting';
   if (task.isNotListening) return 'not_listening';
@@ -98,7 +99,7 @@ function vitals({ usage, history }) {
 // ---- instances ---------------------------------------------------------------------------------------------------
 
 const instanceRow = (app, task, version, usage) => {
-  const state = taskState(task), cause = task.healthCheckResults?.find((it) => !it.alive)?.lastFailureCause, [port] = task.ports ?? [];
+  const state = taskState(task), cause = task.healthCheckResults?.find((it) => !it.alive)?.lastFailureCause, [port] = (state !== 'finished' && task.ports) || [];
   return html`<tr key="${task.id}">
     <th scope="row"><a class="cover mono" data-row href="${linkToApp(app.id, { tab: 'logs', tasks: task.id })}">${icon(state, nameOfState(state))}${shortId(task.id)}</a></th>
     <td class="${state === 'unhealthy' && 'problem'}">${nameOfState(state)}${cause && html`<span class="soft">, ${cause}</span>`}</td>
@@ -108,10 +109,10 @@ const instanceRow = (app, task, version, usage) => {
     <td class="wide number">${usage ? formatNumber(usage.used.cpus, 2) : '–'}</td>
     <td class="wide number">${usage ? formatMemory(usage.used.mem) : '–'}</td>
     <td class="wide soft">${formatAgo(task.startedAt ?? task.stagedAt)}</td>
-    <td class="number">${may('deployer') && html`<button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button>`}</td></tr>`;
+    <td class="number">${may('deployer') && state !== 'finished' && html`<button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button>`}</td></tr>`;
 };
 
-const ORDER = ['unhealthy', 'unreachable', 'starting', 'not_listening', 'healthy', 'stopping'];
+const ORDER = ['unhealthy', 'unreachable', 'starting', 'not_listening', 'healthy', 'stopping', 'finished'];
 /** Other problems have a panel, or are among the notes of the explanation. */
 const NOTED_PROBLEMS = ['app_errors', 'upgrade_errors', 'app_on_one_host'];
 const ROWS = 200;
@@ -185,7 +186,8 @@ export const appView = {
     const [explanation, endpoints, hosts, autoscaling, summaries] = await Promise.all([get(`${path}/explain`), get(`/v1/endpoints?app=${id}`),
       ...[`/v1/hosts?app=${id}`, autoscalingPath(id), `/v1/apps?app=${id}`].map(getOptional)]);
     const notListening = new Set(summaries?.apps[0]?.notListeningTasks);
-    const tasks = app.tasks.filter((task) => !HAS_ENDED.test(task.state)).map((task) => ({ ...task, isNotListening: notListening.has(task.id) }));
+    const isShown = (task) => !HAS_ENDED.test(task.state) || (task.state === 'TASK_FINISHED' && summaries?.apps[0]?.finished > 0);
+    const tasks = app.tasks.filter(isShown).map((task) => ({ ...task, isNotListening: notListening.has(task.id) }));
     Object.assign(data, { explanation, endpoints, tasks, hosts: hosts?.hosts ?? [], canAutoscale: Boolean(autoscaling), autoscaling: autoscaling?.apps[0], isMissing: false });
   },
 
@@ -199,7 +201,7 @@ export const appView = {
     const group = groupOf(id), hasImage = Boolean(app.containers || app.container?.docker);
     return html`
       <p class="crumbs"><a href="#/apps">Apps</a> / ${group !== '/' && html`<a href="${linkToGroup(group)}">${group.slice(1)}</a> / `}</p>
-      <header class="page app"><h1>${nameOf(id)}</h1><span class="status">${icon(APP_STATES[app.state].shape)}${describeState(app) || 'healthy'}</span>
+      <header class="page app"><h1>${app.name}</h1><span class="status">${icon(APP_STATES[app.state].shape)}${describeState(app) || 'healthy'}</span>
         <div class="buttons">${apiButton}${may('deployer') && html`<button data-do="restart" data-app="${id}">Restart</button><button data-do="scale" data-app="${id}">Scale</button>
           ${data.canAutoscale && html`<button data-do="autoscale" data-app="${id}">Autoscale</button>`}`}</div></header>
       <dl class="facts">

@@ -2,7 +2,7 @@
 
 import { toCurl } from '../api.js';
 import { apiButton, commandLine, moreRows, queryButton, sortHeader } from '../controls.js';
-import { contentOf, formatAgo, formatMemory, formatNumber, groupOf, nameOf, plural } from '../format.js';
+import { contentOf, formatAgo, formatMemory, formatNumber, groupOf, plural } from '../format.js';
 import { html } from '../html.js';
 import { linkTo, linkToApp, linkToGroup } from '../router.js';
 import { may } from '../session.js';
@@ -23,7 +23,7 @@ const COLUMNS = {
 function matches(app, search) {
   return search.toLowerCase().split(/\s+/).filter(Boolean).every((word) => {
     const [key, value] = word.split('=');
-    return value === undefined ? app.id.toLowerCase().includes(word) : (app.labels[key] ?? '').startsWith(value);
+    return value === undefined ? [app.id, `${groupOf(app.id)}/${app.name}`].some((name) => name.toLowerCase().includes(word)) : (app.labels[key] ?? '').startsWith(value);
   });
 }
 
@@ -40,13 +40,25 @@ const ROWS = 150;
 
 const sum = (list, value) => list.reduce((total, item) => total + value(item), 0);
 
+const worstOf = (members) => members.reduce((a, b) => (APP_STATES[b.state].rank < APP_STATES[a.state].rank ? b : a));
+
+/** "1 failing, 2 healthy, 1 finished" */
+const countStates = (members) => Object.entries(APP_STATES).map(([state, { label }]) => [members.filter((app) => app.state === state).length, label])
+  .filter(([count]) => count).map(([count, label]) => `${count} ${label.toLowerCase()}`).join(', ');
+
+/** Above the apps of a group. A project has it also when it is the only group, with the state of the whole. */
+function groupHeading(group, members, isOnly) {
+  const isProject = members.some((app) => app.project), { shape, label } = APP_STATES[worstOf(members).state];
+  return (isProject || !isOnly) && html`<tr class="group"><th colspan="7" scope="rowgroup"><a href="${linkToGroup(group)}">${isProject && icon(shape, label)}${group}</a><span>${isProject ? `Project: ${countStates(members)}` : members.length}</span></th></tr>`;
+}
+
 /** One row for a whole group, when there are too many apps for one page. */
 function groupRow(group, members) {
   const counts = Object.fromEntries(Object.keys(members[0].counts).map((state) => [state, sum(members, (app) => app.counts[state])]));
-  const worst = members.reduce((a, b) => (APP_STATES[b.state].rank < APP_STATES[a.state].rank ? b : a));
+  const worst = worstOf(members);
   const bad = members.filter((app) => APP_STATES[app.state].rank <= APP_STATES.pending.rank).length;
   return html`<tr key="${group}"><th scope="row"><a class="cover" data-row href="${linkToGroup(group)}">${icon(APP_STATES[worst.state].shape, APP_STATES[worst.state].label)}${group}</a></th>
-    <td class="state">${healthBar({ counts })}<span>${plural(members.length, 'app')}${bad > 0 && html`, <b>${bad} ${bad === 1 ? 'needs' : 'need'} attention</b>`}</span></td>
+    <td class="state">${healthBar({ counts })}<span>${plural(members.length, members.some((app) => app.project) ? 'service' : 'app')}${bad > 0 && html`, <b>${bad} ${bad === 1 ? 'needs' : 'need'} attention</b>`}</span></td>
     <td class="number">${formatNumber(sum(members, (app) => app.cpus * app.instances), 0)}</td>
     <td class="number">${formatMemory(sum(members, (app) => app.mem * app.instances))}</td><td class="wide"></td><td class="wide roomy"></td><td class="wide"></td></tr>`;
 }
@@ -56,8 +68,8 @@ function groups(apps) {
   for (const app of apps) byGroup.set(groupOf(app.id), [...byGroup.get(groupOf(app.id)) ?? [], app]);
   if (apps.length > ROWS && byGroup.size > 1) return html`<tbody key="groups">${[...byGroup].map(([group, members]) => groupRow(group, members))}</tbody>`;
   return [...byGroup].map(([group, members]) => html`<tbody key="${group}">
-    ${byGroup.size > 1 && html`<tr class="group"><th colspan="7" scope="rowgroup"><a href="${linkToGroup(group)}">${group}</a><span>${members.length}</span></th></tr>`}
-    ${members.map((app) => row(app, nameOf(app.id)))}</tbody>`);
+    ${groupHeading(group, members, byGroup.size === 1)}
+    ${members.map((app) => row(app, app.name))}</tbody>`);
 }
 
 export const appsView = {
@@ -91,7 +103,7 @@ export const appsView = {
       </div>
       <table class="apps">
         <thead><tr>${Object.entries(COLUMNS).map(([id, { label, kind }]) => sortHeader(id === 'name' ? '' : id, label, (sort || 'name') === id, kind))}</tr></thead>
-        ${isFlat ? html`<tbody key="all">${shown.slice(0, ROWS).map((app) => row(app, html`<span><span class="soft">${groupOf(app.id)}/</span>${nameOf(app.id)}</span>`))}</tbody>` : groups(shown)}
+        ${isFlat ? html`<tbody key="all">${shown.slice(0, ROWS).map((app) => row(app, html`<span><span class="soft">${groupOf(app.id)}/</span>${app.name}</span>`))}</tbody>` : groups(shown)}
       </table>
       ${isFlat && moreRows(shown.length, ROWS, 'app')}
       ${!shown.length && html`<div class="empty"><h2>No app matches</h2><p>${plural(inGroup.length, 'app')} ${inGroup.length === 1 ? 'is' : 'are'} hidden by the filter. <a href="#/apps">Show all</a></p>

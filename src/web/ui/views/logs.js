@@ -21,14 +21,14 @@ const ALL = 'all';
 const LINE = /^(?:(\w{8}) \| )?(?:(\d{4}-\d\d-\d\dT[\d:.]+Z) )?(.*)$/s;
 
 /** @param {Task} task */
-const isRunning = (task) => task.state === 'TASK_RUNNING';
+const hasOutput = (task) => ['TASK_RUNNING', 'TASK_FINISHED'].includes(task.state);
 
 /**
  * A task's id, or ALL. The default stays while the page is open, although a crashing app starts and stops.
  * @param {Context} context
  */
 function chosen({ route, data }) {
-  data.defaultLog ??= (!data.tasks.some(isRunning) && data.failed) || ALL;
+  data.defaultLog ??= (!data.tasks.some(hasOutput) && data.failed) || ALL;
   return route.query.get('tasks')?.split(',').at(-1) || data.defaultLog;
 }
 
@@ -75,7 +75,7 @@ class Follower {
   }
 
   connect() {
-    const task = chosen(this.context), running = task === ALL ? this.context.data.tasks.filter(isRunning).map((it) => it.id) : [task];
+    const task = chosen(this.context), running = task === ALL ? this.context.data.tasks.filter(hasOutput).map((it) => it.id) : [task];
     const tail = Math.max(TAIL_MIN, Math.floor(LINES_KEPT / Math.max(1, running.length))), { signal } = this.stop;
     this.first = running.length === 1 ? shortId(running[0]) : '';
     const onOpen = () => { Object.assign(this, { lines: [], arrived: [], end: '' }); this.pane.replaceChildren(); this.report(); };
@@ -151,7 +151,7 @@ export const logsTab = {
 
   /** @param {Context} context */
   render(context) {
-    const { data: { tasks, failed }, route } = context, open = chosen(context), count = tasks.filter(isRunning).length;
+    const { data: { tasks, failed }, route } = context, open = chosen(context), count = tasks.filter(hasOutput).length;
     const ids = new Set([...tasks.slice(0, CHIPS).map((task) => task.id), failed ?? ALL, open]);
     ids.delete(ALL);
     const name = `${route.rest.replaceAll('/', '_')}${open === ALL ? '' : `-${shortId(open)}`}.log`;

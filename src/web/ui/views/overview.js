@@ -21,9 +21,11 @@ const headline = (count) => {
   return `${NUMBERS[count] ?? count} ${count === 1 ? 'thing needs' : 'things need'} attention`;
 };
 
+const unfinished = (app) => Math.max(0, app.instances - app.counts.finished);
+
 function vitals({ apps, agents, resilience }) {
-  const all = [...apps.values()], wanted = all.reduce((sum, app) => sum + app.instances, 0);
-  const active = all.filter((app) => app.instances), ready = [...agents.values()].filter(isAvailable);
+  const all = [...apps.values()], wanted = all.reduce((sum, app) => sum + unfinished(app), 0);
+  const active = all.filter(unfinished), ready = [...agents.values()].filter(isAvailable);
   // During an upgrade, more instances run than needed.
   const healthy = all.reduce((sum, app) => sum + Math.min(app.counts.healthy, app.instances), 0), total = (part) => ready.reduce((sum, agent) => sum + agent[part].cpus, 0);
   const closed = all.reduce((sum, app) => sum + app.counts.not_listening, 0);
