@@ -21,6 +21,9 @@ const SIMILARITY_MIN: f64 = 0.6;
 /// Maximum number of a group's apps in an error.
 const MEMBERS_SHOWN: usize = 8;
 
+/// All apps and pods.
+pub(super) const LIST_PATH: &str = "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods";
+
 /// Parses the path of an app. The leading slash is optional.
 pub(super) fn parse_name(name: &str) -> Result<AppId, ExitError> {
     AppId::parse(name).map_err(|error| {
@@ -83,6 +86,16 @@ pub(super) struct AppWithSummary {
 }
 
 impl AppWithSummary {
+    /// Its name in its project.
+    pub(super) fn service(&self) -> &str {
+        self.summary.service.as_deref().or(self.app.id.rsplit('/').next()).unwrap_or_default()
+    }
+
+    /// Whether all its instances have done their work. Unlike its status, this also holds during a deployment.
+    pub(super) fn has_finished(&self) -> bool {
+        self.app.instances > 0 && self.summary.finished >= self.app.instances
+    }
+
     /// The service ports, such as `10001 (private)`.
     pub(super) fn ports(&self) -> impl Iterator<Item = String> {
         let remark = |port: &u16| if self.summary.private_ports.contains(port) { " (private)" } else { "" };

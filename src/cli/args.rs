@@ -46,17 +46,17 @@ pub enum AppCommand {
     Ps {
         #[command(flatten)]
         master: MasterAddress,
-        /// Path of an app or a group, such as /web; the leading slash is optional
+        /// Path of an app, a project or another group, such as /web; the leading slash is optional
         app: Option<String>,
         /// Output format; 'wide' adds columns
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
     },
-    /// Show the health of the cluster, or details of an app, agent or deployment
+    /// Show the health of the cluster, or details of an app, project, agent or deployment
     Status {
         #[command(flatten)]
         master: MasterAddress,
-        /// App, agent (host name or id) or deployment (id)
+        /// App, project or other group, agent (host name or id) or deployment (id)
         name: Option<String>,
         /// 'json' prints the master's response, 'yaml' the definition of an app without its defaults
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
@@ -131,7 +131,7 @@ pub enum AppCommand {
         #[command(flatten)]
         follow: FollowFlags,
     },
-    /// Print the output of an app or of one of its instances
+    /// Print the output of an app, of one of its instances, or of a project
     Logs {
         #[command(flatten)]
         master: MasterAddress,
@@ -191,17 +191,17 @@ pub enum AppCommand {
         #[command(flatten)]
         flags: autoscale::AutoscaleFlags,
     },
-    /// Replace all instances of apps step by step, or one instance by its id
+    /// Replace all instances of apps or projects step by step, or one instance by its id
     Restart(AppsFlags),
-    /// Stop apps without deleting them: scale them to 0
+    /// Stop apps or projects without deleting them: scale them to 0
     Stop {
         #[command(flatten)]
         flags: AppsFlags,
-        /// Do not ask before stopping several apps, or apps with persistent volumes
+        /// Do not ask before stopping a group, several apps, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
     },
-    /// Start stopped apps with their earlier number of instances
+    /// Start stopped apps or projects with their earlier number of instances
     Start(AppsFlags),
     /// Go back to the previous definition of an app
     Rollback {
@@ -271,17 +271,17 @@ pub enum AppCommand {
         #[command(flatten)]
         flags: lock::LockFlags,
     },
-    /// Delete apps and stop their instances
+    /// Delete apps or projects, and stop their instances
     Delete {
         #[command(flatten)]
         master: MasterAddress,
-        /// Paths of the apps
+        /// Paths of apps, projects or other groups
         #[arg(required = true, value_name = "APP")]
         apps: Vec<String>,
         /// Delete their persistent volumes at once, instead of after the agents' --volume-retention
         #[arg(long)]
         purge: bool,
-        /// Do not ask before deleting several apps, or apps with persistent volumes
+        /// Do not ask before deleting a group, several apps, or apps with persistent volumes
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -294,7 +294,7 @@ pub enum AppCommand {
 pub struct AppsFlags {
     #[command(flatten)]
     master: MasterAddress,
-    /// Paths of the apps
+    /// Paths of apps, projects or other groups
     #[arg(required = true, value_name = "APP")]
     apps: Vec<String>,
     #[command(flatten)]
@@ -428,7 +428,7 @@ pub struct UpdateFlags {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct LogFlags {
-    /// App, or the id of an instance as 'platformd ps APP' lists it
+    /// App, project or other group, or the id of an instance as 'platformd ps APP' lists it
     #[arg(value_name = "APP|INSTANCE")]
     pub name: String,
     /// Print the output of the last task that failed or ended; for an instance, that of its task before the current one
@@ -546,15 +546,13 @@ pub(crate) fn run(
             Box::pin(async move { autoscale::autoscale(&master.connect()?, &flags).await })
         }
         AppCommand::Scale { master, app, instances, yes, force, follow } => Box::pin(async move {
-            changes::scale(&master.connect()?, &[app], instances, force.force, yes, &follow).await
+            changes::scale(&master.connect()?, &app, instances, force.force, yes, &follow).await
         }),
         AppCommand::Restart(AppsFlags { master, apps, force, follow }) => {
             Box::pin(async move { changes::restart(&master.connect()?, &apps, force.force, &follow).await })
         }
         AppCommand::Stop { flags: AppsFlags { master, apps, force, follow }, yes } => {
-            Box::pin(
-                async move { changes::scale(&master.connect()?, &apps, 0, force.force, yes, &follow).await },
-            )
+            Box::pin(async move { changes::stop(&master.connect()?, &apps, force.force, yes, &follow).await })
         }
         AppCommand::Start(AppsFlags { master, apps, force, follow }) => {
             Box::pin(async move { changes::start(&master.connect()?, &apps, force.force, &follow).await })

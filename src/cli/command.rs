@@ -25,7 +25,7 @@ pub enum ClientCommand {
     Explain {
         #[command(flatten)]
         master: MasterAddress,
-        /// Path of an app, such as /web, or name of a job
+        /// Path of an app or a project, such as /web, or name of a job
         #[arg(value_name = "APP|JOB")]
         app: String,
     },

@@ -19,6 +19,7 @@ mod definitions;
 pub mod documents;
 mod exit;
 mod follow;
+mod groups;
 mod old_masters;
 pub mod output;
 

@@ -4,6 +4,7 @@ pub(super) mod explain;
 pub(super) mod failure;
 pub(super) mod lists;
 mod print;
+pub(super) mod projects;
 pub(super) mod rebalance;
 pub mod screen;
 pub mod table;

@@ -1,7 +1,9 @@
-//! Commands that change apps: `scale`, `stop`, `start`, `restart`, `delete`, `rollback`, `promote`, `pause` and `resume`; and
-//! `wait`.
+//! Commands that change apps and groups: `scale`, `stop`, `start`, `restart`, `delete`, `rollback`, `promote`, `pause` and
+//! `resume`; and `wait`.
 
-use std::collections::BTreeSet;
+mod group;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
@@ -14,12 +16,13 @@ use super::volumes;
 use crate::apps::{self, api_path, not_found, parse_name};
 use crate::client::http::{MasterClient, Response, get, get_optional, send, send_change};
 use crate::client::json::Json;
-use crate::client::marathon::{Accepted, App, Tasks};
+use crate::client::marathon::{Accepted, App, OneApp, Tasks};
 use crate::definitions::{definition, replace, restore_pod};
 use crate::follow::{Change, ChangeKind, follow};
+use crate::groups::{self, Group, Named, resolve_app};
 use crate::output::print;
 use crate::output::screen::confirm;
-use crate::output::table::count_of;
+use crate::output::table::{count_of, join};
 use crate::{ExitError, FollowFlags, exit_code};
 use platformd_core::api_types::definitions::VersionList;
 use platformd_core::api_types::deployments::{Deployment, DeploymentList};
@@ -36,19 +39,43 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn scale(
     master: &MasterClient,
-    names: &[String],
+    name: &str,
     instances: u32,
     force: bool,
     is_confirmed: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let apps = find_each(master, names).await?;
+    let names = [name.to_owned()];
+    let Targets { apps, groups } = find_each(master, &names).await?;
+    if let Some(group) = groups.first() {
+        return Err(not_found(master, &group.id).await);
+    }
     let has_data = volumes::announce_scaling(master, &apps, instances).await;
     master.announce();
-    confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, names, has_data, is_confirmed)?;
-    let body = Json::field("instances", instances);
-    let changes = apps.into_iter().map(|(app, _)| (app, Some(body.clone()))).collect();
-    change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
+    confirm_change(if instances == 0 { "Stop" } else { "Scale down" }, &names, has_data, is_confirmed)?;
+    let requests =
+        apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", instances)))).collect();
+    follow(master, &send_each(master, requests, ChangeKind::Scale, force).await?, follow_flags).await
+}
+
+pub(crate) async fn stop(
+    master: &MasterClient,
+    names: &[String],
+    force: bool,
+    is_confirmed: bool,
+    follow_flags: &FollowFlags,
+) -> Result<(), ExitError> {
+    let targets = find_each(master, names).await?;
+    let has_data = volumes::announce_scaling(master, &targets.all_apps(), 0).await;
+    master.announce();
+    targets.confirm("Stop", names, has_data, is_confirmed)?;
+    let requests =
+        targets.apps.into_iter().map(|(app, _)| (app, Some(Json::field("instances", 0)))).collect();
+    let mut changes = send_each(master, requests, ChangeKind::Scale, force).await?;
+    for group in &targets.groups {
+        changes.extend(group::stop(master, group, force).await?);
+    }
+    follow_any(master, &changes, follow_flags).await
 }
 
 /// Scales stopped apps to the number of instances that they had before.
@@ -58,33 +85,35 @@ pub(crate) async fn start(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let mut changes = Vec::new();
-    for (id, app) in find_each(master, names).await? {
+    let Targets { apps, groups } = find_each(master, names).await?;
+    let mut requests = Vec::new();
+    for (id, app) in apps {
         match app.instances {
             0 => {
-                let instances = instances_before_stop(master, &id).await?;
-                changes.push((id, Some(Json::field("instances", instances))));
+                let instances = version_before_stop(master, &id).await?.map_or(1, |it| it.instances);
+                requests.push((id, Some(Json::field("instances", instances))));
             }
             instances => {
                 print(&format!("{id} is not stopped; it has {}\n", count_of(instances, "instance")))?;
             }
         }
     }
-    if changes.is_empty() {
-        return Ok(());
+    let mut changes = send_each(master, requests, ChangeKind::Scale, force).await?;
+    for group in &groups {
+        changes.extend(group::start(master, group, force).await?);
     }
-    change_each(master, changes, ChangeKind::Scale, force, follow_flags).await
+    follow_any(master, &changes, follow_flags).await
 }
 
-/// The number of instances in the latest version that had any, or 1 if there is no such version.
-async fn instances_before_stop(master: &MasterClient, id: &AppId) -> Result<usize, ExitError> {
+/// The latest version that had instances.
+async fn version_before_stop(master: &MasterClient, id: &AppId) -> Result<Option<App>, ExitError> {
     for version in apps::versions(master, id).await?.iter().take(COMPARED_VERSIONS_MAX) {
         let earlier: App = apps::get(master, id, &format!("/versions/{version}")).await?;
         if earlier.instances > 0 {
-            return Ok(earlier.instances);
+            return Ok(Some(earlier));
         }
     }
-    Ok(1)
+    Ok(None)
 }
 
 pub(crate) async fn restart(
@@ -98,9 +127,13 @@ pub(crate) async fn restart(
     {
         return restart_instance(master, name, &task).await;
     }
-    let apps = find_each(master, names).await?;
-    let changes = apps.into_iter().map(|(app, _)| (app, None)).collect();
-    change_each(master, changes, ChangeKind::Definition, force, follow_flags).await
+    let Targets { apps, groups } = find_each(master, names).await?;
+    let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
+    let mut changes = send_each(master, requests, ChangeKind::Definition, force).await?;
+    for group in &groups {
+        changes.extend(group::restart(master, group, force).await?);
+    }
+    follow_any(master, &changes, follow_flags).await
 }
 
 /// Kills a task, so that it is replaced. There is no deployment to wait for.
@@ -129,14 +162,21 @@ pub(crate) async fn delete(
         let text = "'/' is the group of all apps; name those to delete: platformd delete APP... ('platformd ps' lists them)";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    let apps = find_each(master, names).await?;
-    let (has_data, to_purge) = volumes::announce_deletion(master, &apps, is_purge).await?;
+    let targets = find_each(master, names).await?;
+    let (has_data, mut to_purge) = volumes::announce_deletion(master, &targets.all_apps(), is_purge).await?;
+    let projects: BTreeSet<AppId> = targets.groups.iter().flat_map(group::projects).collect();
+    to_purge.extend(volumes::announce_project_deletion(master, &projects, is_purge).await?);
+    let secrets = group::compose_secrets(master, &projects).await?;
     master.announce();
-    confirm_change("Delete", names, has_data, is_confirmed)?;
-    let requests = apps.into_iter().map(|(app, _)| (app, None)).collect();
-    let changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
+    targets.confirm("Delete", names, has_data, is_confirmed)?;
+    let requests = targets.apps.into_iter().map(|(app, _)| (app, None)).collect();
+    let mut changes = send_each(master, requests, ChangeKind::Deletion, true).await?;
+    for group in &targets.groups {
+        changes.extend(group::delete(master, group).await?);
+    }
+    let secrets = group::delete_secrets(master, &secrets).await;
     volumes::purge_all(master, &to_purge).await?;
-    follow(master, &changes, follow_flags).await
+    follow(master, &changes, follow_flags).await.and(secrets)
 }
 
 /// Asks once on a terminal before an action that takes several apps, or data, out of service.
@@ -154,28 +194,62 @@ fn confirm_change(
     }
 }
 
-/// Looks up all named apps. Call it before changing any of them, so that nothing changes if a name is misspelled.
-async fn find_each(master: &MasterClient, names: &[String]) -> Result<Vec<(AppId, App)>, ExitError> {
-    let mut found = Vec::new();
-    for name in names {
-        let id = parse_name(name)?;
-        let app = apps::find(master, &id).await?;
-        found.push((id, app));
+/// What the names of a command stand for. No group contains another one, or one of `apps`.
+struct Targets {
+    apps: Vec<(AppId, App)>,
+    groups: Vec<Group>,
+}
+
+impl Targets {
+    /// Also the members of the groups.
+    fn all_apps(&self) -> Vec<(AppId, App)> {
+        let members = self.groups.iter().flat_map(|group| &group.members);
+        self.apps.iter().cloned().chain(members.map(|(id, it)| (id.clone(), it.app.clone()))).collect()
     }
-    Ok(found)
+
+    /// Always asks about a group, since its name may have been meant as that of an app.
+    fn confirm(
+        &self,
+        action: &str,
+        names: &[String],
+        has_data: bool,
+        is_confirmed: bool,
+    ) -> Result<(), ExitError> {
+        if self.groups.is_empty() || is_confirmed {
+            return confirm_change(action, names, has_data, is_confirmed);
+        }
+        let apps = self.apps.iter().map(|(id, _)| id.to_string());
+        confirm(&format!("{action} {}?", join(apps.chain(self.groups.iter().map(group::describe)), ", and ")))
+    }
 }
 
-/// Sends one request per app to scale, restart or delete it, then waits for all the deployments.
-async fn change_each(
-    master: &MasterClient,
-    requests: Vec<(AppId, Option<Json>)>,
-    kind: ChangeKind,
-    force: bool,
-    follow_flags: &FollowFlags,
-) -> Result<(), ExitError> {
-    follow(master, &send_each(master, requests, kind, force).await?, follow_flags).await
+/// Looks up all named apps and groups. Call it before changing any of them, so that nothing changes if a name is misspelled.
+async fn find_each(master: &MasterClient, names: &[String]) -> Result<Targets, ExitError> {
+    let (mut apps, mut groups) = (Vec::new(), BTreeMap::new());
+    for name in names {
+        if let Ok(id) = parse_name(name)
+            && let Some(OneApp { app }) = get_optional(master, &api_path(&id)).await?
+        {
+            apps.push((id, app));
+            continue;
+        }
+        match groups::find_unless_app(master, name).await? {
+            Some(Named::App(id)) => apps.push((id.clone(), apps::find(master, &id).await?)),
+            Some(Named::Group(group)) => drop(groups.insert(group.id.clone(), group)),
+            None => return Err(not_found(master, &parse_name(name)?).await),
+        }
+    }
+    let named: Vec<AppId> = groups.keys().cloned().collect();
+    let is_covered = |id: &AppId| named.iter().any(|group| apps::is_in_group(id.as_str(), group));
+    apps.retain(|(id, _)| !is_covered(id));
+    Ok(Targets { apps, groups: groups.into_values().filter(|group| !is_covered(&group.id)).collect() })
 }
 
+async fn follow_any(master: &MasterClient, changes: &[Change], flags: &FollowFlags) -> Result<(), ExitError> {
+    if changes.is_empty() { Ok(()) } else { follow(master, changes, flags).await }
+}
+
+/// Sends one request per app to scale, restart or delete it.
 async fn send_each(
     master: &MasterClient,
     requests: Vec<(AppId, Option<Json>)>,
@@ -268,7 +342,7 @@ pub(crate) async fn pause(master: &MasterClient, name: &str) -> Result<(), ExitE
 
 /// Promotes, pauses or resumes the current upgrade of an app, as `what` says.
 async fn change_upgrade(master: &MasterClient, name: &str, what: &str) -> Result<Change, ExitError> {
-    let id = parse_name(name)?;
+    let id = resolve_app(master, name).await?;
     let app = apps::find(master, &id).await?;
     let Some(deployment) = app.running_deployment().map(str::to_owned) else {
         return Err(ExitError::new(exit_code::FAILED, format!("{id} has no upgrade to {what}")));
@@ -312,7 +386,7 @@ pub(crate) async fn wait(
     name: &str,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let id = parse_name(name)?;
+    let id = resolve_app(master, name).await?;
     let timeout = wait_for_pending_keys(master, &id, follow_flags.timeout).await?;
     let app = apps::find(master, &id).await?;
     let running: DeploymentList = get(master, "/v1/deployments").await?;
@@ -352,7 +426,7 @@ pub(crate) async fn rollback(
     version: Option<&str>,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let id = parse_name(name)?;
+    let id = resolve_app(master, name).await?;
     let app = apps::find(master, &id).await?;
     let versions = apps::versions(master, &id).await?;
     let versions: Vec<&str> = versions.iter().map(String::as_str).collect();

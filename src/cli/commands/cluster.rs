@@ -7,12 +7,18 @@ use hyper::{Method, StatusCode};
 use super::jobs;
 use crate::client::http::{MasterClient, send, send_request};
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
+use crate::groups::{self, Named};
 use crate::output::explain::{format_explanation, format_job_explanation};
 use crate::output::print;
+use crate::output::projects::{format_heading, urgency};
 use crate::output::rebalance::format_rebalance;
 use crate::output::what_if::{format_what_if, placement_problem, request_body};
 use crate::{ExitError, apps, exit_code};
 use platformd_core::api_types::what_if::CancelledMoves;
+use platformd_core::domain::Sorting as _;
+
+/// Maximum number of a group's apps that `explain` covers.
+const EXPLAINED_APPS_MAX: usize = 20;
 
 /// Changes to simulate. Each flag may be repeated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
@@ -73,7 +79,21 @@ pub async fn explain(master: &MasterClient, name: &str) -> Result<(), ExitError>
 }
 
 async fn explain_app(master: &MasterClient, name: &str) -> Result<String, ExitError> {
-    Ok(format_explanation(&apps::explain(master, &apps::parse_name(name)?).await?))
+    let group = match groups::resolve(master, name).await? {
+        Named::App(id) => return Ok(format_explanation(&apps::explain(master, &id).await?)),
+        Named::Group(group) => group,
+    };
+    let mut members: Vec<_> = group.members.iter().collect();
+    members.order_by_key(|(id, it)| (urgency(it.summary.status), id));
+    let mut text = format_heading(&group, "Instances:     ".len());
+    for (id, it) in members.iter().take(EXPLAINED_APPS_MAX) {
+        text.push('\n');
+        text.extend(group.is_project().then(|| format!("Service:       {}\n", it.service())));
+        text.push_str(&format_explanation(&apps::explain(master, id).await?));
+    }
+    let more = members.len().saturating_sub(EXPLAINED_APPS_MAX);
+    text.extend((more > 0).then(|| format!("\nand {more} more; name an app to explain it\n")));
+    Ok(text)
 }
 
 /// Prints the outcome of simulated changes.

@@ -64,7 +64,8 @@ fn lost(error: io::Error) -> ExitError {
 pub(crate) async fn find_task(master: &MasterClient, name: &str) -> Result<String, ExitError> {
     let app = match logs::find(master, name).await? {
         Source::Task(task) => return Ok(task),
-        Source::App(app) => app,
+        // A group gets the error that names its apps.
+        Source::App(app) | Source::Group(app) => app,
     };
     let found = apps::find(master, &app).await?;
     let tasks: Vec<&Task> =

@@ -1,14 +1,16 @@
-//! `platformd logs`: output of an app's instances.
+//! `platformd logs`: output of the instances of an app or a group.
 
 use crate::apps::{is_short_id, not_found, parse_name};
 use crate::client::http::{MasterClient, ResponseStream, encode_segment, get, get_stream};
 use crate::client::marathon::{Tasks, short_id};
+use crate::groups::{self, Named};
 use crate::output::{now, print_bytes, print_note};
 use crate::{ExitError, LogFlags, LogRange, exit_code};
 use platformd_core::domain::{AppId, TaskId, Timestamp};
 
 pub(crate) enum Source {
     App(AppId),
+    Group(AppId),
     /// A task that has started.
     Task(String),
 }
@@ -16,14 +18,14 @@ pub(crate) enum Source {
 pub(crate) async fn logs(master: &MasterClient, flags: &LogFlags) -> Result<(), ExitError> {
     let path = match find(master, &flags.name).await? {
         Source::Task(task) => format!("/v1/tasks/{}", encode_segment(&task)),
-        Source::App(app) => format!("/v1/apps{app}"),
+        Source::App(app) | Source::Group(app) => format!("/v1/apps{app}"),
     };
     let previous = if flags.previous { "previous=true&" } else { "" };
     print_stream(master, get_stream(master, &format!("{path}/logs?{previous}{}", query(&flags.range))).await?)
         .await
 }
 
-/// Finds an app, or a task by its id, by the short id of its instance, or as `FRAMEWORK/TASK`.
+/// Finds an app, a group, or a task by its id, by the short id of its instance, or as `FRAMEWORK/TASK`.
 pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, ExitError> {
     // Agents may have the output of a task that no longer exists.
     if TaskId::new(name).without_container().parts().is_some() {
@@ -41,8 +43,12 @@ pub(crate) async fn find(master: &MasterClient, name: &str) -> Result<Source, Ex
     let Tasks { tasks } = get(master, "/v2/tasks").await?;
     let ids = tasks.iter().map(|task| task.id.as_str());
     let mut named = ids.filter(|id| *id == name || short_id(id) == name);
-    match (named.next(), app) {
-        (Some(task), _) => Ok(Source::Task(task.to_owned())),
+    if let Some(task) = named.next() {
+        return Ok(Source::Task(task.to_owned()));
+    }
+    match (groups::find_unless_app(master, name).await?, app) {
+        (Some(Named::App(app)), _) => Ok(Source::App(app)),
+        (Some(Named::Group(group)), _) => Ok(Source::Group(group.id)),
         (None, _) if is_short_id(name) => {
             let text = format!(
                 "there is no app or instance {name}; 'platformd ps APP' lists instances, and 'platformd logs APP' also has the \

@@ -1,43 +1,52 @@
-//! `platformd ps`: apps, or the instances of one app.
+//! `platformd ps`: all apps, those of a group, or the instances of one app.
 
 use serde::{Deserialize, Serialize};
 
 use super::brake;
-use crate::apps::{self, AppWithSummary, parse_name};
+use crate::apps::{self, AppWithSummary};
 use crate::client::http::{MasterClient, get};
 use crate::client::json::Json;
 use crate::client::marathon::{Apps, OneApp, Task, short_id};
+use crate::groups::{self, Group, Named};
 use crate::output::failure::describe_failure;
 use crate::output::screen::Screen;
 use crate::output::table::{Column, Width, age, column, count_of, format_table, join};
 use crate::output::{now, print};
 use crate::{ExitError, OutputFormat};
-use platformd_core::domain::{AppId, Timestamp};
+use platformd_core::domain::Timestamp;
 
-const APPS_PATH: &str = "/v2/apps?embed=apps.lastTaskFailure&embed=apps.pods";
+/// Maximum number of a project's apps whose host names are listed.
+const HOSTED_APPS_MAX: usize = 20;
 
-const APP_COLUMNS: &[Column<AppWithSummary>] = &[
-    column("APP", Width::Shrinks, |it, _| it.app.id.clone()),
-    column("RUNNING", Width::Full, |AppWithSummary { app, summary }, _| {
-        let count = format!("{}/{}", app.tasks_running + summary.unknown_tasks, app.instances);
-        if app.placement.every_agent { format!("{count} every agent") } else { count }
-    }),
-    column("HEALTHY", Width::Full, |AppWithSummary { app, summary }, _| {
-        let is_known = !app.health_checks.is_empty() && summary.unknown_tasks == 0;
-        match summary.not_listening {
-            0 if is_known => format!("{}/{}", app.tasks_healthy, app.instances),
-            0 => String::new(),
-            count => format!("{count} not listening"),
-        }
-    }),
-    column("STATUS", Width::Status, |it, _| it.summary.status.as_str().to_owned()),
-    column("UPDATED", Width::Full, |it, now| age(&it.app.version, now)),
-    column("PORT", Width::Full, |it, _| join(it.ports(), ",")),
-    column("IMAGE OR COMMAND", Width::Shrinks, |it, _| it.app.image_or_command()),
-    column("CPU", Width::WideOnly, |it, _| it.app.cpus.to_string()),
-    column("MEM", Width::WideOnly, |it, _| it.app.mem.to_string()),
-    column("VERSION", Width::WideOnly, |it, _| it.app.version.clone()),
-];
+const APP_COLUMNS: &[Column<AppWithSummary>] =
+    &app_columns(column("APP", Width::Shrinks, |it, _| it.app.id.clone()));
+const SERVICE_COLUMNS: &[Column<AppWithSummary>] =
+    &app_columns(column("SERVICE", Width::Shrinks, |it, _| it.service().to_owned()));
+
+const fn app_columns(name: Column<AppWithSummary>) -> [Column<AppWithSummary>; 10] {
+    [
+        name,
+        column("RUNNING", Width::Full, |AppWithSummary { app, summary }, _| {
+            let count = format!("{}/{}", app.tasks_running + summary.unknown_tasks, app.instances);
+            if app.placement.every_agent { format!("{count} every agent") } else { count }
+        }),
+        column("HEALTHY", Width::Full, |it @ AppWithSummary { app, summary }, _| {
+            let is_known = !app.health_checks.is_empty() && summary.unknown_tasks == 0 && !it.has_finished();
+            match summary.not_listening {
+                0 if is_known => format!("{}/{}", app.tasks_healthy, app.instances),
+                0 => String::new(),
+                count => format!("{count} not listening"),
+            }
+        }),
+        column("STATUS", Width::Status, |it, _| it.summary.status.as_str().to_owned()),
+        column("UPDATED", Width::Full, |it, now| age(&it.app.version, now)),
+        column("PORT", Width::Full, |it, _| join(it.ports(), ",")),
+        column("IMAGE OR COMMAND", Width::Shrinks, |it, _| it.app.image_or_command()),
+        column("CPU", Width::WideOnly, |it, _| it.app.cpus.to_string()),
+        column("MEM", Width::WideOnly, |it, _| it.app.mem.to_string()),
+        column("VERSION", Width::WideOnly, |it, _| it.app.version.clone()),
+    ]
+}
 
 pub(crate) const TASK_COLUMNS: &[Column<Task>] = &[
     column("INSTANCE", Width::Full, |task, _| short_id(&task.id).to_owned()),
@@ -74,31 +83,34 @@ pub(crate) async fn ps(
     if super::frameworks::find_unless_app(master, app).await?.is_some() {
         return super::frameworks::status(master, app, format).await;
     }
-    let id = parse_name(app)?;
+    let id = match groups::resolve(master, app).await? {
+        Named::App(id) => id,
+        Named::Group(group) if format == OutputFormat::Json => return group.print_json(master).await,
+        Named::Group(group) => return print(&format_group(master, &group, format).await),
+    };
     if format == OutputFormat::Json {
         return Json::of(&apps::get::<OneApp<OnlyTasks>>(master, &id, "").await?.app).print();
     }
-    let table = match apps::find_with_summary(master, &id).await {
-        Ok(app) => format_instances(&app, now(), format, &Screen::stdout()),
-        Err(error) => return list_group(master, &id, format).await.unwrap_or(Err(error)),
-    };
+    let table =
+        format_instances(&apps::find_with_summary(master, &id).await?, now(), format, &Screen::stdout());
     print(&(table + &super::hosts::host_footer(master, Some(&id)).await))
 }
 
-/// `None` if no app is known to be in this group.
-async fn list_group(
-    master: &MasterClient,
-    group: &AppId,
-    format: OutputFormat,
-) -> Option<Result<(), ExitError>> {
-    let Apps { mut apps } = get(master, &format!("{APPS_PATH}&id={group}/")).await.ok()?;
-    apps.retain(|app| apps::is_in_group(&app.id, group));
-    let apps = apps::with_summaries(master, apps, "").await.ok().filter(|apps| !apps.is_empty())?;
-    Some(print(&format_table(&apps, APP_COLUMNS, now(), format, &Screen::stdout())))
+/// Formats the apps of a group. Those of a project have their names in it, and are followed by its host names.
+pub(crate) async fn format_group(master: &MasterClient, group: &Group, format: OutputFormat) -> String {
+    if !group.is_project() {
+        return format_table(group.apps(), APP_COLUMNS, now(), format, &Screen::stdout());
+    }
+    let mut hosts = Vec::new();
+    for (id, _) in group.members.iter().filter(|(_, it)| !it.app.ports.is_empty()).take(HOSTED_APPS_MAX) {
+        hosts.extend(super::hosts::host_lines(master, Some(id)).await);
+    }
+    let table = format_table(group.apps(), SERVICE_COLUMNS, now(), format, &Screen::stdout());
+    if hosts.is_empty() { table } else { format!("{table}\n{}\n", hosts.join("\n")) }
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {
-    let response: Json = get(master, APPS_PATH).await?;
+    let response: Json = get(master, apps::LIST_PATH).await?;
     if format == OutputFormat::Json {
         return response.print();
     }
@@ -115,7 +127,7 @@ async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitErr
 
 /// Formats the tasks of an app, then what a table cannot show: pending instances and the last failure.
 pub(crate) fn format_instances(
-    AppWithSummary { app, summary }: &AppWithSummary,
+    found @ AppWithSummary { app, summary }: &AppWithSummary,
     now: Timestamp,
     format: OutputFormat,
     screen: &Screen,
@@ -126,6 +138,9 @@ pub(crate) fn format_instances(
         output = format_table(&app.tasks, TASK_COLUMNS, now, format, screen);
     } else if app.instances == 0 {
         output.push_str(&format!("{id} is stopped; 'platformd start {id}' starts it\n"));
+    }
+    if found.has_finished() {
+        output.push_str(&format!("{id} has finished; 'platformd restart {id}' runs it again\n"));
     }
     if !summary.not_listening_tasks.is_empty() {
         let ids = join(summary.not_listening_tasks.iter().map(|task| short_id(task)), ", ");
@@ -139,8 +154,8 @@ pub(crate) fn format_instances(
             "{tasks} running outside the restored state, until 'platformd brake release'\n"
         ));
     }
-    let pending =
-        app.instances.saturating_sub(app.tasks.iter().filter(|task| task.is_live()).count() + unknown);
+    let live = app.tasks.iter().filter(|task| task.is_live()).count();
+    let pending = app.instances.saturating_sub(live + unknown + summary.finished);
     if pending > 0 {
         let instances = count_of(pending, "instance");
         output.push_str(&format!("{instances} pending; 'platformd explain {id}' says why\n"));

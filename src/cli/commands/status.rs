@@ -1,13 +1,13 @@
-//! `platformd status`: the cluster on one screen, or one app, agent or deployment.
+//! `platformd status`: the cluster on one screen, or one app, group, agent or deployment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::brake;
 use super::deploy::needs_upgrade;
 use super::images::{Images, describe_pull};
-use super::ps::{TASK_COLUMNS, format_instances};
+use super::ps::{TASK_COLUMNS, format_group, format_instances};
 use crate::apps::{self, AppWithSummary, api_path, parse_name};
 use crate::client::http::{MasterClient, encode_segment, get, get_optional};
 use crate::client::json::Json;
@@ -16,7 +16,9 @@ use crate::client::without_leader::{FindLocalMaster, look};
 use crate::definitions::changed_fields;
 use crate::documents::yaml;
 use crate::follow::describe_pause;
+use crate::groups::{self, Group, Named};
 use crate::output::lists::{AGENT_ID_CHARS, format_agents, quorum_problem};
+use crate::output::projects::{describe_projects, format_heading};
 use crate::output::screen::{Screen, truncate};
 use crate::output::table::{age, count_of, format_table, join};
 use crate::output::terminal::escape_line;
@@ -24,11 +26,13 @@ use crate::output::versions;
 use crate::output::{now, print};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::agents::Agent;
+use platformd_core::api_types::apps::AppSummaries;
 use platformd_core::api_types::definitions::DefinitionList;
 use platformd_core::api_types::deployments::{AppDeployment, Deployment, Upgrade};
 use platformd_core::api_types::explain::Explanation;
 use platformd_core::api_types::members::{Member, MemberList};
 use platformd_core::api_types::status::{ClusterStatus, Problem, ProblemCode, Subject};
+use platformd_core::api_types::volumes::VolumeList;
 use platformd_core::domain::{AppId, Timestamp};
 
 /// Maximum number of versions that `status APP` lists.
@@ -80,16 +84,13 @@ pub(crate) async fn status(
 async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Result<(), ExitError> {
     let screen = Screen::stdout();
     // An app takes precedence over an agent with the same name.
+    if name.starts_with('/') {
+        return app_or_group(master, groups::resolve(master, name).await?, format).await;
+    }
     if let Ok(id) = parse_name(name)
-        && (name.starts_with('/') || apps::exists(master, &id).await?)
+        && apps::exists(master, &id).await?
     {
-        app(master, &id, format, &screen).await?;
-        if format == OutputFormat::Json {
-            return Ok(());
-        }
-        return print(
-            &(super::hosts::host_footer(master, Some(&id)).await + &problem_footer(master, &id).await),
-        );
+        return app_or_group(master, Named::App(id), format).await;
     }
     match get_optional::<Json>(master, &format!("/v1/deployments/{}", encode_segment(name))).await? {
         Some(found) if format == OutputFormat::Json => return found.print(),
@@ -100,6 +101,9 @@ async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Resul
     // Several agents have the same host name if one has lost its data directory.
     found.retain(|agent| is_named(&agent.decode_or_default(), name));
     if found.is_empty() {
+        if let Some(named) = groups::find_unless_app(master, name).await? {
+            return app_or_group(master, named, format).await;
+        }
         if let Ok(id) = parse_name(name)
             && let Some(error) = apps::no_app(master, &id).await
         {
@@ -114,6 +118,39 @@ async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Resul
         agent(master, &row, format, &screen).await?;
     }
     Ok(())
+}
+
+async fn app_or_group(master: &MasterClient, named: Named, format: OutputFormat) -> Result<(), ExitError> {
+    let id = match named {
+        Named::App(id) => id,
+        Named::Group(found) if format == OutputFormat::Json => return found.print_json(master).await,
+        Named::Group(found) => return group(master, &found, format).await,
+    };
+    app(master, &id, format, &Screen::stdout()).await?;
+    if format == OutputFormat::Json {
+        return Ok(());
+    }
+    print(&(super::hosts::host_footer(master, Some(&id)).await + &problem_footer(master, &id).await))
+}
+
+async fn group(master: &MasterClient, group: &Group, format: OutputFormat) -> Result<(), ExitError> {
+    let mut text = format_heading(group, "Deployment:   ".len());
+    let deployments: BTreeSet<&str> = group.apps().filter_map(|it| it.app.running_deployment()).collect();
+    text.extend((!deployments.is_empty()).then(|| format!("Deployment:   {}\n", join(deployments, ", "))));
+    let volumes: VolumeList = get(master, &format!("/v1/volumes?app={}", group.id)).await.unwrap_or_default();
+    text.extend(
+        volumes.volumes.iter().map(|it| format!("Volume:       {}, {}\n", it.describe(), it.status.as_str())),
+    );
+    text.push_str(&format!("\n{}", format_group(master, group, format).await));
+    let ClusterStatus { problems, .. } = get(master, "/v1/status").await?;
+    let describe = |problem: &Problem| {
+        let Some(Subject::App(app)) = &problem.subject else { return None };
+        let member = group.apps().find(|it| it.app.id == *app)?;
+        Some(format!("  {}: {}\n", group.name_of(member), escape_line(&problem.message)))
+    };
+    let lines: String = problems.iter().filter_map(describe).collect();
+    text.extend((!lines.is_empty()).then(|| format!("\nNeeds attention:\n{lines}")));
+    print(&text)
 }
 
 /// The problems of an app that its instances do not show.
@@ -131,7 +168,7 @@ async fn problem_footer(master: &MasterClient, app: &AppId) -> String {
 /// Prints what `platformd deploy` needs to create the app or pod again.
 async fn print_definition(master: &MasterClient, name: Option<&str>) -> Result<(), ExitError> {
     let missing = || ExitError::new(exit_code::USAGE, "-o yaml prints the definition of an app; name one");
-    let id = parse_name(name.ok_or_else(missing)?)?;
+    let id = groups::resolve_app(master, name.ok_or_else(missing)?).await?;
     let Some(list) = get_optional::<DefinitionList>(master, &format!("/v1/definitions?app={id}")).await?
     else {
         apps::find(master, &id).await?;
@@ -181,7 +218,12 @@ async fn cluster(
     if format == OutputFormat::Json {
         Json::of(&RawCluster { masters: &masters, cluster }).print()?;
     } else {
-        print(&format_cluster(&members, cluster.map(|it| it.decode(master)).transpose()?.as_ref()))?;
+        let status: Option<ClusterStatus> = cluster.map(|it| it.decode(master)).transpose()?;
+        let summaries: AppSummaries = match status {
+            Some(_) => get(master, "/v1/apps").await.unwrap_or_default(),
+            None => AppSummaries::default(),
+        };
+        print(&format_cluster(&members, status.as_ref(), &describe_projects(&summaries.apps)))?;
         if cluster.is_some() {
             print(&super::hosts::host_footer(master, None).await)?;
         }
@@ -193,7 +235,7 @@ async fn cluster(
 }
 
 /// `status` is `None` if the master has no state.
-fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String {
+fn format_cluster(members: &[Member], status: Option<&ClusterStatus>, projects: &[String]) -> String {
     let unreachable = members.iter().filter(|member| !member.is_reachable);
     let mut problems: Vec<Problem> =
         unreachable.map(|it| Problem::unreachable_master(it.http.clone())).collect();
@@ -204,6 +246,9 @@ fn format_cluster(members: &[Member], status: Option<&ClusterStatus>) -> String 
         members.len()
     )];
     lines.extend(status.into_iter().flat_map(describe_numbers));
+    lines.extend(
+        (!projects.is_empty()).then(|| format!("Projects:     {}", projects.join("\n              "))),
+    );
     let none = ClusterStatus::default();
     let status = status.unwrap_or(&none);
     lines.extend(versions::summary(members, &status.agent_versions).map(|it| format!("Versions:     {it}")));
@@ -491,8 +536,8 @@ Needs attention:
   /web: 3 desired, 2 pending
   is far away
 ";
-        assert_eq!(format_cluster(&members, Some(&from(status))), expected);
+        assert_eq!(format_cluster(&members, Some(&from(status)), &[]), expected);
         let members: Vec<Member> = from(json!([master("a:1", false, true)]));
-        assert_eq!(format_cluster(&members, None), "Masters:      1 of 1 reachable, leader none\n");
+        assert_eq!(format_cluster(&members, None, &[]), "Masters:      1 of 1 reachable, leader none\n");
     }
 }

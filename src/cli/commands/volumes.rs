@@ -293,6 +293,36 @@ pub(crate) async fn announce_deletion(
     }
 }
 
+/// Names the volumes of projects that are about to be deleted. Returns those to purge afterwards.
+pub(crate) async fn announce_project_deletion(
+    master: &MasterClient,
+    projects: impl IntoIterator<Item = &AppId>,
+    is_purge: bool,
+) -> Result<Vec<VolumeInfo>, ExitError> {
+    let mut volumes = Vec::new();
+    for project in projects {
+        // Older masters lack the route, and have no projects.
+        let list = http::get_optional::<VolumeList>(master, &format!("/v1/volumes?app={project}")).await?;
+        volumes.extend(list.unwrap_or_default().volumes);
+    }
+    volumes.retain(|volume| matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped));
+    if volumes.is_empty() {
+        return Ok(volumes);
+    }
+    let names = name_volumes(&volumes);
+    if !is_purge {
+        print_note(&format!(
+            "the data stays in {names} for the agent's --volume-retention, 7 days by default; until then, deploying the \
+             project again takes it back"
+        ));
+        return Ok(Vec::new());
+    }
+    // Fails before anything is deleted if the caller or the cluster cannot purge.
+    purge(master, Vec::new()).await?;
+    print_note(&format!("this deletes the data of {names} for good"));
+    Ok(volumes)
+}
+
 pub(crate) async fn purge_all(master: &MasterClient, volumes: &[VolumeInfo]) -> Result<(), ExitError> {
     for volumes in volumes.chunks(PURGED_VOLUMES_MAX) {
         purge(master, volumes.iter().map(VolumeInfo::full_name).collect()).await?;

@@ -10,7 +10,11 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         format!("App:           {}", explanation.app),
         format!("Instances:     {}", instances(explanation)),
     ];
-    lines.extend(details(explanation));
+    let counts = &explanation.instances;
+    // Nothing is left to place.
+    if counts.finished == 0 || counts.finished < counts.desired {
+        lines.extend(details(explanation));
+    }
     lines.join("\n") + "\n"
 }
 
@@ -71,6 +75,7 @@ fn instances(explanation: &Explanation) -> String {
     let counts = [
         (it.unknown, "running outside the restored state"),
         (it.running, "running"),
+        (it.finished, "finished"),
         (it.starting, "starting"),
         (it.unreachable, "unreachable"),
         (it.outdated, "outdated"),

@@ -30,6 +30,7 @@ mod measurements;
 mod members;
 mod mesos;
 mod placement;
+mod project_commands;
 mod project_data;
 mod readiness;
 mod recovery;

@@ -301,8 +301,11 @@ async fn commands_tell_a_group_from_a_missing_app() {
     master.deploy("id: /shop\napps: [{id: web, cmd: serve, instances: 0}]\n").await.expect(0, &[]);
     master.deploy("id: /other/shop/db\ncmd: unrelated\ninstances: 0\n").await.expect(0, &[]);
     master.run("ps shop", "").await.expect(0, &["/shop/web"]);
-    master.run("logs shop", "").await.expect(1, &["/shop is a group; name one of its apps: /shop/web\n"]);
-    master.run("status shop", "").await.expect(1, &["/shop is a group"]);
+    master.run("logs shop", "").await.expect(1, &["Group '/shop' has no output: no instance has run"]);
+    master.run("status shop", "").await.expect(0, &["Group:        /shop\nApps:         1 stopped\n"]);
+    for line in ["scale shop 2", "exec shop true", "rollback shop"] {
+        master.run(line, "").await.expect(1, &["/shop is a group; name one of its apps: /shop/web\n"]);
+    }
     master
         .run("autoscale shop/web --min 5 --max 2 --cpu 50", "")
         .await
