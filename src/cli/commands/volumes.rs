@@ -197,7 +197,8 @@ async fn wait_for_swap(
     volume: &VolumeInfo,
     flags: &RestoreFlags,
 ) -> Result<(), ExitError> {
-    if flags.replace.is_none() || flags.follow.detach {
+    // The volume of a project is replaced only while its apps are stopped.
+    if flags.replace.is_none() || flags.follow.detach || !apps::exists(master, &volume.app).await? {
         return Ok(());
     }
     let version = apps::find(master, &volume.app).await?.version;

@@ -65,7 +65,7 @@ impl IngressTable {
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.ports.iter().map(|port| port.address).collect()
+        self.ports.iter().map(|port| port.listeners.as_ref().map_or(port.address, |it| it.address)).collect()
     }
 
     pub fn router(&self) -> &Router {

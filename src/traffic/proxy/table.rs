@@ -332,6 +332,7 @@ impl RoutingTable {
     /// Opens the ports of the ingress, unless they are open.
     pub fn open_ingress(&mut self) {
         self.ingress.listen(&mut self.workers);
+        self.workers.reserved = self.ingress.addresses();
     }
 
     /// Takes over the sockets and the state of the previous proxy.

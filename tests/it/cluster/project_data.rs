@@ -57,7 +57,7 @@ fn image_with_files(tag: &str) -> Option<TestImage> {
     let dir = tempfile::tempdir().unwrap();
     let script = format!(
         "mkdir -m 750 data; echo seed >data/log; ln -s /etc data/link; id=$(docker create {0}); \
-         tar --owner=1002 --group=1003 -c data | docker cp -a - $id:/ && docker commit $id {0}; s=$?; docker rm $id; exit $s",
+         tar --owner=1002 --group=1003 -c data | docker cp - $id:/ && docker commit $id {0}; s=$?; docker rm $id; exit $s",
         image.name()
     );
     let output = Command::new("sh").args(["-c", &script]).current_dir(dir.path()).output().unwrap();

@@ -100,6 +100,7 @@ fn keeps_instances_with_the_volume_when_their_agent_drains_or_is_lost() {
     assert_eq!(removed.refusal(), Some(&Refusal::AgentInUse(agent.clone())));
     cluster.record(vec![
         Command::SetProjectVolume { project: shop(), volume: None },
+        Command::RecordVolumes { agent: agent.clone(), volumes: Vec::new() },
         Command::RemoveAgent { agent },
     ]);
     cluster.settle();
