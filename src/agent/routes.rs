@@ -5,6 +5,7 @@ pub(super) mod exec;
 pub(super) mod executor;
 pub(super) mod files;
 mod from_master;
+mod image;
 #[cfg(not(feature = "sim"))]
 pub(super) mod mesos;
 pub(super) mod usage;
@@ -81,6 +82,7 @@ pub fn router(
         .route("/ready", get(show_readiness))
         .route("/metrics", get(show_metrics))
         .route("/v1/exec", post(run_command))
+        .route("/v1/image", get(image::inspect))
         .route("/v1/tasks", get(list_tasks))
         .route("/v1/tasks/{id}/files", get(read_file))
         .route("/v1/usage", get(show_usage))

@@ -1,7 +1,10 @@
 //! What the agent needs from a container runtime that stores images.
 
+use std::path::PathBuf;
+
 use futures_util::future::BoxFuture;
 
+use platformd_core::domain::image::ImageDetails;
 use platformd_core::domain::{PullProgress, UnusedImage};
 
 /// Percentage of the runtime's disk above which unused images are deleted, unless `--image-gc-threshold` overrides it.
@@ -11,12 +14,29 @@ pub const IMAGE_GC_PERCENT: u8 = 85;
 /// The logins of the cluster, by registry.
 pub type Logins = std::collections::BTreeMap<String, platformd_core::domain::RegistryLogin>;
 
+/// File in a task's directory with the credentials for its pull.
+pub const PULL_CONFIG: &str = "pull-config";
+
+pub struct ImageQuery {
+    /// As in the definition.
+    pub name: String,
+    /// What the app runs.
+    pub digest: Option<String>,
+    /// A file with credentials, which may not exist.
+    pub pull_secret: Option<PathBuf>,
+    /// Whether to ask the registry.
+    pub resolve: bool,
+}
+
 pub trait ImageStore: Send + Sync + 'static {
     /// Replaces all earlier ones.
     fn set_logins(&self, logins: Logins);
 
     /// The pulls that tasks wait for now.
     fn pulls(&self) -> Vec<PullProgress>;
+
+    /// Pulls nothing. An image that the runtime does not have declares nothing.
+    fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>>;
 
     /// The reason for disk pressure on the runtime's disk, if any.
     fn check_disk(&self) -> BoxFuture<'_, Option<String>>;

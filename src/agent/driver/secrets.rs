@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::image_store::PULL_CONFIG;
 use super::task_dir::create_task_dir;
 use platformd_base::env::text;
 use platformd_core::domain::{TaskLaunch, VolumeSource, secret_name};
@@ -18,9 +19,6 @@ use platformd_core::domain::{TaskLaunch, VolumeSource, secret_name};
 /// Subdirectory of a task's directory, for secret files. They are outside the sandbox because the API exposes the
 /// sandbox.
 pub(super) const SECRETS: &str = "secrets";
-
-/// File in a task's directory with the credentials for its pull.
-const PULL_CONFIG: &str = "pull-config";
 
 /// Largest value of an environment variable.
 const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;

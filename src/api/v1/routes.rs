@@ -55,6 +55,10 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app stale")
             .ok("AppSummaries"),
+        route("GET /v1/apps/{app}/image", Deploy, images::inspect, "Ask an agent about the image of an app")
+            .scoped(Path)
+            .parameter("resolve", FLAG, "Also ask the registry what the tag names now")
+            .ok("ImageDetails"),
         route("GET /v1/apps/{app}/logs", View, app_logs::stream, "Read the output of an app or a group")
             .scoped(Path)
             .query(LOG_QUERY)

@@ -25,6 +25,9 @@ pub struct VolumeInfo {
     pub reserved_bytes: Option<u64>,
     /// `None` while a task uses the volume.
     pub used_bytes: Option<u64>,
+    /// The names at its top. Empty while a task uses the volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<String>,
     /// About when its retention ends.
     pub expires_at: Option<String>,
 }

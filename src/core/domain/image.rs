@@ -84,6 +84,17 @@ pub fn is_image_digest(text: &str) -> bool {
     }
 }
 
+/// What an agent has found out about an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ImageDetails {
+    /// The paths of its `VOLUME` instructions.
+    pub volumes: Vec<String>,
+    pub has_health_check: bool,
+    /// What its tag names now. `None` unless the registry was asked.
+    pub registry_digest: Option<String>,
+}
+
 /// Registry digests, by the name of the image in the definition.
 pub type ImageDigests = BTreeMap<String, String>;
 

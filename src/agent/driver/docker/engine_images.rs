@@ -54,13 +54,16 @@ impl Engine {
         Ok(containers.into_iter().filter_map(|container| container.image_id).collect())
     }
 
-    /// Succeeds if the registry has the image.
+    /// Succeeds if the registry has the image, and returns its digest.
     pub(super) async fn find_in_registry(
         &self,
         image: &str,
         credentials: Option<DockerCredentials>,
-    ) -> Result<(), CallError> {
-        within(CHANGE_TIMEOUT, self.docker()?.inspect_registry_image(image, credentials)).await.map(drop)
+    ) -> Result<Option<String>, CallError> {
+        Ok(within(CHANGE_TIMEOUT, self.docker()?.inspect_registry_image(image, credentials))
+            .await?
+            .descriptor
+            .digest)
     }
 
     /// Removes one name. With its last name the engine deletes the image, unless a container uses it.

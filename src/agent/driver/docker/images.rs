@@ -12,14 +12,14 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::DockerSettings;
-use super::credentials::CredentialFiles;
+use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine};
 use super::pull::Puller;
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
-use crate::driver::image_store::{ImageStore, Logins};
+use crate::driver::image_store::{ImageQuery, ImageStore, Logins};
 use platformd_base::env;
-use platformd_core::domain::image::UNUSED_IMAGES_MAX;
+use platformd_core::domain::image::{ImageDetails, UNUSED_IMAGES_MAX, is_image_digest};
 use platformd_core::domain::{ImageName, PullProgress, UnusedImage};
 
 /// Below this free space on the engine's disk, the agent reports disk pressure.
@@ -171,22 +171,12 @@ impl Images {
         let (Some(registry), 1) = (registries.first(), registries.len()) else {
             return Err("it is not from exactly one registry".to_owned());
         };
-        let docker_config = self.docker_config.clone();
-        let of_cluster = self.puller.login(registry);
-        let files =
-            CredentialFiles { pull_secret: pulled.pull_secret, sandbox: None, docker_config, of_cluster };
-        let registry = (*registry).to_owned();
-        let current = env::blocking(move || files.read(&registry)).await.unwrap_or_default();
-        let is_same_registry =
-            |name: &String| ImageName::parse(name).is_some_and(|name| registries.contains(name.registry()));
-        let earlier =
-            pulled.credentials.filter(|it| *it != current && pulled.names.iter().all(is_same_registry));
         let mut outcome = Ok(());
-        for credentials in [Some(current), earlier].into_iter().flatten() {
+        for credentials in self.credentials(registry, pulled).await {
             let login = credentials.login().await.credentials;
             outcome = Ok(());
             for (name, _) in &digests {
-                outcome = outcome.and(self.engine.find_in_registry(name, login.clone()).await);
+                outcome = outcome.and(self.engine.find_in_registry(name, login.clone()).await.map(drop));
             }
             if outcome.is_ok() {
                 break;
@@ -194,11 +184,65 @@ impl Images {
         }
         outcome.map_err(|error| error.into_driver_error("cannot pull it again").to_string())
     }
+
+    /// The credentials to try for an image: the current ones, then those of its latest pull.
+    async fn credentials(&self, registry: &str, pulled: PulledImage) -> Vec<Credentials> {
+        let docker_config = self.docker_config.clone();
+        let of_cluster = self.puller.login(registry);
+        let files =
+            CredentialFiles { pull_secret: pulled.pull_secret, sandbox: None, docker_config, of_cluster };
+        let name = registry.to_owned();
+        let current = env::blocking(move || files.read(&name)).await.unwrap_or_default();
+        let is_same_registry =
+            |name: &String| ImageName::parse(name).is_some_and(|name| name.registry() == registry);
+        let earlier =
+            pulled.credentials.filter(|it| *it != current && pulled.names.iter().all(is_same_registry));
+        [Some(current), earlier].into_iter().flatten().collect()
+    }
+
+    async fn inspect_image(&self, query: ImageQuery) -> Result<ImageDetails, String> {
+        let name = ImageName::parse(&query.name).ok_or("the image has an invalid name")?;
+        let exact =
+            query.digest.as_deref().filter(|it| is_image_digest(it)).map(|digest| name.with_digest(digest));
+        let found = self.engine.find_image(exact.as_deref().unwrap_or(&query.name)).await;
+        let image = found
+            .map_err(|error| error.into_driver_error("cannot inspect the image").to_string())?
+            .unwrap_or_default();
+        let config = image.config.unwrap_or_default();
+        let test = config.healthcheck.and_then(|check| check.test).unwrap_or_default();
+        let mut details = ImageDetails {
+            volumes: BTreeSet::from_iter(config.volumes.unwrap_or_default()).into_iter().collect(),
+            has_health_check: test.first().is_some_and(|kind| kind != "NONE"),
+            registry_digest: None,
+        };
+        if query.resolve {
+            let mut pulled = self.pulled.get(&image.id.unwrap_or_default()).await.unwrap_or_default();
+            pulled.pull_secret =
+                query.pull_secret.into_iter().chain(pulled.pull_secret).find(|file| file.exists());
+            let mut outcome = Ok(None);
+            for credentials in self.credentials(name.registry(), pulled).await {
+                outcome =
+                    self.engine.find_in_registry(&query.name, credentials.login().await.credentials).await;
+                if outcome.is_ok() {
+                    break;
+                }
+            }
+            let digest =
+                outcome.map_err(|error| error.into_driver_error("cannot ask the registry").to_string())?;
+            details.registry_digest =
+                Some(digest.filter(|it| is_image_digest(it)).ok_or("the registry has named no digest")?);
+        }
+        Ok(details)
+    }
 }
 
 impl ImageStore for Images {
     fn set_logins(&self, logins: Logins) {
         *lock(&self.puller.logins) = logins;
+    }
+
+    fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>> {
+        self.inspect_image(query).boxed()
     }
 
     fn pulls(&self) -> Vec<PullProgress> {
