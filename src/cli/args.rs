@@ -76,10 +76,11 @@ pub enum AppCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
     },
-    /// Create or update apps from JSON or YAML files, and wait until they run
+    /// Create or update apps from JSON, YAML or Compose files, and wait until they run
     ///
     /// A file contains apps, pods or groups. It replaces the whole definition of an app, except that
-    /// the number of instances stays if the file does not set it. Exits with 6 if the new version does not run.
+    /// the number of instances stays if the file does not set it. A Compose file becomes a group with an app for each
+    /// service. Exits with 6 if the new version does not run.
     #[command(after_long_help = DEPLOY_EXAMPLE)]
     Deploy {
         #[command(flatten)]

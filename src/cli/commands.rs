@@ -8,7 +8,7 @@ pub(super) mod changes;
 pub mod cluster;
 pub(super) mod cluster_secret;
 pub mod datacenters;
-pub(super) mod deploy;
+pub mod deploy;
 pub mod drain;
 pub(super) mod events;
 pub(super) mod exec;

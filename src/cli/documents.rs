@@ -19,7 +19,7 @@ use platformd_core::api_types::definitions::Warning;
 use platformd_core::api_types::error::{ErrorBody, InvalidField};
 
 /// Maximum size of a file with definitions, which exceeds the largest request that a master accepts.
-const FILE_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum number of errors that are printed.
 const ERRORS_MAX: usize = 20;

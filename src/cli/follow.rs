@@ -22,6 +22,7 @@ use platformd_core::api_types::progress::{
     self, CHANGES_MAX, ChangeProgress, DETAILED_MAX, NoteCode, Outcome, ProgressRequest, WAIT_MILLIS_MAX,
 };
 pub(super) use platformd_core::api_types::progress::{Change, ChangeKind};
+use platformd_core::domain::AppId;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,6 +54,17 @@ pub(super) async fn follow(
     changes: &[Change],
     flags: &FollowFlags,
 ) -> Result<(), ExitError> {
+    let running = wait(master, changes, flags).await?.unwrap_or_default();
+    let ports = ports::service_ports(master, &running.iter().collect::<Vec<_>>()).await;
+    ports.iter().try_for_each(|line| print(&format!("{line}\n")))
+}
+
+/// As [`follow`], but leaves the ports to the caller. Returns the apps that run, or `None` with `--detach`.
+pub(super) async fn wait(
+    master: &MasterClient,
+    changes: &[Change],
+    flags: &FollowFlags,
+) -> Result<Option<Vec<AppId>>, ExitError> {
     let mut screen = Progress::new(Screen::stdout());
     if flags.detach {
         // A definition that has not changed may belong to an earlier deployment.
@@ -62,10 +74,10 @@ pub(super) async fn follow(
         let lines = changes.iter().map(|it| {
             format!("{}: deployment {} started", it.app, known.next().as_ref().unwrap_or(&it.deployment))
         });
-        return screen.update(lines.collect());
+        return screen.update(lines.collect()).map(|()| None);
     }
     tokio::select! {
-        end = follow_all(master, changes, flags.timeout, &mut screen) => end,
+        end = follow_all(master, changes, flags.timeout, &mut screen) => end.map(Some),
         _ = tokio::signal::ctrl_c() => {
             let text = "interrupted; the deployment continues; 'platformd status' shows it";
             Err(ExitError::new(exit_code::FAILED, text))
@@ -96,7 +108,7 @@ async fn follow_all(
     changes: &[Change],
     timeout: Duration,
     screen: &mut Progress,
-) -> Result<(), ExitError> {
+) -> Result<Vec<AppId>, ExitError> {
     let (started, mut last_response, mut tag) = (Instant::now(), Instant::now(), None);
     let mut followed: Vec<Followed> = changes.iter().cloned().map(Followed::new).collect();
     loop {
@@ -139,10 +151,10 @@ async fn follow_all(
             return Err(ExitError::new(exit_code::NOT_RUNNING, text));
         }
     }
-    let running = followed.iter().filter(|it| it.progress.instances.desired > 0).map(|it| &it.change.app);
-    let ports = ports::service_ports(master, &running.collect::<Vec<_>>()).await;
     print(&format!("Done in {} s.\n", started.elapsed().as_secs()))?;
-    ports.iter().try_for_each(|line| print(&format!("{line}\n")))
+    let running =
+        followed.into_iter().filter(|it| it.progress.instances.desired > it.progress.instances.finished);
+    Ok(running.map(|it| it.change.app).collect())
 }
 
 fn describe_many(unfinished: &[Followed]) -> String {
@@ -302,7 +314,11 @@ impl Followed {
         if self.change.kind == ChangeKind::Deletion {
             return format!("{id}: {}", if self.has_succeeded() { "deleted" } else { "stopping" });
         }
+        if it.is_settled() && it.desired > 0 && it.finished >= it.desired {
+            return format!("{id}: finished");
+        }
         let others = further_counts(&[
+            (it.finished, "finished"),
             (self.progress.not_listening, "running but not listening"),
             (it.starting, "starting"),
             (it.unhealthy, "not healthy yet"),
@@ -311,7 +327,7 @@ impl Followed {
             (it.outdated, "old"),
             (it.stopping, "stopping"),
         ]);
-        let ready = it.ready.saturating_sub(self.progress.not_listening);
+        let ready = it.ready.saturating_sub(self.progress.not_listening + it.finished);
         let mut line = format!("{id}: {ready} of {} instances ready{others}", it.desired);
         line.extend(describe_pull(&self.progress.pulls, is_live).map(|pull| format!("; {pull}")));
         line.extend(self.progress.upgrade.as_ref().and_then(|upgrade| describe_upgrade(upgrade, is_live)));

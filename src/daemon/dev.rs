@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::DropGuard;
 
 use self::agents::{DevAgent, runtime_options, start_agents};
+use self::app::Given;
 use self::dir::DevDir;
 use self::output::{DevCluster, print_line, report_apps, report_failures};
 use super::dns::{self, BoundDns};
@@ -176,14 +177,21 @@ impl Datacenter {
     }
 
     /// Deploys the apps of the file, or else finds those of an earlier run.
-    async fn deploy(&self, definition: Option<&app::Definition>) -> Result<Vec<AppId>, ExitError> {
-        let Some(definition) = definition else {
-            let stores: Vec<_> = self.masters.iter().map(|master| Arc::clone(&master.store)).collect();
-            return Ok(app::find_resumed(&stores, &mut |line: &str| print_line(line)).await);
-        };
-        let caller = Caller { user: current_user(), ..Caller::default() };
-        app::put(&self.masters, &caller, definition).await?;
-        Ok(definition.app_ids())
+    async fn deploy(&self, file: Option<&Given>) -> Result<Vec<AppId>, ExitError> {
+        if let Some(Given::Apps(definition, _)) = file {
+            let caller = Caller { user: current_user(), ..Caller::default() };
+            app::put(&self.masters, &caller, definition).await?;
+            return Ok(definition.app_ids());
+        }
+        let stores: Vec<_> = self.masters.iter().map(|master| Arc::clone(&master.store)).collect();
+        let resumed = app::find_resumed(&stores, &mut |line: &str| print_line(line)).await;
+        if let (Some(Given::Project(project)), Some(first)) = (file, self.masters.first()) {
+            let addresses =
+                self.masters.iter().flat_map(|it| [&it.local_master.http, &it.local_master.cluster]);
+            let ports = addresses.filter_map(|address| address.rsplit(':').next()?.parse().ok());
+            app::deploy_project(project, &first.local_master.http, ports.collect()).await?;
+        }
+        Ok(resumed)
     }
 
     fn cluster(&self) -> Option<DevCluster<'_>> {
@@ -229,7 +237,7 @@ async fn start(
 async fn deploy_and_report(
     settings: &DevSettings,
     datacenters: &[Datacenter],
-    file: Option<(app::Definition, Vec<String>)>,
+    file: Option<Given>,
 ) -> ExitError {
     for datacenter in datacenters {
         datacenter.print_addresses().await;
@@ -243,18 +251,24 @@ async fn deploy_and_report(
     if let Some(why) = agents.find_map(|agent| agent.why_no_docker.as_ref()) {
         print_line(&format!("Docker   not available ({why}); apps without an image run as processes"));
     }
-    let started = Timestamp::from_millis(SystemClock.now_millis());
-    let (definition, warnings) = file.unzip();
-    warnings.iter().flatten().for_each(|warning| print_line(&format!("Warning  {warning}")));
+    let mut started = Timestamp::from_millis(SystemClock.now_millis());
+    if let Some(Given::Apps(_, warnings)) = &file {
+        warnings.iter().for_each(|warning| print_line(&format!("Warning  {warning}")));
+    }
     let mut clusters = Vec::new();
     for datacenter in datacenters {
-        match datacenter.deploy(definition.as_ref()).await {
+        match datacenter.deploy(file.as_ref()).await {
             Ok(apps) => clusters.extend(datacenter.cluster().map(|cluster| (cluster, apps))),
             Err(error) => return error,
         }
     }
+    // What has happened to a project so far is printed already.
+    let is_project = matches!(file, Some(Given::Project(_)));
+    if is_project {
+        started = Timestamp::from_millis(SystemClock.now_millis());
+    }
     let report = async {
-        for (cluster, apps) in &clusters {
+        for (cluster, apps) in clusters.iter().filter(|_| !is_project) {
             report_apps(cluster, apps, &mut |line: &str| print_line(line)).await;
         }
         print_line(&format!(

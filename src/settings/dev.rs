@@ -15,7 +15,7 @@ use crate::domain::{Attributes, DatacenterName};
 /// API and cluster addresses are on loopback. Only `--proxy`, `--dns` and the ingress accept other addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DevSettings {
-    /// JSON file with an app or a group to deploy.
+    /// What to deploy: a file with definitions, or a Compose project.
     pub file: Option<PathBuf>,
     /// API address of the first master.
     pub http: Address,

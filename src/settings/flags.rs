@@ -252,7 +252,7 @@ flags! {
 flags! {
     /// Flags of `platformd dev`; table `[dev]` of the file.
     pub struct DevFlags {
-        /// JSON file with an app or a group to run
+        /// File with an app or a group to run, a Compose file, or its directory
         #[arg(value_name = "FILE")]
         pub file: Option<PathBuf>,
         /// Listen address of the API; port 0 picks a free one [default: 127.0.0.1:8080]

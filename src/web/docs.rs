@@ -86,6 +86,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "projects" "docs/reference/projects.md"
             "compose-files" "docs/reference/compose-files.md"
             "cli" "docs/reference/cli.md"
+            "compose-keys" "docs/reference/compose.md"
             "configuration" "docs/reference/configuration.md"
             "http-api" "docs/reference/http-api.md"
             "metrics" "docs/metrics.md"

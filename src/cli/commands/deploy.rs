@@ -1,13 +1,20 @@
-//! `platformd deploy`: creates or updates the apps, pods and groups of files, and waits until they run.
+//! `platformd deploy`: creates or updates the apps, pods and groups of files, or a Compose project, and waits until they run.
 
+mod cluster;
+mod images;
+mod logins;
 mod preview;
+mod project;
+mod published_ports;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use hyper::{Method, StatusCode};
 
+pub use self::project::{LoadedProject, is_project};
 use super::changes::locked;
-use crate::client::http::{MasterClient, send_change};
+use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
 use crate::follow::{Change, ChangeKind, follow};
@@ -15,13 +22,14 @@ use crate::output::print;
 use crate::{ExitError, FollowFlags, apps, exit_code, old_masters};
 use platformd_core::api_types::apps::AppStatus;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
+use platformd_core::api_types::error::ErrorCode;
 use platformd_core::api_types::progress::DETAILED_MAX;
 use platformd_core::domain::AppId;
 use platformd_core::domain::Sorting as _;
 
-#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct DeployFlags {
-    /// Files to read; '-' is the standard input
+    /// Files to read, or the directory of a Compose project; '-' is the standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Show what would change, and change nothing
@@ -30,6 +38,29 @@ pub struct DeployFlags {
     /// Delete the apps, pods and subgroups that the files omit from their groups
     #[arg(long)]
     prune: bool,
+    /// Name of the project and its group, such as shop or team/shop [default: as in Compose]
+    #[arg(long, help_heading = COMPOSE_HEADING)]
+    name: Option<String>,
+    /// Also run the services of this profile; may be repeated
+    #[arg(long, value_name = "NAME", help_heading = COMPOSE_HEADING)]
+    profile: Vec<String>,
+    /// Read variables from this file instead of .env; may be repeated
+    #[arg(long, value_name = "FILE", help_heading = COMPOSE_HEADING)]
+    env_file: Vec<PathBuf>,
+    /// Also upgrade the services whose tag names another image by now
+    #[arg(long, help_heading = COMPOSE_HEADING)]
+    pull: bool,
+    /// Store your logins to the registries of the images as secrets of the project
+    #[arg(long, help_heading = COMPOSE_HEADING)]
+    with_registry_auth: bool,
+}
+
+const COMPOSE_HEADING: &str = "Compose files";
+
+impl DeployFlags {
+    pub fn of_file(file: PathBuf) -> Self {
+        Self { files: vec![file], ..Self::default() }
+    }
 }
 
 pub(crate) async fn deploy(
@@ -38,49 +69,69 @@ pub(crate) async fn deploy(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
+    if is_project(&flags.files) {
+        let started = LoadedProject::load(flags)?.start(master, force, BTreeSet::new()).await?;
+        let Some(started) = started else { return Ok(()) };
+        return started.follow(master, follow_flags).await;
+    }
     let documents = Documents::of_apps(&flags.files)?;
+    let DeployFlags { files: _, dry_run, prune, name, profile, env_file, pull, with_registry_auth } = flags;
+    if name.is_some() || !profile.is_empty() || !env_file.is_empty() || *pull || *with_registry_auth {
+        let text = "--name, --profile, --env-file, --pull and --with-registry-auth are only for Compose files; remove them";
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
     print_warnings(&documents.warnings)?;
-    let post = async |dry_run: bool, force: bool| {
-        let request = DeployRequest {
-            definitions: documents.values.clone(),
-            dry_run,
-            prune: flags.prune,
-            ..DeployRequest::default()
-        };
-        send_change(master, Method::POST, &format!("/v1/definitions?force={force}"), Some(Json::of(&request)))
-            .await
-    };
-    let mut response = post(flags.dry_run, force).await?;
+    let (definitions, dry_run, prune) = (documents.values.clone(), *dry_run, *prune);
+    let response =
+        submit(master, DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() }, force)
+            .await?;
     if response.status == StatusCode::NOT_FOUND {
-        if flags.dry_run || flags.prune {
+        if dry_run || prune {
             return Err(needs_upgrade(master, "--dry-run and --prune"));
         }
         return follow(master, &old_masters::deploy::deploy(master, &documents, force).await?, follow_flags)
             .await;
     }
-    if response.status == StatusCode::CONFLICT {
-        let DeployResponse { apps, .. } = post(true, false).await?.into_result(master)?;
-        let locks = response.locks();
-        if !is_stuck(master, &locks, &apps).await {
-            return Err(locked(master, &locks, &apps).await);
-        }
-        print("Replacing a deployment that fails, rolls back or has no room\n")?;
-        response = post(false, true).await?;
-    }
     print_warnings(&documents.describe_warnings(&warnings_in(&response.body), Scope::DEFINITIONS))?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
         return Err(documents.refusal(exit_code::USAGE, &response.body, Scope::DEFINITIONS));
     }
-    let DeployResponse { apps, started, preview, .. } = response.into_result(master)?;
+    let Some(changes) = accepted_changes(response.into_result(master)?)? else { return Ok(()) };
+    follow(master, &changes, follow_flags).await
+}
+
+/// Sends the request, and sends it again with force if the deployment in its way is stuck.
+async fn submit(master: &MasterClient, request: DeployRequest, force: bool) -> Result<Response, ExitError> {
+    let post = async |request: &DeployRequest, force: bool| {
+        send_change(master, Method::POST, &format!("/v1/definitions?force={force}"), Some(Json::of(request)))
+            .await
+    };
+    let response = post(&request, force).await?;
+    if response.status != StatusCode::CONFLICT || response.code == ErrorCode::HostInUse {
+        return Ok(response);
+    }
+    let dry_run = DeployRequest { dry_run: true, ..request.clone() };
+    let DeployResponse { apps, .. } = post(&dry_run, false).await?.into_result(master)?;
+    let locks = response.locks();
+    if !is_stuck(master, &locks, &apps).await {
+        return Err(locked(master, &locks, &apps).await);
+    }
+    print("Replacing a deployment that fails, rolls back or has no room\n")?;
+    post(&request, true).await
+}
+
+/// Prints the preview of a dry run, or else returns what to wait for.
+fn accepted_changes(response: DeployResponse) -> Result<Option<Vec<Change>>, ExitError> {
+    let DeployResponse { apps, started, preview, .. } = response;
     let Some(started) = started else {
-        return preview.map_or(Ok(()), |preview| print(&preview::format(&apps, &preview)));
+        return preview.map_or(Ok(()), |preview| print(&preview::format(&apps, &preview))).map(|()| None);
     };
     started.deleted.iter().try_for_each(|app| print(&format!("Deleting {app}, which the files omit\n")))?;
     let defined = apps.into_iter().map(|app| (app, ChangeKind::Definition));
     let changes = defined.chain(started.deleted.into_iter().map(|app| (app, ChangeKind::Deletion)));
     let (deployment, version) = (started.deployment_id, started.version);
     let change = |(app, kind)| Change::new(app, deployment.clone(), version.clone(), kind);
-    follow(master, &changes.map(change).collect::<Vec<_>>(), follow_flags).await
+    Ok(Some(changes.map(change).collect()))
 }
 
 /// The error for a route that the leader does not have.

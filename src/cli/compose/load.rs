@@ -84,7 +84,9 @@ pub fn load_with_stdin(
     let scope = Scope { directory: &directory, variables: &variables, including: &including };
     let mut root = files::merge_documents(reader, &documents, &scope, &place)?;
     complete::project(reader, &mut root, &name, &profiles(selection, &variables), &variables);
-    let project = Project { name, is_named_by_directory, directory, environment: variables, root };
+    let relative_paths = std::mem::take(&mut reader.relative_paths);
+    let project =
+        Project { name, is_named_by_directory, directory, environment: variables, root, relative_paths };
     (!reader.is_exhausted()).then_some(project)
 }
 

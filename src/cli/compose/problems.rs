@@ -50,7 +50,7 @@ impl Problems {
         if self.errors.is_empty() {
             Ok(())
         } else {
-            Err(ExitError::new(exit_code::USAGE, self.errors.join("\n")))
+            Err(ExitError::new(exit_code::USAGE, format!("error: {}", self.errors.join("\nerror: "))))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A loaded Compose project: what `docker compose config` prints, with the place of each value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::problems::Place;
@@ -28,6 +28,8 @@ pub struct Project {
     pub environment: BTreeMap<String, String>,
     /// The top-level map, with the enabled services only. Everything is in the long syntax, and paths are absolute.
     pub root: Node,
+    /// Those of its paths that were written as relative ones.
+    pub relative_paths: BTreeSet<PathBuf>,
 }
 
 /// The place of a map's value is the line of its key.

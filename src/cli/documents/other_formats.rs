@@ -13,8 +13,8 @@ pub(super) fn problem(value: &Value) -> Option<&'static str> {
         )
     } else if has("services") && !has("id") {
         Some(
-            "this is a Compose file, which platformd does not read; write an app for each service, as 'platformd \
-             deploy --help' shows",
+            "this is a Compose file; pass it to 'platformd deploy' or 'platformd dev' as the first file or as '-', without \
+             definitions of apps",
         )
     } else {
         None

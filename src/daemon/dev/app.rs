@@ -1,22 +1,32 @@
 //! Apps of `platformd dev`: reads and deploys the given file, or finds the apps of an earlier run.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::output::print_line;
 use crate::api::wire::decode::AppError;
 use crate::api::wire::definitions::Decoder;
+use crate::cli::commands::deploy::{DeployFlags, LoadedProject, is_project};
 use crate::cli::documents::{Documents, Scope};
 use crate::cli::output::print_note;
-use crate::cli::{ExitError, exit_code};
+use crate::cli::{ExitError, FollowFlags, MasterClient, exit_code};
 use crate::daemon::master::RunningMaster;
 use crate::domain::AppId;
 use crate::service::{Caller, Definitions, ServiceError, WriteOptions};
 use crate::store::StateStore;
 
-/// Content of the given file.
+/// What the given file or directory has.
+pub(super) enum Given {
+    /// With warnings.
+    Apps(Definition, Vec<String>),
+    Project(LoadedProject),
+}
+
+/// Apps, pods and groups.
 pub(super) struct Definition {
     definitions: Definitions,
     documents: Documents,
@@ -36,8 +46,15 @@ const NO_LEADER_NOTICE: Duration = Duration::from_secs(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reads a file as `platformd deploy` does. Also returns warnings, for example about unknown fields.
-pub(super) fn read(path: &Path) -> Result<(Definition, Vec<String>), ExitError> {
+/// Longest wait for the services of a Compose project.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Reads a file as `platformd deploy` does.
+pub(super) fn read(path: &Path) -> Result<Given, ExitError> {
+    if is_project(&[path.to_owned()]) {
+        let project = LoadedProject::load(&DeployFlags::of_file(path.to_owned()))?;
+        return project.check_files().map(|()| Given::Project(project));
+    }
     let documents = Documents::of_apps(&[path])?;
     let (definitions, warnings) = Decoder::of(&documents.values).finish();
     let warnings =
@@ -50,7 +67,28 @@ pub(super) fn read(path: &Path) -> Result<(Definition, Vec<String>), ExitError> 
         let text = format!("{}: no app found; expected an object with \"id\" or \"apps\"", path.display());
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    Ok((Definition { definitions, documents }, warnings))
+    Ok(Given::Apps(Definition { definitions, documents }, warnings))
+}
+
+/// Deploys a Compose project through the API at `http`, and waits for its services. Fails only if the project is
+/// refused: the cluster keeps running for a service that does not start, so that its output can be read.
+pub(super) async fn deploy_project(
+    project: &LoadedProject,
+    http: &str,
+    api_ports: BTreeSet<u16>,
+) -> Result<(), ExitError> {
+    let master = MasterClient::new(format!("http://{http}"), None, None)?;
+    // A deployment of an earlier run may still lock the apps.
+    let Some(started) = project.start(&master, /* force */ true, api_ports).await? else { return Ok(()) };
+    if let Err(error) = started.follow(&master, &FollowFlags { detach: false, timeout: FOLLOW_TIMEOUT }).await
+    {
+        error
+            .message
+            .lines()
+            .for_each(|line| print_line(&format!("Failed   {}", line.trim_start_matches("error: "))));
+    }
+    print_line(&format!("Try      platformd ps --url {http}"));
+    Ok(())
 }
 
 fn refusal(documents: &Documents, error: &AppError) -> ExitError {

@@ -6,6 +6,7 @@ mod bad_days;
 mod brake;
 mod check_targets;
 mod cli;
+mod compose;
 mod container_settings;
 mod container_stops;
 mod datacenters;

@@ -12,6 +12,7 @@ use crate::apps::{AppWithSummary, is_in_group};
 use crate::client::http::{MasterClient, get_optional, send_change};
 use crate::client::json::Json;
 use crate::client::marathon::Accepted;
+use crate::compose::SECRETS_GROUP;
 use crate::follow::{Change, ChangeKind};
 use crate::groups::Group;
 use crate::output::table::{count_of, join};
@@ -157,7 +158,8 @@ pub(super) async fn compose_secrets(
     if projects.is_empty() {
         return Ok(Vec::new());
     }
-    let folders = projects.iter().filter_map(|project| AppId::parse(&format!("{project}/compose")).ok());
+    let folders =
+        projects.iter().filter_map(|project| AppId::parse(&format!("{project}/{SECRETS_GROUP}")).ok());
     let folders: Vec<AppId> = folders.collect();
     // Older masters lack the route, and have no secrets.
     let all =

@@ -28,6 +28,9 @@ fn describe(change: &PlannedChange) -> Vec<String> {
     let what = match change.action {
         PlannedAction::Create => "would be created",
         PlannedAction::Delete => "would be deleted",
+        PlannedAction::Update if change.replaces_instances && change.fields.is_empty() => {
+            "would get new instances, for a changed secret or file, or for a new version of an app that waits for it"
+        }
         PlannedAction::Update if change.replaces_instances => "would be changed, and its instances replaced",
         PlannedAction::Update => "would be changed",
     };

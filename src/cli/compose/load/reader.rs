@@ -29,6 +29,8 @@ pub(super) struct Reader<'a> {
     failed: BTreeSet<Place>,
     /// Variables that have had their warning.
     pub unset: BTreeSet<String>,
+    /// The paths that were written as relative ones.
+    pub relative_paths: BTreeSet<PathBuf>,
 }
 
 /// A file to read.
@@ -42,8 +44,18 @@ pub(super) struct Source {
 
 impl<'a> Reader<'a> {
     pub fn new(problems: &'a mut Problems, current: PathBuf, home: Option<PathBuf>) -> Self {
-        let (with_variable, failed, unset) = Default::default();
-        Self { problems, current, home, values: 0, text_bytes: 0, with_variable, failed, unset }
+        let (with_variable, failed, unset, relative_paths) = Default::default();
+        Self {
+            problems,
+            current,
+            home,
+            values: 0,
+            text_bytes: 0,
+            with_variable,
+            failed,
+            unset,
+            relative_paths,
+        }
     }
 
     pub fn error(&mut self, place: &Place, text: impl Display) {
@@ -141,6 +153,7 @@ impl<'a> Reader<'a> {
         let Ok(path) = tree::clean(&path).into_os_string().into_string() else {
             return self.refuse(&node.place, "the name of the project's directory is not UTF-8; rename it");
         };
+        self.relative_paths.extend((!written.starts_with('~')).then(|| PathBuf::from(&path)));
         node.value = Value::Text(path);
         Some(())
     }

@@ -1,0 +1,72 @@
+//! Reads what the conversion of a Compose project needs to know about the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use crate::client::http::{MasterClient, get, get_optional};
+use crate::client::json::{Json, unexpected_response};
+use crate::commands::deploy::needs_upgrade;
+use crate::compose::convert::Cluster;
+use crate::{ExitError, exit_code};
+use platformd_core::api_types::access::Identity;
+use platformd_core::api_types::endpoints::EndpointList;
+use platformd_core::api_types::error::Reference;
+use platformd_core::api_types::quotas::QuotaList;
+use platformd_core::api_types::volumes::VolumeList;
+use platformd_core::domain::{Access, AppId, RunSpec, VolumeStatus};
+use platformd_wire::app::decode_app;
+
+pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster, ExitError> {
+    let identity: Option<Identity> = get_optional(master, "/v1/whoami").await?;
+    let Identity { role, scope, .. } = identity.ok_or_else(|| needs_upgrade(master, "Compose files"))?;
+    if let Some(scope) = scope.as_ref().filter(|scope| !scope.covers_path(group.as_str())) {
+        let name = scope.as_str().trim_start_matches('/');
+        let text = format!(
+            "the project would be {group}, but your token covers only {scope}; pass --name {name} or --name {name}{group}"
+        );
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    let apps = apps(master, group).await?;
+    let EndpointList { services, .. } = get(master, "/v1/endpoints").await?;
+    let ports =
+        services.into_iter().filter_map(|it| Some((it.service_port, AppId::parse(&it.app).ok()?))).collect();
+    let QuotaList { quotas, .. } = get_optional(master, "/v1/quotas").await?.unwrap_or_default();
+    let limits_group = |role: &str| format!("{group}/").starts_with(&format!("/{role}/"));
+    let has_memory_quota =
+        quotas.iter().any(|quota| quota.limits.contains_key("mem") && limits_group(&quota.role));
+    let VolumeList { volumes, .. } =
+        get_optional(master, &format!("/v1/volumes?app={group}")).await?.unwrap_or_default();
+    let stored = volumes.into_iter().filter(|it| it.app == *group && it.status != VolumeStatus::Purging);
+    let mounted = apps.values().flat_map(RunSpec::project_volumes).map(|(name, _)| name.to_owned());
+    let directories = mounted.chain(stored.flat_map(|volume| volume.directories)).collect();
+    Ok(Cluster {
+        access: Access { role, scope },
+        apps,
+        ports,
+        api_ports: BTreeSet::new(),
+        directories,
+        has_memory_quota,
+    })
+}
+
+/// The apps of `group`, without those of its subgroups.
+pub(super) async fn apps(
+    master: &MasterClient,
+    group: &AppId,
+) -> Result<BTreeMap<AppId, RunSpec>, ExitError> {
+    #[derive(Deserialize)]
+    struct Definitions {
+        apps: Vec<Json>,
+    }
+    let Definitions { apps } = get(master, &format!("/v2/apps?id={group}/")).await?;
+    let mut specs = BTreeMap::new();
+    for app in apps {
+        let Reference { id } = app.decode(master)?;
+        let Some(id) = AppId::parse(&id).ok().filter(|id| id.parent() == group.as_str()) else { continue };
+        let decoded =
+            decode_app(&app.decode(master)?, group.as_str()).map_err(|_| unexpected_response(master))?;
+        specs.insert(id, decoded.spec);
+    }
+    Ok(specs)
+}

@@ -1,0 +1,456 @@
+//! Volumes, mounted files, `configs` and `secrets`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::draft::{Draft, plain_name};
+use super::field::Field;
+use super::files::{FileError, Tree};
+use super::{EXTENSION, Inputs};
+use platformd_core::domain::SECRET_BYTES_MAX;
+
+const VOLUMES: &str = "/container/volumes";
+
+/// The disk space that an instance reserves for a volume of its own, unless the file has a `size`.
+const INSTANCE_VOLUME_MIB: u64 = 128;
+
+/// What several services mount.
+#[derive(Default)]
+pub(super) struct SharedMounts<'a> {
+    /// The paths of the caller's machine that are directories of the project's volume.
+    directories: BTreeSet<PathBuf>,
+    /// The service that has each volume with `perInstance`.
+    per_instance: BTreeMap<String, &'a str>,
+}
+
+struct Mount<'a> {
+    target: String,
+    source: Source,
+    is_read_only: bool,
+    origin: Field<'a>,
+}
+
+enum Source {
+    Directory(String),
+    /// With its size in MiB.
+    PerInstance(String, u64),
+    Host(String),
+    Files(Tree),
+    /// With the mode of its file.
+    Secret(Vec<u8>, Option<u32>),
+    /// The name of a secret of the cluster, and the mode of its file.
+    External(String, Option<u32>),
+}
+
+pub(super) fn is_docker_socket(mount: Field) -> bool {
+    mount.get("source").text().is_some_and(|source| source.ends_with("/docker.sock"))
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn add_mounts(&mut self, root: Field<'a>, shared: &mut SharedMounts<'a>) {
+        let mut mounts: BTreeMap<String, Mount> = BTreeMap::new();
+        let mut add = |mount: Mount<'a>| mounts.insert(mount.target.clone(), mount);
+        for (owner, is_read_only) in volume_owners(root, self.service) {
+            for item in owner.get("volumes").items() {
+                let mount = self.read_volume(item, owner.key, root, shared);
+                mount.map(|it| add(Mount { is_read_only: is_read_only || it.is_read_only, ..it }));
+            }
+        }
+        for (kind, directory) in [("configs", ""), ("secrets", "/run/secrets")] {
+            let items = self.service.get(kind).items();
+            items
+                .into_iter()
+                .filter_map(|it| self.read_file(it, root.get(kind), directory))
+                .for_each(|it| drop(add(it)));
+        }
+        let mut points: Vec<(String, bool)> =
+            mounts.values().map(|it| (it.target.clone(), it.is_file())).collect();
+        for item in self.service.get("tmpfs").items() {
+            let Some(value) = item.text() else { continue };
+            points.extend(value.split(':').next().map(|target| (target.to_owned(), false)));
+            self.parameter("tmpfs", value, item);
+        }
+        let in_memory =
+            self.service.get("volumes").items().into_iter().filter(|it| it.get("type").is("tmpfs"));
+        points.extend(in_memory.filter_map(|it| Some((it.get("target").text()?, false))));
+        mounts.into_values().for_each(|mount| self.add_mount(mount, &points));
+    }
+
+    fn add_mount(
+        &mut self,
+        Mount { target, source, is_read_only, origin }: Mount<'a>,
+        points: &[(String, bool)],
+    ) {
+        let mode = if is_read_only { "RO" } else { "RW" };
+        let octal = |mode: Option<u32>| mode.map(|mode| format!("{mode:04o}"));
+        let name = target.trim_start_matches('/');
+        let volume = match source {
+            Source::Directory(name) => json!({"containerPath": target, "mode": mode, "project": name}),
+            Source::Host(path) => json!({"containerPath": target, "mode": mode, "hostPath": path}),
+            Source::PerInstance(name, size) => {
+                let volume = json!({"containerPath": name, "mode": "RW", "persistent": {"size": size}});
+                if !self.volumes().any(|other| *other == volume) {
+                    self.push(VOLUMES, volume, origin);
+                }
+                json!({"containerPath": target, "mode": mode, "hostPath": name})
+            }
+            Source::Files(mut tree) => {
+                let inner = points.iter().filter_map(|(path, is_file)| {
+                    Some((Path::new(path).strip_prefix(&target).ok()?, *is_file))
+                });
+                inner.for_each(|(path, is_file)| tree.add_mount_point(path, is_file));
+                let Some(archive) = tree.pack() else { return origin.error(too_large(self.inputs)) };
+                if !is_read_only {
+                    origin.warn(format!(
+                        "{target} is a read-only copy of your files; add ':ro', or use a named volume if the service writes there"
+                    ));
+                }
+                if !tree.is_readable_by_all() {
+                    origin.warn(format!(
+                        "{target} belongs to root, and its mode keeps other users out; if the service has another user, run 'chmod -R a+rX' on it"
+                    ));
+                }
+                json!({"containerPath": target, "secret": self.add_secret("file", name, archive, origin), "unpack": true})
+            }
+            Source::Secret(value, mode) => {
+                let secret = self.add_secret("file", name, value, origin);
+                json!({"containerPath": target, "secret": secret, "fileMode": octal(mode)})
+            }
+            Source::External(source, mode) => {
+                let secret = format!("external.{}", plain_name(name));
+                self.insert("/secrets", &secret, json!({ "source": source }), origin);
+                json!({"containerPath": target, "secret": secret, "fileMode": octal(mode)})
+            }
+        };
+        self.push(VOLUMES, volume, origin);
+    }
+
+    /// `owner` is the service in whose `volumes` the item is.
+    fn read_volume(
+        &mut self,
+        item: Field<'a>,
+        owner: &str,
+        root: Field<'a>,
+        shared: &mut SharedMounts<'a>,
+    ) -> Option<Mount<'a>> {
+        item.check_keys("bind consistency image read_only source target tmpfs type volume");
+        let options = item.get("volume").check_keys("labels nocopy subpath");
+        options
+            .get("subpath")
+            .refuse_if_set("is not supported; mount the whole volume, or use one for each path");
+        if options.get("nocopy").flag() {
+            item.warn("nocopy has no effect: an empty volume gets the files of the image");
+        }
+        let (target, source) = (read_target(item, item.get("target").text(), "")?, item.get("source").text());
+        let mut is_read_only = item.get("read_only").flag();
+        let source = match (item.get("type").text().as_deref(), source) {
+            (Some("volume") | None, Some(name)) => self.read_named(&name, item, root, shared)?,
+            (Some("volume") | None, None) => {
+                if self.json.get("instances").and_then(Value::as_u64) > Some(1) {
+                    item.warn(
+                        "all replicas share this anonymous volume; use 'tmpfs' for files of one replica",
+                    );
+                }
+                Source::Directory(format!("anonymous-{}", plain_name(&format!("{owner}{target}"))))
+            }
+            (Some("bind"), Some(path)) => {
+                // A socket works in a read-only mount, which does not make the app a writer of data.
+                is_read_only |= is_docker_socket(item);
+                self.read_bind(Path::new(&path), &target, item, shared)?
+            }
+            (Some("tmpfs"), _) => {
+                let tmpfs = item.get("tmpfs").check_keys("mode size");
+                let size =
+                    tmpfs.get("size").bytes().filter(|it| *it > 0).map(|bytes| format!("size={bytes}"));
+                let mode = tmpfs.get("mode").mode().map(|mode| format!("mode={mode:o}"));
+                let options: Vec<String> =
+                    [size, mode, is_read_only.then(|| "ro".to_owned())].into_iter().flatten().collect();
+                self.parameter(
+                    "tmpfs",
+                    format!("{target}:{}", options.join(",")).trim_end_matches(':'),
+                    item,
+                );
+                return None;
+            }
+            _ => {
+                item.error("expected the type volume or tmpfs, or bind with a source");
+                return None;
+            }
+        };
+        Some(Mount { target, source, is_read_only, origin: item })
+    }
+
+    fn read_named(
+        &self,
+        key: &str,
+        item: Field<'a>,
+        root: Field<'a>,
+        shared: &mut SharedMounts<'a>,
+    ) -> Option<Source> {
+        let Inputs { cluster, group, .. } = self.inputs;
+        let Some(volume) = root.get("volumes").entries().into_iter().find(|it| it.key == key) else {
+            item.error(format!("volume '{key}' is not defined; add it to the top-level 'volumes'"));
+            return None;
+        };
+        volume.check_keys("driver driver_opts external labels name x-platformd");
+        if volume.get("driver").text().is_some_and(|driver| driver != "local") {
+            volume
+                .get("driver")
+                .error("only 'local' is supported; mount the storage on the agents, and name its path");
+        }
+        volume
+            .get("driver_opts")
+            .refuse_if_set("is not supported; mount the storage on the agents, and name its path");
+        let own = volume.get(EXTENSION).check_keys("perInstance size");
+        let mut volumes = cluster.apps.values().flat_map(|it| &it.container).flat_map(|it| &it.volumes);
+        let was_per_instance = volumes.any(|it| it.persistent.is_some() && it.container_path == key);
+        let exists = cluster.directories.contains(key);
+        let is_per_instance = own.get("perInstance").flag();
+        if if is_per_instance { exists && !was_per_instance } else { was_per_instance } {
+            volume.error("a change of perInstance would leave its data behind; undo it, or use a volume with another name");
+        }
+        if is_external(volume) && !exists && !was_per_instance {
+            volume.get("external").error(format!(
+                "the volume of {group} has no directory '{key}'; bring the data in with 'platformd volumes import FILE --app \
+                 {group}', or remove this key to start empty"
+            ));
+        }
+        if !is_per_instance {
+            own.get("size").refuse_if_set("is only for a volume with perInstance; remove it");
+            return Some(Source::Directory(key.to_owned()));
+        }
+        let user = *shared.per_instance.entry(key.to_owned()).or_insert(self.service.key);
+        if user != self.service.key {
+            item.error(format!(
+                "'{key}' has perInstance, so it cannot be shared with {user}; use two volumes"
+            ));
+        }
+        let size =
+            own.get("size").bytes().filter(|it| *it > 0).map(|bytes| bytes.unsigned_abs().div_ceil(1 << 20));
+        Some(Source::PerInstance(key.to_owned(), size.unwrap_or(INSTANCE_VOLUME_MIB)))
+    }
+
+    fn read_bind(
+        &self,
+        path: &Path,
+        target: &str,
+        item: Field<'a>,
+        shared: &mut SharedMounts<'a>,
+    ) -> Option<Source> {
+        let Inputs { project, cluster, read, .. } = self.inputs;
+        let bind = item.get("bind").check_keys("create_host_path propagation recursive selinux");
+        let is_inside = path.starts_with(&project.directory) && project.directory.parent().is_some();
+        if is_docker_socket(item) || !(is_inside || project.relative_paths.contains(path)) {
+            return read_host_path(path, item);
+        }
+        let relative = relative_path(path, &project.directory);
+        let name = format!("local-{}", plain_name(&relative.to_string_lossy()));
+        let mut volumes = self.current.iter().flat_map(|it| &it.container).flat_map(|it| &it.volumes);
+        let had_files = volumes.any(|it| it.unpack && it.container_path == target);
+        let shown = relative.display();
+        // Data stays where it is, whatever this machine has at the path.
+        let found = if cluster.directories.contains(&name) { Ok(Tree::default()) } else { read(path) };
+        match found {
+            Ok(tree) if !tree.is_empty_directory() => return Some(Source::Files(tree)),
+            Err(FileError::Missing)
+                if had_files || bind.get("create_host_path").optional_flag() == Some(false) =>
+            {
+                item.error(format!("{shown} does not exist; restore it, or remove the mount"));
+            }
+            Err(FileError::Missing) if path.extension().is_some_and(|it| it != "d") => {
+                item.warn(format!(
+                    "{shown} does not exist, so it becomes an empty directory; create it if it is a file"
+                ));
+            }
+            // A directory whose last file was deleted stays a copy, and does not bind the service to an agent.
+            Ok(tree) if had_files && !tree.0.is_empty() => return Some(Source::Files(tree)),
+            Ok(tree) if tree.0.is_empty() && read(path).is_ok_and(|it| !it.is_empty_directory()) => {
+                item.warn(format!(
+                    "the files in {shown} are not sent, since it is a directory of the project's volume"
+                ));
+            }
+            Ok(_) | Err(FileError::Missing) => {}
+            Err(FileError::TooLarge) => item.error(too_large(self.inputs)),
+            Err(FileError::Unreadable(why)) => {
+                item.error(format!("cannot read {why}; {}", data_advice(self.inputs)));
+            }
+        }
+        let is_nested = |other: &&PathBuf| {
+            **other != relative && (other.starts_with(&relative) || relative.starts_with(other))
+        };
+        if let Some(other) = shared.directories.iter().find(is_nested) {
+            item.error(format!(
+                "{shown} and {} would become separate directories, although one is in the other; mount the same path in both places",
+                other.display()
+            ));
+        }
+        shared.directories.insert(relative);
+        Some(Source::Directory(name))
+    }
+
+    /// Reads an item of `configs` or `secrets`. `directory` is where a relative target is.
+    fn read_file(&self, item: Field<'a>, definitions: Field<'a>, directory: &str) -> Option<Mount<'a>> {
+        let Inputs { project, group, read, .. } = self.inputs;
+        let key = item.check_keys("gid mode source target uid").get("source").text().unwrap_or_default();
+        let definition = definitions.get(&key);
+        if definition.node.is_none() {
+            item.error(format!("'{key}' is not defined; add it to the top-level '{}'", item.key));
+            return None;
+        }
+        definition
+            .check_keys("content driver driver_opts environment external file labels name template_driver");
+        for key in ["driver", "driver_opts", "template_driver"] {
+            definition.get(key).refuse_if_set("is not supported; use 'file', 'environment' or 'external'");
+        }
+        let target = read_target(item, item.get("target").text().or(Some(key.clone())), directory)?;
+        let mut mode = item.get("mode").mode().map(|mode| mode & 0o777).filter(|mode| *mode != 0o444);
+        if ["uid", "gid"].iter().any(|key| item.get(key).text().is_some_and(|id| id != "0")) {
+            item.warn("uid and gid are not supported, so every user of the container can read the file");
+            mode = mode.filter(|mode| mode & 0o111 != 0).map(|_| 0o555);
+        }
+        let (file, variable) = (definition.get("file"), definition.get("environment"));
+        let mount = |source| Some(Mount { target: target.clone(), source, is_read_only: true, origin: item });
+        let tree = if is_external(definition) {
+            let name =
+                definition.get("external").get("name").or(definition.get("name")).text().unwrap_or(key);
+            return mount(Source::External(format!("{group}/{}", name.trim_start_matches('/')), mode));
+        } else if let Some(path) = file.text() {
+            read(Path::new(&path)).map_err(|error| match error {
+                FileError::Missing => file.error(format!("{path} does not exist; create it")),
+                FileError::TooLarge => file.error(too_large(self.inputs)),
+                FileError::Unreadable(why) => {
+                    file.error(format!("cannot read {why}; check its owner and mode"));
+                }
+            })
+        } else if let Some(name) = variable.text() {
+            let value =
+                project.environment.get(&name).map(|value| Tree::of_file(value.clone().into_bytes(), 0o444));
+            value.ok_or_else(|| {
+                variable.error(format!("the variable {name} is not set; set it, or add it to .env"));
+            })
+        } else {
+            let content =
+                definition.get("content").raw_text().map(|text| Tree::of_file(text.into_bytes(), 0o444));
+            content.ok_or_else(|| definition.error("has no value; add 'file', 'environment' or 'external'"))
+        };
+        let tree = tree.ok()?;
+        let is_executable = tree.0.values().any(|entry| entry.mode & 0o100 != 0);
+        let mode = mode.or(is_executable.then_some(0o555));
+        mount(match tree.file() {
+            Some(bytes) if (1..=SECRET_BYTES_MAX).contains(&bytes.len()) => {
+                Source::Secret(bytes.to_vec(), mode)
+            }
+            Some(bytes) => Source::Files(Tree::of_file(bytes.to_vec(), mode.unwrap_or(0o444))),
+            None => Source::Files(tree),
+        })
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &Value> {
+        self.json.pointer(VOLUMES).and_then(Value::as_array).into_iter().flatten()
+    }
+
+    pub(super) fn has_persistent_volume(&self) -> bool {
+        self.volumes().any(|volume| volume.get("persistent").is_some())
+    }
+
+    pub(super) fn writes_data(&self) -> bool {
+        self.volumes().any(|volume| volume.get("mode").is_some_and(|mode| mode == "RW"))
+    }
+}
+
+impl Mount<'_> {
+    fn is_file(&self) -> bool {
+        match &self.source {
+            Source::Directory(_) | Source::PerInstance(..) => false,
+            Source::Host(path) => Path::new(path).extension().is_some_and(|it| it != "d"),
+            Source::Files(tree) => tree.file().is_some(),
+            Source::Secret(..) | Source::External(..) => true,
+        }
+    }
+}
+
+/// The services whose `volumes` a service mounts, with itself last, and whether it may only read them.
+fn volume_owners<'a>(root: Field<'a>, service: Field<'a>) -> Vec<(Field<'a>, bool)> {
+    let (mut owners, mut pending) = (Vec::<(Field, bool)>::new(), vec![(service, false)]);
+    while let Some((owner, is_read_only)) = pending.pop() {
+        if owners.iter().any(|(other, _)| other.key == owner.key) {
+            continue;
+        }
+        owners.insert(0, (owner, is_read_only));
+        for item in owner.get("volumes_from").items() {
+            let text = item.text().unwrap_or_default();
+            let (name, mode) = text.split_once(':').unwrap_or((&text, "rw"));
+            let other = root.get("services").get(name);
+            if other.node.is_some() && ["ro", "rw"].contains(&mode) {
+                pending.push((other, is_read_only || mode == "ro"));
+            } else {
+                item.error("expected SERVICE or SERVICE:ro, with a service of this project");
+            }
+        }
+    }
+    owners
+}
+
+/// An absolute path without a slash at its end.
+fn read_target(item: Field, target: Option<String>, directory: &str) -> Option<String> {
+    let path = Path::new("/").join(directory).join(target.unwrap_or_default());
+    let is_valid = path.parent().is_some() && !path.components().any(|part| part == Component::ParentDir);
+    if !is_valid {
+        item.error("expected a target such as /data, without '..'");
+    }
+    is_valid.then(|| path.components().collect::<PathBuf>().to_string_lossy().into_owned())
+}
+
+fn read_host_path(path: &Path, item: Field) -> Option<Source> {
+    if ["/etc/localtime", "/etc/timezone"].iter().any(|it| path == Path::new(it)) {
+        item.warn(format!("{} is not mounted; set the variable TZ, such as TZ=Europe/Paris", path.display()));
+        return None;
+    }
+    if is_docker_socket(item) {
+        item.warn(
+            "Docker's socket shows the containers of one agent, without the names and labels of Compose",
+        );
+    }
+    if item.get("bind").get("propagation").text().is_some_and(|it| !it.ends_with("private")) {
+        item.warn(
+            "the propagation has no effect, so the container sees no file system that is mounted later",
+        );
+    }
+    // Agents follow no links, and /var/run is one.
+    let path =
+        path.strip_prefix("/var/run").map_or_else(|_| path.to_owned(), |rest| Path::new("/run").join(rest));
+    Some(Source::Host(path.components().collect::<PathBuf>().to_string_lossy().into_owned()))
+}
+
+/// The same wherever the project is checked out.
+fn relative_path(path: &Path, base: &Path) -> PathBuf {
+    let shared = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
+    base.components()
+        .skip(shared)
+        .map(|_| Component::ParentDir)
+        .chain(path.components().skip(shared))
+        .collect()
+}
+
+/// Older files have a map with the name in place of `true`.
+pub(super) fn is_external(definition: Field) -> bool {
+    let external = definition.get("external");
+    external.get("name").is_set() || external.flag()
+}
+
+fn too_large(inputs: &Inputs) -> String {
+    format!(
+        "the files have more than {} KiB when packed; put them into the image, or {}",
+        SECRET_BYTES_MAX >> 10,
+        data_advice(inputs)
+    )
+}
+
+fn data_advice(inputs: &Inputs) -> String {
+    format!(
+        "use a named volume for data, and fill it with 'platformd volumes import FILE --app {}'",
+        inputs.group
+    )
+}

@@ -1,0 +1,147 @@
+//! The networks of a project, which become one, and the names of services in it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use super::draft::Draft;
+use super::field::Field;
+use super::mounts::is_external;
+use platformd_core::domain::AppId;
+
+const NETWORK_KEYS: &str =
+    "attachable driver driver_opts enable_ipv4 enable_ipv6 external internal ipam labels name";
+const ATTACHMENT_KEYS: &str = "aliases driver_opts gw_priority interface_name ipv4_address ipv6_address link_local_ips mac_address priority";
+
+/// Reports what the one network of a project cannot do.
+pub(super) fn check_networks(root: Field, services: &[Field]) {
+    let attachments = services.iter().flat_map(|service| service.get("networks").entries());
+    let used: BTreeSet<&str> = attachments.map(|attachment| attachment.key).collect();
+    let networks = root.get("networks");
+    if used.len() > 1 {
+        let names = Vec::from_iter(used.iter().copied()).join(", ");
+        networks
+            .named("networks")
+            .warn(format!("{names} become one network, in which every service reaches every other"));
+    }
+    for network in networks.entries().into_iter().filter(|network| used.contains(network.key)) {
+        let driver = network.check_keys(NETWORK_KEYS).get("driver");
+        if driver.text().is_some_and(|it| it != "bridge" && it != "overlay") {
+            driver.error("only bridge and overlay are supported; remove it, and publish ports");
+        }
+        if is_external(network) {
+            network.warn("an external network is not joined; reach other projects at their published ports");
+        }
+        if network.get("internal").flag() {
+            network
+                .get("internal")
+                .warn("has no effect, so the services can open connections to other hosts");
+        }
+        if network.get("enable_ipv6").flag() || network.get("enable_ipv4").optional_flag() == Some(false) {
+            network.warn("services reach each other over IPv4 only");
+        }
+        network.get("driver_opts").warn_if_set("has no effect; traffic between hosts is always encrypted");
+        network.get("ipam").warn_if_set("has no effect; Docker chooses the addresses on each agent");
+    }
+}
+
+/// The further names of each service, by its key. `ids` has the name that each has anyway.
+pub(super) fn aliases<'a>(
+    services: &[Field<'a>],
+    ids: &BTreeMap<&'a str, AppId>,
+) -> BTreeMap<&'a str, Vec<String>> {
+    let mut claims: Vec<(&str, String, Field)> = Vec::new();
+    claims.extend(services.iter().map(|service| (service.key, service.key.to_owned(), *service)));
+    for service in services {
+        let of_networks =
+            service.get("networks").entries().into_iter().flat_map(|it| it.get("aliases").items());
+        for field in of_networks.chain([service.get("container_name"), service.get("hostname")]) {
+            claims.extend(
+                field.text().filter(|name| !is_template(name)).map(|name| (service.key, name, field)),
+            );
+        }
+        for link in service.get("links").items() {
+            let text = link.text().unwrap_or_default();
+            let Some((target, alias)) = text.split_once(':') else { continue };
+            claims.extend(ids.get_key_value(target).map(|(target, _)| (*target, alias.to_owned(), link)));
+        }
+    }
+    let name = |id: &AppId| id.as_str().rsplit('/').next().unwrap_or_default().to_owned();
+    let mut owners: BTreeMap<String, &str> = ids.iter().map(|(service, id)| (name(id), *service)).collect();
+    let mut aliases: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (service, name, origin) in claims {
+        let name = name.to_ascii_lowercase();
+        match owners.get(&name) {
+            Some(owner) if *owner != service => {
+                origin.warn(format!("the name '{name}' leads only to {owner}"));
+            }
+            Some(_) => {}
+            None => {
+                owners.insert(name.clone(), service);
+                aliases.entry(service).or_default().push(name);
+            }
+        }
+    }
+    aliases
+}
+
+/// Swarm fills these in.
+fn is_template(text: &str) -> bool {
+    text.contains("{{")
+}
+
+impl Draft<'_> {
+    pub(super) fn add_network(&mut self, aliases: &[String]) {
+        let (service, mode) = (self.service, self.service.get("network_mode"));
+        match mode.text().as_deref() {
+            None | Some("host") => {}
+            Some("bridge" | "default") => {
+                mode.warn("the service joins the project's network, like all others");
+            }
+            Some("none") => mode.error("a service cannot be cut off from the network; remove the key"),
+            Some(_) => mode.error(
+                "services cannot share a network stack, since they may run on different hosts; use a pod",
+            ),
+        }
+        if mode.is("host") {
+            mode.warn("on the host's network, the service and the others do not find each other by name");
+            self.set("/networks", json!([{"mode": "host"}]), mode);
+            self.set("/portDefinitions", json!([]), mode);
+        } else {
+            self.set("/networks", json!([{"mode": "project", "aliases": aliases}]), service.get("networks"));
+            service
+                .get("dns")
+                .refuse_if_set("the names of services would not resolve; set the name servers on the agents");
+        }
+        for server in service.get("dns").items().into_iter().filter(|_| mode.is("host")) {
+            self.parameter("dns", server.text().unwrap_or_default(), server);
+        }
+        for attachment in service.get("networks").entries() {
+            attachment.check_keys(ATTACHMENT_KEYS);
+            for key in ["ipv4_address", "ipv6_address", "link_local_ips", "mac_address"] {
+                attachment
+                    .get(key)
+                    .refuse_if_set("fixed addresses are not supported; use the name of the service");
+            }
+            attachment.get("interface_name").warn_if_set("has no effect; the interface is eth0");
+            attachment.get("driver_opts").warn_if_set("has no effect");
+        }
+        let hostname = service.get("hostname");
+        match hostname.text() {
+            Some(name) if is_template(&name) => {
+                hostname.warn("is ignored, since templates are not supported");
+            }
+            Some(name) => self.parameter("hostname", name, hostname),
+            None => {}
+        }
+        for item in service.get("extra_hosts").items() {
+            let text = item.text().unwrap_or_default();
+            match text.split_once('=').or(text.split_once(':')) {
+                Some((name, address)) => {
+                    self.parameter("add-host", format!("{name}:{}", address.trim_matches(['[', ']'])), item);
+                }
+                None => item.error("expected NAME=ADDRESS"),
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Volumes, mounted files and secrets.
+
+use super::*;
+
+fn archive_names(archive: &[u8]) -> Vec<String> {
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(archive));
+    archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string()).collect()
+}
+
+#[test]
+fn converts_each_kind_of_mount() {
+    let mut shop = Shop::new();
+    shop.write("conf/app.ini", "x");
+    shop.write("uploads/.gitkeep", "");
+    shop.write("../shared.txt", "y");
+    let text = "services:
+  web:
+    image: web
+    volumes:
+      - data:/a:ro
+      - ./uploads:/b
+      - ./conf:/c
+      - /c/cache
+      - ../shared.txt:/d:ro
+      - /srv/www:/e
+      - /etc/localtime:/etc/localtime:ro
+      - {type: tmpfs, target: /f, tmpfs: {size: 1m}}
+  backup: {image: backup, volumes_from: ['db:ro']}
+  db: {image: db, volumes: ['data:/var/lib/db/'], x-platformd: {overlap: true}}
+volumes: {data: }
+";
+    let deployed = shop.deploy(text);
+    expect_lines(
+        &deployed.warnings,
+        &[(2, "--allow host-volumes=/srv/www"), (7, "read-only copy"), (11, "TZ")],
+    );
+    let expected = json!([
+        {"containerPath": "/a", "mode": "RO", "project": "data"},
+        {"containerPath": "/b", "mode": "RW", "project": "local-uploads"},
+        {"containerPath": "/c", "secret": "file.c", "unpack": true},
+        {"containerPath": "/c/cache", "mode": "RW", "project": "anonymous-web-c-cache"},
+        {"containerPath": "/d", "secret": "file.d", "unpack": true},
+        {"containerPath": "/e", "mode": "RW", "hostPath": "/srv/www"},
+    ]);
+    assert_eq!(deployed.get("web", "/container/volumes"), expected);
+    assert_eq!(deployed.parameters("web")[1], "tmpfs=/f:size=1048576");
+    let archive = &deployed.converted.secrets["/shop/compose/web/file.c"];
+    assert_eq!(archive_names(archive), ["content", "content/app.ini", "content/cache"]);
+    let of_backup = json!([{"containerPath": "/var/lib/db", "mode": "RO", "project": "data"}]);
+    assert_eq!(deployed.get("backup", "/container/volumes"), of_backup);
+    let is_exclusive = |name| deployed.service(name).spec.as_ref().unwrap().is_exclusive_writer();
+    assert_eq!(["web", "db"].map(is_exclusive), [true, false]);
+    assert_eq!(shop.deploy(text).converted.secrets, deployed.converted.secrets);
+}
+
+#[test]
+fn never_changes_what_a_path_or_a_volume_is() {
+    let mut shop = Shop::new();
+    shop.write("app.conf", "x");
+    let text = "services:
+  web: {image: web, volumes: ['./data:/data', './app.conf:/app.conf:ro', 'a:/a']}
+  db: {image: db, volumes: ['b:/b']}
+volumes:
+  a: {x-platformd: {perInstance: false}}
+  b: {x-platformd: {perInstance: true}}
+";
+    let first = shop.deploy(text);
+    let per_instance = json!([{"containerPath": "b", "mode": "RW", "persistent": {"size": 128}},
+        {"containerPath": "/b", "mode": "RW", "hostPath": "b"}]);
+    assert_eq!(first.get("db", "/container/volumes"), per_instance);
+    shop.write("data/rows", "written by a local run");
+    let second = shop.deploy(text);
+    assert_eq!(second.get("web", ""), first.get("web", ""));
+    expect_lines(&second.warnings, &[(2, "the files in data are not sent")]);
+
+    let errors = shop.convert(&text.replace("true", "no").replace("false", "true")).1.errors;
+    assert_eq!(
+        errors.iter().filter(|it| it.contains("would leave its data behind")).count(),
+        2,
+        "{errors:#?}"
+    );
+    fs::remove_file(shop.dir.path().join("shop/app.conf")).unwrap();
+    shop.refuses(text, &[(2, "app.conf does not exist")]);
+}
+
+#[test]
+fn refuses_data_that_cannot_travel() {
+    let mut shop = Shop::new();
+    let noise =
+        (0..20_000_u32).flat_map(|n| platformd_core::domain::fingerprint(n.to_string()).to_le_bytes());
+    shop.write("big/rows", noise.collect::<Vec<u8>>());
+    let text = "services:
+  db:
+    image: db
+    volumes:
+      - ./big:/a
+      - ./logs:/b
+      - ./logs/db:/c
+      - old:/d
+      - nfs:/e
+volumes:
+  old: {external: true}
+  nfs: {driver_opts: {type: nfs}}
+";
+    let expected = [
+        (5, "volumes import FILE --app /shop"),
+        (7, "one is in the other"),
+        (12, "driver_opts"),
+        (11, "no directory 'old'"),
+    ];
+    shop.refuses(text, &expected);
+    shop.cluster.directories.insert("old".to_owned());
+    shop.refuses(text, &expected[..3]);
+    Shop::of_deployer()
+        .refuses("services:\n  db:\n    image: db\n    volumes: ['/srv:/a']\n", &[(4, "only an admin")]);
+}
+
+#[test]
+fn mounts_secrets_and_configs() {
+    let mut shop = Shop::new();
+    shop.write("password.txt", "from-file");
+    let deployed = shop.deploy(
+        "services:
+  web:
+    image: web
+    secrets: [password, {source: token, target: api, mode: 0400}, key]
+    configs: [{source: site, target: /etc/site.conf}, blank]
+secrets:
+  password: {file: ./password.txt}
+  token: {environment: TOKEN}
+  key: {external: true, name: tls-key}
+configs:
+  site: {content: hello}
+  blank: {content: ''}
+",
+    );
+    let spec = deployed.service("web").spec.clone().unwrap();
+    let describe = |volume: &platformd_core::domain::Volume| {
+        let source = &spec.secrets[volume.secret.as_ref().unwrap()];
+        let value = deployed.converted.secrets.get(source).filter(|_| !volume.unpack);
+        let value = value.map_or(source.clone(), |it| String::from_utf8(it.clone()).unwrap());
+        format!("{} {value} {:o}", volume.container_path, volume.file_mode.unwrap_or(0))
+    };
+    let expected = [
+        "/blank /shop/compose/web/file.blank 0",
+        "/etc/site.conf hello 0",
+        "/run/secrets/api from-variable 400",
+        "/run/secrets/key /shop/tls-key 0",
+        "/run/secrets/password from-file 0",
+    ];
+    assert_eq!(spec.container.iter().flat_map(|it| &it.volumes).map(describe).collect::<Vec<_>>(), expected);
+}

@@ -1,0 +1,208 @@
+//! `deploy` and `dev` with Compose files, with a real engine.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use platformd::testkit::image::TestImage;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::harness::{Cluster, Process, eventually, get, task_ports};
+use crate::spawned::{free_addresses, platformd};
+
+/// A directory `shop` with a Compose file.
+struct Shop {
+    dir: PathBuf,
+    api: String,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Shop {
+    fn new(parent: &Path, api: &str, image: &str) -> Self {
+        let dir = parent.join("shop");
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join(".env"), format!("IMAGE={image}\n")).unwrap();
+        Self { dir, api: api.to_owned(), variables: Vec::new() }
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.dir.join(name), text).unwrap();
+    }
+
+    /// Returns the output, which must contain each of `parts`.
+    #[track_caller]
+    fn run(&self, line: &str, code: i32, parts: &[&str]) -> String {
+        let mut command = platformd(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&self.dir).env("PLATFORMD_URL", &self.api).envs(self.variables.clone());
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "platformd {line}\n{text}");
+        parts
+            .iter()
+            .for_each(|part| assert!(text.contains(part), "no {part:?} after platformd {line}\n{text}"));
+        text
+    }
+
+    /// The id and the version of each app.
+    fn versions(&self) -> Vec<Value> {
+        let apps = get(&self.api, "/v2/apps").unwrap().json();
+        apps["apps"].as_array().unwrap().iter().map(|app| json!([app["id"], app["version"]])).collect()
+    }
+}
+
+/// A master that assigns only the service port `assigned`, and an agent with its proxy.
+fn a_cluster(assigned: u16) -> Cluster {
+    let range: &str = format!("{assigned}-{assigned}").leak();
+    let mut cluster = Cluster::start_with(1, 0, "docker", vec!["--service-ports", range].leak());
+    cluster.proxy = "127.0.0.1";
+    cluster.add_agent();
+    cluster
+}
+
+fn free_port() -> u16 {
+    free_addresses(1)[0].rsplit(':').next().unwrap().parse().unwrap()
+}
+
+fn expect_answer(port: u16, version: &str) {
+    eventually(version, || get(&format!("127.0.0.1:{port}"), "/").filter(|it| it.body.trim() == version));
+}
+
+fn web(port: u16) -> String {
+    format!(
+        "services:
+  web:
+    image: $IMAGE
+    ports: ['{port}:8080']
+    stop_grace_period: 0s
+    healthcheck: {{test: [CMD, cat, /version], interval: 1s}}
+"
+    )
+}
+
+#[test]
+fn upgrades_only_what_has_changed_and_shows_a_failed_migration() {
+    let (Some(first), Some(second)) = (TestImage::shared("v1"), TestImage::shared("v2")) else { return };
+    let (cluster, port) = (a_cluster(free_port()), free_port());
+    let mut shop = Shop::new(cluster.dir.path(), &cluster.http[0], first.name());
+    let rest = "    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    image: $IMAGE
+    entrypoint: [sh, /migrate.sh]
+    environment: {DB_PASSWORD: s3cret}
+    volumes: ['./migrate.sh:/migrate.sh:ro', 'data:/data']
+    x-platformd: {backoffSeconds: 0}
+volumes: {data: }
+";
+    shop.write("compose.yaml", &(web(port) + rest));
+    shop.write("migrate.sh", "test $DB_PASSWORD = s3cret && echo done >>/data/log");
+    shop.run("deploy --dry-run .", 0, &["/shop/web: would be created"]);
+    assert!(shop.versions().is_empty());
+    let published = format!("/shop/web: port 8080 is published at localhost:{port} ");
+    shop.run("deploy compose.yaml", 0, &["/shop/migrate: finished", &published]);
+    expect_answer(port, "v1");
+
+    let before = (shop.versions(), cluster.running("/shop/web", 1)[0]["id"].clone());
+    shop.run("deploy --dry-run .", 0, &["/shop/migrate: unchanged", "/shop/web: unchanged"]);
+    shop.run("deploy .", 0, &["/shop/migrate: finished", &published]);
+    assert_eq!((shop.versions(), cluster.running("/shop/web", 1)[0]["id"].clone()), before);
+
+    shop.variables.push(("IMAGE", second.name().to_owned()));
+    shop.run("deploy --dry-run .", 0, &["/container/docker/image"]);
+    shop.run("deploy .", 0, &["/shop/migrate: finished"]);
+    expect_answer(port, "v2");
+
+    shop.variables.clear();
+    shop.write("migrate.sh", "cat /data/log; echo no such table; exit 3");
+    let failed = shop.run("deploy .", 6, &["exit code 3", "no such table", "rolled back"]);
+    assert!(!failed.contains("s3cret"), "{failed}");
+    expect_answer(port, "v2");
+    eventually("the rollback ends", || cluster.ask("/v2/deployments").filter(|it| it.json() == json!([])));
+
+    shop.variables.push(("IMAGE", second.name().to_owned()));
+    shop.write("compose.yaml", &web(port));
+    shop.run("deploy --dry-run .", 0, &["do not define /shop/migrate; nothing is deleted"]);
+    shop.run("deploy --prune .", 0, &["/shop/migrate: deleted"]);
+    assert_eq!(shop.versions().len(), 1);
+}
+
+#[test]
+fn deployer_gets_a_stable_port_and_all_problems_at_once() {
+    let Some(image) = TestImage::with_instructions("compose", &["VOLUME /cache"]) else { return };
+    let assigned = free_port();
+    let cluster = a_cluster(assigned);
+    let mut shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
+    let token = shop.run("token create ci --role deployer --scope /shop", 0, &[]);
+    let foreign = "services: {web: {image: $IMAGE, scale: 0, ports: ['8081:80']}}";
+    shop.write("blog.yaml", foreign);
+    shop.run("deploy blog.yaml --name blog", 0, &[]);
+    shop.write("compose.yaml", &web(8081));
+    shop.run("deploy .", 2, &["error: ", "compose.yaml:4: ports: port 8081 is taken by /blog/web"]);
+    shop.variables
+        .push(("PLATFORMD_TOKEN", token.lines().find(|it| it.starts_with("pdt_")).unwrap().to_owned()));
+    shop.run("deploy . --name blog", 2, &["your token covers only /shop"]);
+
+    let bad =
+        "    cap_add: [SYS_ADMIN]\n    enviroment: {}\n  db:\n    build: .\n    volumes: ['/srv:/srv']\n";
+    shop.write("compose.yaml", &(web(80) + bad));
+    let expected =
+        [":7: cap_add: reaches the host", ":8: enviroment: unknown key", ":10: build", ":11: volumes"];
+    let refused = shop.run("deploy .", 2, &expected);
+    assert_eq!(refused.lines().filter(|line| line.starts_with("error: ")).count(), 4, "{refused}");
+    shop.write("compose.yaml", &(web(80) + "    labels: {HAPROXY_0_BACKEND_HEAD: x}\n"));
+    shop.run("deploy .", 2, &["compose.yaml:2: web: ", "marathon-lb"]);
+    assert_eq!(shop.versions().len(), 1);
+
+    shop.write("compose.yaml", &(web(80) + "    environment: {API_TOKEN: x}\n"));
+    let published = format!("localhost:{assigned} on every machine with an agent, in place of 80");
+    shop.run("deploy .", 0, &[&published, "compose.yaml:2: web: its image keeps data in /cache"]);
+    expect_answer(assigned, "v1");
+    let before = shop.versions();
+    shop.run("deploy --pull .", 0, &[&published, "has not got"]);
+    assert_eq!(shop.versions(), before);
+
+    shop.write("compose.yaml", "services: {wiki: {image: $IMAGE}}");
+    shop.run("deploy --prune .", 2, &["named after the directory, has /shop/web", "--name shop"]);
+    assert_eq!(shop.versions(), before);
+}
+
+#[test]
+fn fails_for_a_broken_check_and_for_a_port_of_another_program() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    let (cluster, port) = (a_cluster(free_port()), free_port());
+    let shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
+    let _other_program = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    shop.write("compose.yaml", &web(port));
+    shop.run("deploy .", 6, &[&format!("compose.yaml:2: web: port {port} is closed on localhost")]);
+    let deadline = "    x-platformd: {upgradeStrategy: {deadlineSeconds: 20}}\n";
+    shop.write("compose.yaml", &(web(port).replace("/version", "/missing") + deadline));
+    shop.run("deploy .", 6, &["/missing: No such file", "rolled back"]);
+}
+
+#[test]
+fn dev_runs_a_compose_file() {
+    let Some(image) = TestImage::shared("v1") else { return };
+    // It removes the containers and the proxy below its directory.
+    let (cleanup, port) = (Cluster::start(1, 0, "docker"), free_port());
+    let shop = Shop::new(cleanup.dir.path(), "", image.name());
+    shop.write("compose.yaml", &(web(port) + "  seed: {image: $IMAGE, command: [echo, seeded]}\n"));
+    let (state, resources) = (cleanup.data_dir("state"), format!("cpus:4;mem:2048;{}", task_ports()));
+    let flags = [
+        "--http",
+        "127.0.0.1:0",
+        "--cluster",
+        "127.0.0.1:0",
+        "--data-dir",
+        &state,
+        "--resources",
+        &resources,
+    ];
+    let mut command = platformd(&[&["dev", "compose.yaml"], flags.as_slice()].concat());
+    command.current_dir(&shop.dir);
+    let mut dev = Process::spawn(command);
+    dev.wait_for_text("/shop/seed: finished");
+    dev.wait_for_text(&format!("/shop/web: port 8080 is published at localhost:{port} "));
+    expect_answer(port, "v1");
+    dev.signal(Signal::INT);
+    assert!(dev.wait().success(), "{}", dev.text());
+}
