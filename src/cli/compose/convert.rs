@@ -85,6 +85,8 @@ pub struct Cluster {
     /// The directories of the project's volume.
     pub directories: BTreeSet<String>,
     pub has_memory_quota: bool,
+    /// The host name of each agent, which is often an address, and the name of its machine.
+    pub machines: BTreeMap<String, String>,
 }
 
 pub struct Inputs<'a> {

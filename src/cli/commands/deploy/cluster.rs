@@ -10,6 +10,7 @@ use crate::commands::deploy::needs_upgrade;
 use crate::compose::convert::Cluster;
 use crate::{ExitError, exit_code};
 use platformd_core::api_types::access::Identity;
+use platformd_core::api_types::agents::AgentList;
 use platformd_core::api_types::endpoints::EndpointList;
 use platformd_core::api_types::error::Reference;
 use platformd_core::api_types::quotas::QuotaList;
@@ -40,6 +41,8 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
     let stored = volumes.into_iter().filter(|it| it.app == *group && it.status != VolumeStatus::Purging);
     let mounted = apps.values().flat_map(RunSpec::project_volumes).map(|(name, _)| name.to_owned());
     let directories = mounted.chain(stored.flat_map(|volume| volume.directories)).collect();
+    let AgentList { agents, .. } = get(master, "/v1/agents").await?;
+    let machines = agents.into_iter().filter_map(|it| Some((it.hostname, it.machine?))).collect();
     Ok(Cluster {
         access: Access { role, scope },
         apps,
@@ -47,6 +50,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         api_ports: BTreeSet::new(),
         directories,
         has_memory_quota,
+        machines,
     })
 }
 

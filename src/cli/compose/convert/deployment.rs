@@ -79,6 +79,10 @@ impl<'a> Draft<'a> {
                 item.warn("node.role is ignored, since agents have no roles; use node.labels.NAME");
             } else if !(name == "node.platform.os" && is_equal && value == "linux") {
                 let Some(attribute) = attribute(name, item) else { continue };
+                let machines = &self.inputs.cluster.machines;
+                let is_machine = name == "node.hostname" && !machines.contains_key(value);
+                let agent = machines.iter().find(|(_, machine)| is_machine && *machine == value);
+                let value = agent.map_or(value, |(hostname, _)| hostname.as_str());
                 let escape =
                     |it: char| if it.is_ascii_punctuation() { format!("\\{it}") } else { it.to_string() };
                 let is_plain = value.chars().all(|it| it.is_ascii_alphanumeric() || "_/.-".contains(it));

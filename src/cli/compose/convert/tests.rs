@@ -184,13 +184,14 @@ fn converts_resources_placement_and_options() {
     x-platformd: {upgradeStrategy: {drainSeconds: 30}, cpus: 0.25, env: {MODE: {kv: shop/mode}}}
   exporter: {image: exporter, deploy: {mode: global}}
 "#;
+    shop.cluster.machines.insert("192.0.2.1".to_owned(), "h1.example".to_owned());
     let deployed = shop.deploy(text);
     expect_lines(&deployed.warnings, &[(2, "--allow parameters")]);
     let web = |path| deployed.get("web", path);
     assert_eq!([web("/instances"), web("/cpus"), web("/mem")], [json!(4), json!(0.25), json!(256)]);
     assert_eq!(web("/resourceLimits"), json!({"cpus": 0.5, "mem": 1024}));
     let constraints =
-        json!([["zone", "IS", "a"], ["hostname", "UNLIKE", "h1\\.example"], ["hostname", "MAX_PER", "2"]]);
+        json!([["zone", "IS", "a"], ["hostname", "UNLIKE", "192\\.0\\.2\\.1"], ["hostname", "MAX_PER", "2"]]);
     assert_eq!(web("/constraints"), constraints);
     let upgrade = json!({"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0, "autoRollback": false, "drainSeconds": 30});
     assert_eq!(web("/upgradeStrategy"), upgrade);
