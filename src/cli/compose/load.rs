@@ -69,8 +69,14 @@ pub fn load_with_stdin(
         if has_moved { files::variables(reader, &variables, &[], &directory) } else { variables };
 
     let parsed: Vec<_> = paths.iter().map(|path| files::parse_given(reader, path, stdin)).collect();
+    let is_first_empty = parsed.first()?.as_ref().is_some_and(Vec::is_empty);
     let documents: Vec<Yaml> =
         parsed.into_iter().collect::<Option<Vec<_>>>()?.into_iter().flatten().collect();
+    // A failed export leaves an empty file, and the later files alone would be a part of the project.
+    if is_first_empty {
+        let place = Place { file: reader::name_as_given(paths.first()?), line: 0 };
+        return reader.refuse(&place, "the file is empty; it needs the key 'services'");
+    }
     let chosen = chosen_name(reader, selection, &variables, &documents);
     let is_named_by_directory = chosen.is_none();
     let name =
@@ -106,7 +112,7 @@ pub fn is_compose(path: &Path, bytes: Option<&[u8]>) -> bool {
     if !has_usual_name && !content.contains("services") && !content.contains("include") {
         return false;
     }
-    let documents = yaml::parse(&content, &name.into());
+    let documents = yaml::parse(&content, &name.into(), &mut 0);
     let has = |key: &str| match &documents {
         Ok(documents) => documents.iter().any(|document| document.get(key).is_some()),
         Err(_) => {

@@ -60,7 +60,9 @@ fn parse_named(reader: &mut Reader, node: &Node) -> Option<Vec<Yaml>> {
 }
 
 fn parse(reader: &mut Reader, (text, file): (String, Arc<str>)) -> Option<Vec<Yaml>> {
-    yaml::parse(&text, &file).inspect_err(|(place, problem)| reader.error(place, problem)).ok()
+    yaml::parse(&text, &file, &mut reader.events)
+        .inspect_err(|(place, problem)| reader.error(place, problem))
+        .ok()
 }
 
 fn expand(reader: &mut Reader, yaml: &Yaml, scope: &Scope) -> Option<Document> {

@@ -44,7 +44,7 @@ pub(super) fn in_compose_file(
             format!("the variable {name} needs a value; set it in .env")
         }
         Err(Failure::Required { name, reason }) => {
-            format!("the variable {name} needs a value ({reason}); set it in .env")
+            format!("the variable {name} needs a value: {reason}")
         }
         Err(failure) => describe(&failure),
     };

@@ -31,6 +31,8 @@ pub(super) struct Reader<'a> {
     pub unset: BTreeSet<String>,
     /// The paths that were written as relative ones.
     pub relative_paths: BTreeSet<PathBuf>,
+    /// What the YAML parser has found, in all files.
+    pub events: usize,
 }
 
 /// A file to read.
@@ -55,6 +57,7 @@ impl<'a> Reader<'a> {
             failed,
             unset,
             relative_paths,
+            events: 0,
         }
     }
 
@@ -208,10 +211,13 @@ impl<'a> Reader<'a> {
     pub fn decode(&mut self, source: &Source, bytes: &[u8]) -> Option<(String, Arc<str>)> {
         let whole = Place { file: source.name.clone(), line: 0 };
         self.count(&source.named_at, bytes.len())?;
-        match text::read_bytes(bytes, FILE_BYTES_MAX).and_then(|bytes| text::clean(&bytes)) {
-            Ok(text) => Some((text, whole.file)),
-            Err(error) => self.refuse(&whole, error),
+        let cleaned = text::read_bytes(bytes, FILE_BYTES_MAX).and_then(|bytes| text::clean(&bytes));
+        let content = cleaned.inspect_err(|error| self.error(&whole, error)).ok()?;
+        if let Some((line, _)) = text::lines(&content).find(|(_, line)| line.contains(text::is_invisible)) {
+            let place = Place { line: u32::try_from(line).unwrap_or_default(), ..whole.clone() };
+            self.warn(&place, "the line has an invisible character, such as a no-break space");
         }
+        Some((content, whole.file))
     }
 }
 

@@ -139,7 +139,11 @@ pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option
     let invalid = "a quote, '(' or '\\' of this command has no partner; write the command as a list";
     while let Some(mut character) = characters.next() {
         match (character, quote, substitution) {
-            ('\\', None | Some('"'), _) => {
+            ('\\', _, Some(_)) => {
+                word.get_or_insert_default().push(character);
+                character = characters.next().unwrap_or(character);
+            }
+            ('\\', None | Some('"'), None) => {
                 character = match characters.next() {
                     Some('n') => '\n',
                     Some('t') => '\t',
@@ -147,7 +151,7 @@ pub(super) fn words(reader: &mut Reader, written: &str, place: &Place) -> Option
                     None => return reader.refuse(place, invalid),
                 };
             }
-            ('"' | '\'', _, None | Some('`')) if quote.is_none_or(|open| open == character) => {
+            ('"' | '\'', _, None) if quote.is_none_or(|open| open == character) => {
                 quote = quote.xor(Some(character));
                 word.get_or_insert_default();
                 continue;

@@ -201,13 +201,15 @@ fn names_all_problems_at_once() {
         "compose.yaml:8: the service 'db' is not in the project",
         "compose.yaml:9: the network 'back' is not defined",
         "compose.yaml:10: the secret 'key' is not defined",
-        "compose.yaml:11: the variable COUNT needs a value (how many)",
+        "compose.yaml:11: the variable COUNT needs a value: how many",
     ]);
 }
 
 #[test]
 fn refuses_what_is_no_project() {
-    Fixture::of("").refuses(&["shop: the project has no services"]);
+    Fixture::of("name: shop").refuses(&["compose.yaml:1: the project has no services"]);
+    Fixture::of("").with_file("compose.override.yaml", WEB).refuses(&["compose.yaml: the file is empty"]);
+    assert_eq!(Fixture::of(WEB).with_file("compose.override.yaml", "# Nothing").get("image"), "web");
     Fixture::of("- web").refuses(&["compose.yaml:1: expected a Compose file"]);
     Fixture::new(&[("web.yaml", WEB)]).refuses(&["shop: the directory has no compose.yaml"]);
     Fixture::of("services: [").with_file("compose.override.yaml", "a: 1\na: 2").refuses(&[

@@ -75,20 +75,21 @@ impl Yaml {
     }
 }
 
-/// The documents that are not empty.
-pub(super) fn parse(text: &str, file: &Arc<str>) -> Result<Vec<Yaml>, Failure> {
+/// The documents that are not empty. `events` counts what the parser has found, in all files of a project.
+pub(super) fn parse(text: &str, file: &Arc<str>, events: &mut usize) -> Result<Vec<Yaml>, Failure> {
     let at = |line: usize| Place { file: file.clone(), line: u32::try_from(line).unwrap_or_default() };
     let mut documents = Vec::new();
     let mut anchors = BTreeMap::new();
     // The lists and maps that have not ended, each with its start, anchor and items.
     let mut open: Vec<(Place, Tag, usize, Vec<Yaml>)> = Vec::new();
-    for (count, event) in granit_parser::Parser::new_from_str(text).enumerate() {
+    for event in granit_parser::Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
             let line = error.marker().line();
-            (at(line), format!("invalid YAML: {}{}", error.info(), syntax_advice(text, line)))
+            (at(line), format!("invalid YAML: {}{}", error.info(), advice(text, line)))
         })?;
         let place = at(span.start.line());
-        if count > 3 * VALUES_MAX {
+        *events += 1;
+        if *events > 3 * VALUES_MAX {
             return Err((place, format!("a project may have {VALUES_MAX} values; split it")));
         }
         let tag = tag_of(&event).map_err(|problem| (place.clone(), problem))?;
@@ -135,6 +136,13 @@ pub(super) fn parse(text: &str, file: &Arc<str>) -> Result<Vec<Yaml>, Failure> {
         }
     }
     Ok(documents)
+}
+
+fn advice(text: &str, line: usize) -> String {
+    // A no-break space after a colon fails only at the next key, which may be far below.
+    let invisible = (1..=line).zip(text.lines()).filter(|(_, it)| it.contains(is_invisible)).last();
+    let advice = syntax_advice(text, line);
+    invisible.filter(|_| advice.is_empty()).map_or(advice, |(line, _)| syntax_advice(text, line))
 }
 
 fn tag_of(event: &Event) -> Result<Tag, String> {

@@ -45,12 +45,19 @@ fn reads_files_however_they_are_saved() {
 }
 
 #[test]
+fn warns_about_an_invisible_character_in_a_value() {
+    let warnings = Fixture::of(WEB).with_file(".env", "A=1\nB=pass\u{200b}word").load().warnings;
+    assert_eq!(warnings, [".env:2: the line has an invisible character, such as a no-break space"]);
+}
+
+#[test]
 fn names_the_cause_of_a_file_that_cannot_be_read() {
     Fixture::new(&[("compose.yaml", WEB.as_bytes()), (".env", b"A=1\nB=caf\xe9")])
         .refuses(&[".env: line 2 is not valid UTF-8; save the file as UTF-8"]);
     for (text, advice) in [
         (WEB.replace("    ", "\t"), "indent with plain spaces"),
         (WEB.replace("  ", "\u{a0}\u{a0}"), "plain spaces"),
+        (format!("name:\u{a0}shop\n\n\n{WEB}"), "line 1 has an invisible character"),
         (format!("```yaml\n{WEB}```"), "belong to Markdown"),
     ] {
         let errors = Fixture::of(&text).load().errors;

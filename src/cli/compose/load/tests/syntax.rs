@@ -85,6 +85,7 @@ fn splits_commands_without_a_shell() {
     for (written, words, warnings) in [
         (r#"a 'b c' "d\"e" f\ g '' '\n'"#, json!(["a", "b c", "d\"e", "f g", "", "\\n"]), 0),
         ("a $$(b c) `d e` #f", json!(["a", "$(b c)", "`d e`", "#f"]), 0),
+        (r"`a '\`` b", json!([r"`a '\``", "b"]), 0),
         ("sh -c 'a > b'", json!(["sh", "-c", "a > b"]), 0),
         ("a b 2>log", json!(["a", "b"]), 1),
         ("a && b", json!(["a"]), 1),
