@@ -225,6 +225,7 @@ fn an_agent(data: &Path, masters: Vec<String>, machine: &Arc<FakeMachine>, setup
         attributes: Attributes::new(),
         has_docker: false,
         refuses_processes: false,
+        projects: Default::default(),
         version: "test".to_owned(),
         boot_id: setup.boot_id.to_owned(),
         stop_tasks_on_shutdown: setup.stop_tasks_on_shutdown,

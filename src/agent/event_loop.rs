@@ -187,6 +187,9 @@ impl EventLoop {
         report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
         let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
         report.set_problem(Setting::TrustedNetworks, firewall.as_deref());
+        if let Some(problem) = self.proxy.as_ref().and_then(|proxy| proxy.project_problem()) {
+            report.set_project_problem(&problem);
+        }
         if self.core.can_send(Level::V0_3) && self.sent_machine.as_ref() != Some(&report) {
             self.sent_machine = Some(report.clone());
             self.send(FromAgent::Machine(report));
@@ -202,6 +205,7 @@ impl EventLoop {
         if let Some(proxy) = &self.proxy {
             proxy.set_task_ports(self.data_dir.agent_id(), self.core.task_ports());
             proxy.set_private_ports(self.core.private_ports());
+            proxy.set_project_tasks(self.data_dir.agent_id(), self.core.project_tasks());
         }
     }
 

@@ -55,7 +55,7 @@ use platformd_base::env::Clock;
 use platformd_base::telemetry::{RuntimeMetrics, Samples};
 use platformd_base::transport::Security;
 use platformd_core::domain::{
-    AgentId, AgentInfo, AppId, Attributes, ErrorRate, PortRanges, Reserved, Resources, TaskId,
+    AgentId, AgentInfo, AppId, Attributes, ErrorRate, PortRanges, ProjectSupport, Reserved, Resources, TaskId,
 };
 use platformd_core::protocol::{CatalogChanges, RecentTraffic, RequestTotals, Routes, RoutesApplied};
 
@@ -69,7 +69,8 @@ pub use self::ingress_settings::IngressSettings;
 pub use self::log_sink::{LogSink, LogTarget};
 #[cfg(not(feature = "sim"))]
 pub use self::proxy::{
-    FirewallRules, ProxyClient, ProxySettings, RunningProxy, delete_firewall, is_proxy_running, stop_proxy,
+    FirewallRules, NO_PROXY_PROBLEM, ProxyClient, ProxySettings, RunningProxy, delete_firewall,
+    is_proxy_running, stop_proxy, stored_peer_port,
 };
 pub use self::routes::{FromMaster, MetricsPage, router};
 #[cfg(not(feature = "sim"))]
@@ -102,6 +103,7 @@ pub struct AgentSettings {
     pub has_docker: bool,
     /// Whether the agent refuses tasks without an image.
     pub refuses_processes: bool,
+    pub projects: ProjectSupport,
     /// Version of platformd.
     pub version: String,
     /// The kernel's id of the current boot.
@@ -166,6 +168,9 @@ pub struct PortsAndAddresses {
     pub containers: std::collections::BTreeSet<std::net::IpAddr>,
 }
 
+/// The live tasks on the networks of projects. Each has the address of its container once that has started.
+pub type ProjectTasks = std::collections::BTreeMap<TaskId, Option<std::net::Ipv4Addr>>;
+
 /// The traffic proxy of this host.
 pub trait HostProxy: Send + Sync + 'static {
     /// Applies a routing table or changes to it from the leader.
@@ -192,6 +197,13 @@ pub trait HostProxy: Send + Sync + 'static {
     fn set_private_ports(&self, ports: PrivatePorts);
     /// Why ports that should be closed to other machines are open.
     fn firewall_problem(&self) -> Option<String> {
+        None
+    }
+
+    fn set_project_tasks(&self, _agent: &AgentId, _tasks: ProjectTasks) {}
+
+    /// Why the containers of projects may not reach each other, or are not isolated.
+    fn project_problem(&self) -> Option<String> {
         None
     }
 
@@ -293,6 +305,7 @@ impl Agent {
             version: settings.version,
             level: platformd_core::domain::Level::LATEST,
             refuses_processes: settings.refuses_processes,
+            projects: settings.projects,
         };
         if let Some(validation_error) = info.validation_error() {
             return Err(AgentError::Info(validation_error));

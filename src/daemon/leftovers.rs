@@ -19,7 +19,7 @@ const END_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 /// Time between SIGTERM and SIGKILL for tasks that an earlier run left.
 const KILL_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// Stops the tasks and the proxy of an agent that is not running, and deletes its firewall table. Volumes stay.
+/// Stops the tasks and the proxy of an agent that is not running, and deletes its networks and its firewall table. Volumes stay.
 pub(crate) async fn remove_leftovers(settings: &AgentSettings) -> Result<(), ExitError> {
     let dir = AgentDataDir::open(&settings.data_dir, &SystemClock).map_err(IntoExit::into_exit)?;
     let options = RuntimeOptions {
@@ -35,6 +35,7 @@ pub(crate) async fn remove_leftovers(settings: &AgentSettings) -> Result<(), Exi
         publish_on: Ipv4Addr::LOCALHOST.into(),
         name_server: None,
         proxy: None,
+        dev_dir: None,
         log_budget: 0,
     };
     stop_tasks(&runtimes::connect(&options).await?.driver).await?;

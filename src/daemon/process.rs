@@ -20,6 +20,7 @@ use crate::agent::{AgentDataDir, AgentSettings, HostDns, HostProxy, KernelPorts,
 use crate::api;
 use crate::cli::{self, ExitError, exit_code};
 use crate::controllers::LivenessLimits;
+use crate::domain::ProjectSupport;
 use crate::env::{self, SystemClock, open_files};
 use crate::exit::IntoExit;
 use crate::proxy;
@@ -253,6 +254,7 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
         publish_on,
         name_server: settings.name_server,
         proxy: proxy.as_deref(),
+        dev_dir: None,
         log_budget: settings.log_budget,
     };
     let probe_host = match options.publish_on {
@@ -283,7 +285,13 @@ async fn run_agent(settings: settings::AgentSettings, stop: &Stop) -> Result<(),
     let unreserved = runtimes::unreserved(&settings.resources, &settings.data_dir)?;
     let resources = (unreserved, settings.resources.reserved.clone());
     let exec = settings.allow.exec.then(|| security.clone());
+    let projects = match &proxy {
+        _ if !runtimes.has_docker => ProjectSupport::default(),
+        Some(proxy) => proxy.projects().prepare(publish_on, settings.peer_port).await,
+        None => ProjectSupport { peer_port: None, problem: Some(crate::agent::NO_PROXY_PROBLEM.to_owned()) },
+    };
     let agent_settings = AgentSettings {
+        projects,
         security,
         http: http.address.to_string(),
         ip_address: own_address.map(|address| address.to_string()),

@@ -11,7 +11,7 @@ use super::agent::RunningAgent;
 use crate::agent::driver::TaskDriver;
 use crate::agent::driver::artifacts::Fetcher;
 use crate::agent::driver::combined::CombinedDriver;
-use crate::agent::driver::docker::{self, DockerDriver, DockerSettings};
+use crate::agent::driver::docker::{self, DockerDriver, DockerSettings, ProjectSettings};
 use crate::agent::driver::pod::PodDriver;
 use crate::agent::driver::process::{ProcessDriver, ProcessSettings};
 use crate::agent::driver::task_inputs::TaskInputs;
@@ -49,6 +49,8 @@ pub(super) struct RuntimeOptions<'a> {
     pub(super) name_server: Option<IpAddr>,
     /// Its resolver is the name server of containers, if it is enabled.
     pub(super) proxy: Option<&'a ProxyClient>,
+    /// Set in `platformd dev`, whose agents share the networks of projects.
+    pub(super) dev_dir: Option<&'a Path>,
     /// Disk space in bytes for the output of tasks that have ended.
     pub(super) log_budget: u64,
 }
@@ -133,7 +135,13 @@ async fn containers(options: &RuntimeOptions<'_>) -> Result<Containers, ExitErro
 
 fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
     let defaults = DockerSettings::with_defaults(options.agent.clone(), tasks_dir(options.data_dir));
+    let dir = options.dev_dir.unwrap_or(options.data_dir);
     DockerSettings {
+        projects: ProjectSettings {
+            dir: dir.canonicalize().unwrap_or_else(|_| dir.to_owned()),
+            networks: options.proxy.map(|proxy| Arc::clone(proxy.projects())),
+            allows_aliases: options.dev_dir.is_some(),
+        },
         publish_on: options.publish_on,
         allow: docker::Allow {
             privileged: options.allow.privileged,
@@ -218,6 +226,7 @@ pub(super) fn settings(
         attributes: crate::domain::Attributes::new(),
         has_docker: false,
         refuses_processes: false,
+        projects: Default::default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id,
         stop_tasks_on_shutdown: false,

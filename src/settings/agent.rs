@@ -48,6 +48,8 @@ pub struct AgentSettings {
     pub runtime: Runtime,
     /// Address of the service ports; `None` if this host does not serve them.
     pub proxy: Option<IpAddr>,
+    /// `None` lets the agent choose one.
+    pub peer_port: Option<u16>,
     pub ingress: IngressSettings,
     /// `None` if this agent answers no DNS queries.
     pub dns: Option<DnsSettings>,
@@ -125,6 +127,7 @@ impl AgentSettings {
             log_sink: flags.log_sink.map(log_sink).transpose()?,
             runtime: runtime(flags.runtime.as_deref())?,
             proxy: proxy(flags.proxy, if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED })?,
+            peer_port: flags.peer_port.map(peer_port).transpose()?,
             ingress,
             name_server: dns::name_server(dns.as_ref(), flags.dns_for_tasks.unwrap_or(false))?,
             dns,
@@ -139,6 +142,11 @@ impl AgentSettings {
 
 pub(super) fn volume_retention(text: Option<String>) -> Result<Duration, BadSetting> {
     values::duration("--volume-retention", text, VOLUME_RETENTION, (Duration::ZERO, VOLUME_RETENTION_MAX))
+}
+
+fn peer_port(given: u32) -> Result<u16, BadSetting> {
+    let port = u16::try_from(given).ok().filter(|port| *port != 0);
+    port.ok_or_else(|| BadSetting::new("--peer-port", given.to_string(), "expected a port from 1 to 65535"))
 }
 
 fn image_gc_percent(given: Option<u32>) -> Result<u8, BadSetting> {

@@ -217,6 +217,9 @@ flags! {
         /// Load balancers whose forwarding headers and PROXY protocol are believed, such as 10.0.0.0/24
         #[arg(long, env = "PLATFORMD_TRUSTED_PROXIES", value_name = "CIDR,...")]
         pub trusted_proxies: Option<String>,
+        /// TCP port at which other agents reach the containers of projects [default: a free one, which is kept]
+        #[arg(long, env = "PLATFORMD_PEER_PORT", value_name = "PORT")]
+        pub peer_port: Option<u32>,
         /// Address of the DNS server for apps, or 'off' [default: 127.0.0.1:8600]
         #[arg(long, env = "PLATFORMD_DNS", value_name = "ADDRESS")]
         pub dns: Option<String>,

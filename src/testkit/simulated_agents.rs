@@ -186,6 +186,7 @@ impl Agent {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: Level::LATEST,
             refuses_processes: false,
+            projects: Default::default(),
         };
         Self { info, local_state: Mutex::default(), is_registered: AtomicBool::new(false) }
     }

@@ -84,6 +84,7 @@ const GROUPS: &[(&str, &[Page])] = &[
         pages! {
             "app-definition" "docs/reference/app-definition.md"
             "projects" "docs/reference/projects.md"
+            "project-network" "docs/reference/project-network.md"
             "compose-files" "docs/reference/compose-files.md"
             "cli" "docs/reference/cli.md"
             "compose-keys" "docs/reference/compose.md"

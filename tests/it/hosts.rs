@@ -141,6 +141,7 @@ fn firewall_admits_only_hosts_of_the_cluster_to_private_ports() {
         private: private(&[31_000]),
         trusted,
         networks: ["172.18.0.1/16".parse().unwrap()].into(),
+        ..FirewallRules::default()
     };
     let after_restart = FirewallRules { private: private(&[31_000, 31_001]), ..FirewallRules::default() };
     let scripts = [first, after_restart, FirewallRules::default()].map(|rules| rules.script("test"));

@@ -206,6 +206,7 @@ async fn agent_gives_up_nothing_under_an_older_leader() {
         attributes: Default::default(),
         has_docker: false,
         refuses_processes: false,
+        projects: Default::default(),
         version: "test".to_owned(),
         boot_id: "boot".to_owned(),
         stop_tasks_on_shutdown: false,

@@ -375,6 +375,7 @@ pub fn add_agent(
                 attributes: Attributes::new(),
                 has_docker: true,
                 refuses_processes: false,
+                projects: Default::default(),
                 volume_retention: platformd::domain::VOLUME_RETENTION,
                 version: "simulated".to_owned(),
                 boot_id: format!("{}-boot", machine.name),

@@ -44,6 +44,7 @@ pub(crate) fn an_agent(boot: &str) -> AgentInfo {
         version: String::new(),
         level: platformd_core::domain::Level::LATEST,
         refuses_processes: false,
+        projects: Default::default(),
     }
 }
 

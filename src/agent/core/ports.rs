@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::AgentCore;
 use super::record::TaskRecord;
-use crate::PrivatePorts;
+use crate::{PrivatePorts, ProjectTasks};
 use platformd_core::domain::PortRanges;
 
 impl AgentCore {
@@ -14,6 +14,14 @@ impl AgentCore {
             let bound = launch.ports.iter().map(|port| (port.host, port.host));
             launch.resources.ports.ranges().iter().copied().chain(bound).collect::<Vec<_>>()
         }))
+    }
+
+    pub(crate) fn project_tasks(&self) -> ProjectTasks {
+        let records = self.live_tasks().map(|task| &task.record);
+        let records =
+            records.filter(|it| it.launch.container.as_ref().is_some_and(|it| it.project.is_some()));
+        let address = |record: &TaskRecord| record.status.ip_addresses.iter().find_map(|it| it.parse().ok());
+        records.map(|record| (record.task().clone(), address(record))).collect()
     }
 
     pub(crate) fn private_ports(&self) -> PrivatePorts {

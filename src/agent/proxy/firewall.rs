@@ -1,6 +1,8 @@
 //! Keeps machines outside the cluster from private host ports and from the addresses of containers, with a table of
 //! nftables.
 //!
+//! The table also has the chains of `project_rules`.
+//!
 //! The engine forwards published ports in the kernel, past the proxy. The table filters before that, and stays while the
 //! agent is down.
 
@@ -23,8 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ResolverClient;
+use super::project_rules::{ClosedPorts, ProjectPorts, ProjectRules, project_bridge};
 use crate::{PortsAndAddresses, PrivatePorts};
-use platformd_base::env::bridges::container_bridges;
+use platformd_base::env::bridges::{attached_networks, container_bridges};
 use platformd_core::domain::fingerprint;
 
 /// Exists while the table may exist.
@@ -45,10 +48,11 @@ pub struct FirewallRules {
     pub trusted: Option<BTreeSet<IpNet>>,
     /// Networks of containers on this host.
     pub networks: BTreeSet<Ipv4Net>,
+    pub projects: ProjectRules,
 }
 
 impl FirewallRules {
-    /// One transaction for `nft -f`. Deletes the table if nothing is private.
+    /// One transaction for `nft -f`. Deletes the table if nothing is private, and there are no projects.
     pub fn script(&self, table: &str) -> String {
         let table = format!("inet {table}");
         let mut script = format!("add table {table}\n");
@@ -105,11 +109,11 @@ impl FirewallRules {
         for condition in dropped {
             let _ = writeln!(script, "add rule {table} guard {condition} drop");
         }
-        script
+        script + &self.projects.script(&table)
     }
 
     fn is_empty(&self) -> bool {
-        self.private == PortsAndAddresses::default()
+        self.private == PortsAndAddresses::default() && self.projects.is_empty()
     }
 }
 
@@ -124,11 +128,14 @@ fn texts(items: impl Iterator<Item = impl ToString>) -> Vec<String> {
 pub async fn delete_firewall(dir: &Path) -> io::Result<()> {
     let marker = dir.join(MARKER_FILE);
     let Ok(table) = std::fs::read_to_string(&marker) else { return Ok(()) };
-    run_nft(&FirewallRules::default().script(&table)).await?;
+    run_nft(&[], &FirewallRules::default().script(&table)).await?;
     std::fs::remove_file(marker)
 }
 
 pub(super) struct Firewall {
+    dir: PathBuf,
+    /// Without published ports, only the networks of projects need rules.
+    publishes_ports: bool,
     marker: PathBuf,
     guard_file: PathBuf,
     /// Differs between the agents of one machine.
@@ -147,18 +154,26 @@ struct FirewallState {
     /// Names, addresses and networks. `None` until the leader has sent them.
     hosts: Option<Vec<String>>,
     trusted: Option<BTreeSet<IpNet>>,
+    /// The addresses of each of `hosts`.
+    resolved: BTreeMap<String, Vec<IpNet>>,
+    /// By project. `None` until the agent has routes.
+    project_ports: Option<BTreeMap<String, ProjectPorts>>,
     guards_ports: bool,
     /// Of the latest attempt to write the table.
     error: Option<String>,
 }
 
 impl Firewall {
-    pub(super) fn new(dir: &Path, resolver: Arc<ResolverClient>) -> Self {
+    pub(super) fn new(dir: &Path, publishes_ports: bool, resolver: Arc<ResolverClient>) -> Self {
         let table = format!("platformd_{:x}", fingerprint(dir.as_os_str().as_encoded_bytes()));
         let (marker, guard_file) = (dir.join(MARKER_FILE), dir.join(GUARD_FILE));
-        let state =
-            Mutex::new(FirewallState { guards_ports: guard_file.exists(), ..FirewallState::default() });
+        let state = Mutex::new(FirewallState {
+            guards_ports: publishes_ports && guard_file.exists(),
+            ..FirewallState::default()
+        });
         Self {
+            dir: dir.to_owned(),
+            publishes_ports,
             marker,
             guard_file,
             table,
@@ -174,6 +189,7 @@ impl Firewall {
     }
 
     pub(super) fn set_ports(&self, ports: PrivatePorts) {
+        let ports = if self.publishes_ports { ports } else { PrivatePorts::default() };
         if self.state().ports.replace(ports.clone()) != Some(ports) {
             self.changed.notify_one();
         }
@@ -183,6 +199,37 @@ impl Firewall {
         let mut state = self.state();
         (state.hosts, state.guards_ports) = (Some(hosts), guards_ports);
         self.changed.notify_one();
+    }
+
+    pub(super) fn set_project_ports(&self, ports: Option<BTreeMap<String, ProjectPorts>>) {
+        let mut state = self.state();
+        if state.project_ports != ports {
+            state.project_ports = ports;
+            self.changed.notify_one();
+        }
+    }
+
+    /// Call it when the resolver has other networks, or other tasks of projects.
+    pub(super) fn notify_changed(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Whether this process could write the rules for a project. Changes nothing.
+    pub(super) async fn check_project_rules(&self) -> io::Result<()> {
+        let bridges = [(project_bridge(&self.dir, ""), ClosedPorts::default())].into();
+        let projects = ProjectRules { bridges, ..ProjectRules::default() };
+        run_nft(&["--check"], &FirewallRules { projects, ..FirewallRules::default() }.script(&self.table))
+            .await
+    }
+
+    pub(super) fn project_problem(&self) -> Option<String> {
+        let error = self.state().error.clone()?;
+        (self.rules()?.0.projects.closed != ClosedPorts::default()).then(|| {
+            format!(
+                "its containers can reach the private ports of other projects: {error}; install nftables, and run the \
+                 agent as root"
+            )
+        })
     }
 
     pub(super) fn problem(&self) -> Option<String> {
@@ -204,7 +251,9 @@ impl Firewall {
                 if is_due || !resolved.keys().eq(hosts.iter().collect::<BTreeSet<_>>()) {
                     resolve(hosts, &mut resolved).await;
                 }
-                self.state().trusted = Some(resolved.values().flatten().copied().collect());
+                let mut state = self.state();
+                state.trusted = Some(resolved.values().flatten().copied().collect());
+                state.resolved.clone_from(&resolved);
             }
             if is_due {
                 (*self.written.lock().await, refresh_at) = (None, Instant::now() + REFRESH_INTERVAL);
@@ -248,7 +297,54 @@ impl Firewall {
         let served =
             served.filter_map(|it| Ipv4Net::new(it.gateway, it.prefix_length).ok().map(|it| it.trunc()));
         let networks = container_bridges().into_iter().map(|(_, network)| network).chain(served).collect();
-        Some((FirewallRules { private, trusted: state.trusted.clone(), networks }, state.guards_ports))
+        let projects = self.project_rules(&state, &networks);
+        Some((
+            FirewallRules { private, trusted: state.trusted.clone(), networks, projects },
+            state.guards_ports,
+        ))
+    }
+
+    /// `networks` are those of all containers on this host.
+    fn project_rules(&self, state: &FirewallState, networks: &BTreeSet<Ipv4Net>) -> ProjectRules {
+        let (projects, local_tasks) = self.resolver.projects();
+        let bridges = projects.iter().map(|it| (project_bridge(&self.dir, it), ClosedPorts::default()));
+        let mut rules = ProjectRules { bridges: bridges.collect(), ..ProjectRules::default() };
+        if !self.publishes_ports || networks.is_empty() {
+            return rules;
+        }
+        let is_known = |all: &&BTreeMap<String, ProjectPorts>| all.is_empty() || state.trusted.is_some();
+        let Some(all) = state.project_ports.as_ref().filter(is_known) else {
+            return ProjectRules { keeps_closed: self.marker.exists(), ..rules };
+        };
+        let addresses = |host: &String| {
+            let found = state.resolved.get(host).into_iter().flatten().map(IpNet::addr);
+            found.filter(|address| !address.is_loopback())
+        };
+        for (project, ProjectPorts { service_ports, tasks }) in all {
+            let own = projects
+                .contains(project)
+                .then(|| rules.bridges.get_mut(&project_bridge(&self.dir, project)));
+            for closed in own.flatten().into_iter().chain([&mut rules.closed]) {
+                closed.service_ports.extend(service_ports);
+                for task in tasks {
+                    for address in task.ip_address.iter().chain([&task.host]).flat_map(addresses) {
+                        closed.host_ports.extend(task.private_ports.iter().map(|port| (address, *port)));
+                    }
+                    closed
+                        .local_ports
+                        .extend(task.private_ports.iter().filter(|_| local_tasks.contains(&task.task)));
+                }
+            }
+        }
+        if !all.is_empty() {
+            let is_machine = |host: &&String| host.parse::<IpNet>().is_err();
+            rules.machines = state.resolved.keys().filter(is_machine).flat_map(addresses).collect();
+            let bridges = attached_networks().into_iter().filter(|(_, network)| networks.contains(network));
+            let is_other =
+                |name: &String| !rules.bridges.contains_key(name) && !name.contains(['"', '*', '\\']);
+            rules.other_bridges = bridges.map(|(name, _)| name).filter(is_other).collect();
+        }
+        rules
     }
 
     /// A cluster that guards ports learns whether `nft` works before the first task needs it.
@@ -260,7 +356,7 @@ impl Firewall {
         if !is_marked {
             std::fs::write(&self.marker, &self.table)?;
         }
-        let result = run_nft(&rules.script(&self.table)).await;
+        let result = run_nft(&[], &rules.script(&self.table)).await;
         if (result.is_ok() && rules.is_empty()) || (result.is_err() && !is_marked) {
             std::fs::remove_file(&self.marker)?;
         }
@@ -296,9 +392,14 @@ async fn resolve(hosts: Vec<String>, resolved: &mut BTreeMap<String, Vec<IpNet>>
     let _may_be_incomplete = timeout(TIMEOUT, all).await;
 }
 
-async fn run_nft(script: &str) -> io::Result<()> {
+async fn run_nft(options: &[&str], script: &str) -> io::Result<()> {
     let mut command = Command::new("nft");
-    command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .args(options)
+        .args(["-f", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let spawned = command.kill_on_drop(true).spawn();
     let mut process = spawned.map_err(|error| io::Error::other(format!("cannot run nft: {error}")))?;
     let output = async {

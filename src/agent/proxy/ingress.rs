@@ -33,6 +33,7 @@ impl IngressState {
             removed_certificates,
             certificate_ids,
             challenges,
+            projects: _,
         } = changes;
         if cluster_hosts.is_some() {
             (self.cluster_hosts, self.guards_ports, self.has_unsent_hosts) =

@@ -5,6 +5,9 @@
 
 mod firewall;
 mod ingress;
+mod project_networks;
+mod project_rules;
+mod project_state;
 mod recent_traffic;
 mod resolver;
 mod table;
@@ -29,6 +32,8 @@ use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
 use self::firewall::Firewall;
 pub use self::firewall::{FirewallRules, delete_firewall};
+pub use self::project_networks::{NO_PROXY_PROBLEM, ProjectNetworks, stored_peer_port};
+pub use self::project_rules::project_bridge;
 use self::recent_traffic::TrafficHistory;
 pub use self::resolver::ResolverClient;
 use self::table::RouteTable;
@@ -90,7 +95,8 @@ pub struct ProxyClient {
     /// Random id that identifies this host's proxy in traffic reports.
     id: String,
     resolver: Arc<ResolverClient>,
-    firewall: Option<Firewall>,
+    firewall: Arc<Firewall>,
+    projects: Arc<ProjectNetworks>,
 }
 
 /// Restarts the proxy whenever it exits, until this value is dropped. Dropping it does not stop the proxy.
@@ -111,11 +117,14 @@ impl RunningProxy {
         Self { client, running }
     }
 
-    /// Stops supervising the proxy, and terminates it.
+    /// Stops supervising the proxy, terminates it, and deletes the firewall's table.
     pub async fn stop(mut self) {
         self.running.abort();
         let _ = (&mut self.running).await;
         stop_proxy(&self.client.settings.dir).await;
+        if let Err(error) = delete_firewall(&self.client.settings.dir).await {
+            tracing::warn!(%error, "failed to delete the firewall table");
+        }
     }
 }
 
@@ -155,8 +164,15 @@ fn peer_process(stream: &UnixStream) -> Option<ProcessIdentity> {
 impl ProxyClient {
     pub fn new(settings: ProxySettings) -> Arc<Self> {
         let resolver = Arc::new(ResolverClient::new(&settings.dir));
+        let firewall =
+            Arc::new(Firewall::new(&settings.dir, settings.publishes_ports, Arc::clone(&resolver)));
         Arc::new(Self {
-            firewall: settings.publishes_ports.then(|| Firewall::new(&settings.dir, Arc::clone(&resolver))),
+            projects: Arc::new(ProjectNetworks::new(
+                &settings.dir,
+                Arc::clone(&resolver),
+                Arc::clone(&firewall),
+            )),
+            firewall,
             resolver,
             table: Mutex::new(RouteTable::new(settings.ingress.clone())),
             settings,
@@ -170,6 +186,10 @@ impl ProxyClient {
     /// The name server of containers, which runs in the proxy's process.
     pub fn resolver(&self) -> &Arc<ResolverClient> {
         &self.resolver
+    }
+
+    pub fn projects(&self) -> &Arc<ProjectNetworks> {
+        &self.projects
     }
 
     fn table(&self) -> MutexGuard<'_, RouteTable> {
@@ -218,12 +238,7 @@ impl ProxyClient {
     }
 
     async fn run(self: Arc<Self>) {
-        let firewall = async {
-            if let Some(firewall) = &self.firewall {
-                firewall.run().await;
-            }
-        };
-        tokio::join!(self.supervise(), firewall);
+        tokio::join!(self.supervise(), self.firewall.run());
     }
 
     async fn supervise(&self) {
@@ -377,6 +392,7 @@ impl ProxyClient {
                         response_deadline = None;
                         self.update(|table| table.on_applied(report.routes));
                         self.use_stored_routes();
+                        self.projects.set_peer_problem(report.peer_problem);
                         self.traffic().record(report.traffic, Instant::now());
                     }
                     Ok(None) => return io::ErrorKind::UnexpectedEof.into(),
@@ -397,9 +413,17 @@ impl ProxyClient {
             "serving the stored routes until a leader sends others"
         );
         table.merge(routes);
-        if let Some((firewall, (hosts, guards_ports))) = self.firewall.as_ref().zip(table.cluster_hosts()) {
-            firewall.set_hosts(hosts, guards_ports);
+        self.update_firewall(&table, true);
+    }
+
+    fn update_firewall(&self, table: &RouteTable, has_hosts: bool) {
+        if !self.settings.publishes_ports {
+            return;
         }
+        if let Some((hosts, guards_ports)) = has_hosts.then(|| table.cluster_hosts()).flatten() {
+            self.firewall.set_hosts(hosts, guards_ports);
+        }
+        self.firewall.set_project_ports(table.project_ports());
     }
 
     /// Empties the proxy's log if it has become too long.
@@ -427,11 +451,7 @@ impl HostProxy for ProxyClient {
     fn update_routes(&self, routes: Routes) {
         let has_hosts = routes.ingress.cluster_hosts.is_some();
         self.update(|table| table.merge(routes));
-        if let Some(firewall) = self.firewall.as_ref().filter(|_| has_hosts)
-            && let Some((hosts, guards_ports)) = self.table().cluster_hosts()
-        {
-            firewall.set_hosts(hosts, guards_ports);
-        }
+        self.update_firewall(&self.table(), has_hosts);
         self.changed.notify_one();
     }
 
@@ -464,19 +484,28 @@ impl HostProxy for ProxyClient {
     }
 
     fn firewall_problem(&self) -> Option<String> {
-        self.firewall.as_ref()?.problem()
+        self.firewall.problem()
     }
 
-    fn set_private_ports(&self, ports: crate::PrivatePorts) {
-        if let Some(firewall) = &self.firewall {
-            firewall.set_ports(ports);
+    fn project_problem(&self) -> Option<String> {
+        self.projects.current_problem()
+    }
+
+    fn set_project_tasks(&self, agent: &AgentId, tasks: crate::ProjectTasks) {
+        if self.resolver.set_project_tasks(agent, tasks) {
+            self.firewall.notify_changed();
         }
     }
 
+    fn set_private_ports(&self, ports: crate::PrivatePorts) {
+        self.firewall.set_ports(ports);
+    }
+
     fn protect_private_ports(&self) -> BoxFuture<'_, io::Result<()>> {
-        match &self.firewall {
-            Some(firewall) => firewall.write().boxed(),
-            None => std::future::ready(Ok(())).boxed(),
+        if self.settings.publishes_ports {
+            self.firewall.write().boxed()
+        } else {
+            std::future::ready(Ok(())).boxed()
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,11 +14,13 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::ProjectTasks;
 use crate::storage::checksummed_file;
 use platformd_base::env;
 use platformd_base::transport::Connection;
+use platformd_core::domain::{AgentId, TaskId};
 use platformd_core::protocol::{
     CatalogChanges, ContainerNetwork, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
 };
@@ -26,6 +28,8 @@ use platformd_core::protocol::{
 const NETWORKS_FILE: &str = "proxy.networks";
 /// Longest delay of a container's start. Covers the start of the proxy.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longest wait until the resolver has left a network.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of different warnings.
 const WARNINGS_MAX: usize = 100;
@@ -51,6 +55,11 @@ struct ClientState {
     status: ResolverStatus,
     /// Containers that wait for their network to be served.
     waiting: Vec<(ContainerNetwork, oneshot::Sender<Option<ResolverFailure>>)>,
+    /// Networks that are about to be removed.
+    closing: Vec<(ContainerNetwork, oneshot::Sender<()>)>,
+    /// Empty until the agent has loaded its tasks.
+    project_tasks: BTreeMap<AgentId, ProjectTasks>,
+    peer_address: Option<SocketAddr>,
     /// The address is `None` for failures that concern all networks.
     warned: BTreeSet<(Option<Ipv4Addr>, ResolverFailure)>,
 }
@@ -61,6 +70,8 @@ struct Networks {
     served: BTreeSet<ContainerNetwork>,
     /// Served networks whose containers do not reach the resolver.
     blocked: BTreeSet<ContainerNetwork>,
+    /// By the id of the project.
+    projects: BTreeMap<String, ContainerNetwork>,
 }
 
 #[derive(Default, PartialEq, Eq)]
@@ -132,6 +143,72 @@ impl ResolverClient {
         false
     }
 
+    /// Like [`Self::open`], for a network whose containers cannot do without the resolver. Waits for a proxy that
+    /// restarts. The error is a message for users.
+    pub(super) async fn open_project(&self, project: &str, network: ContainerNetwork) -> Result<(), String> {
+        let deadline = Instant::now() + OPEN_TIMEOUT;
+        loop {
+            let (respond, response) = oneshot::channel();
+            {
+                let mut state = self.state();
+                state.closing.retain(|(closing, _)| closing.gateway != network.gateway);
+                state.networks.projects.retain(|_, known| known.gateway != network.gateway);
+                state.networks.projects.insert(project.to_owned(), network);
+                state.waiting.push((network, respond));
+            }
+            self.changed.notify_one();
+            match timeout_at(deadline, response).await {
+                Ok(Ok(failure)) => return failure.map_or(Ok(()), |failure| Err(reason(&failure))),
+                Ok(Err(_unavailable)) => {}
+                Err(_) => {
+                    return Err(
+                        "the traffic proxy does not respond; see proxy.log in the data directory".into()
+                    );
+                }
+            }
+        }
+    }
+
+    /// Frees the gateway of a project's network, which the engine may give to another network.
+    pub(super) async fn close_project(&self, project: &str) {
+        let (respond, response) = oneshot::channel();
+        {
+            let mut state = self.state();
+            let Some(network) = state.networks.projects.remove(project) else { return };
+            state.closing.retain(|(closing, _)| *closing != network);
+            state.closing.push((network, respond));
+        }
+        self.changed.notify_one();
+        let _closed_later = timeout(CLOSE_TIMEOUT, response).await;
+    }
+
+    /// The projects that have a network on this host, and their tasks.
+    pub(super) fn projects(&self) -> (BTreeSet<String>, BTreeSet<TaskId>) {
+        let state = self.state();
+        let tasks = state.project_tasks.values().flat_map(BTreeMap::keys);
+        (state.networks.projects.keys().cloned().collect(), tasks.cloned().collect())
+    }
+
+    /// Whether the firewall blocks the network of a project.
+    pub(super) fn has_blocked_project(&self) -> bool {
+        let networks = &self.state().networks;
+        networks.projects.values().any(|network| networks.blocked.contains(network))
+    }
+
+    /// Returns whether they have changed.
+    pub(super) fn set_project_tasks(&self, agent: &AgentId, tasks: ProjectTasks) -> bool {
+        let is_changed = self.state().project_tasks.insert(agent.clone(), tasks.clone()) != Some(tasks);
+        if is_changed {
+            self.changed.notify_one();
+        }
+        is_changed
+    }
+
+    /// Call it before the proxy is started.
+    pub(super) fn set_peer_address(&self, address: SocketAddr) {
+        self.state().peer_address = Some(address);
+    }
+
     /// Whether the latest container that started in `network` could not reach the resolver.
     pub fn is_blocked(&self, network: ContainerNetwork) -> bool {
         self.state().networks.blocked.contains(&network)
@@ -146,25 +223,7 @@ impl ResolverClient {
     }
 
     pub fn warn_once(&self, network: ContainerNetwork, failure: ResolverFailure) {
-        let reason = match &failure {
-            ResolverFailure::NotPermitted => {
-                "no permission for port 53; run as root, or set the sysctl net.ipv4.ip_unprivileged_port_start=53"
-            }
-            ResolverFailure::PortInUse => {
-                "port 53 is in use; stop the other program, or let it forward the zones consul and mesos to --dns"
-            }
-            ResolverFailure::NoSuchAddress => {
-                "the gateway is not an address of this host; use an engine that runs as root on this host"
-            }
-            ResolverFailure::NotPrivate => {
-                "other machines are in the same network; let their name server forward the zones consul and mesos to --dns"
-            }
-            ResolverFailure::Blocked => {
-                "a firewall blocks port 53 of the gateway, so containers that have just started resolve no name at all; \
-                 allow it, as with 'ufw allow in on docker0', or restart their apps"
-            }
-            ResolverFailure::Other(error) => &format!("{error}; see proxy.log in the data directory"),
-        };
+        let reason = reason(&failure);
         let address = Some(network.gateway).filter(|_| failure != ResolverFailure::NotPermitted);
         let mut state = self.state();
         if state.warned.len() < WARNINGS_MAX && state.warned.insert((address, failure)) {
@@ -216,9 +275,19 @@ impl ResolverClient {
             networks.retain(|known| known.gateway != network.gateway);
             networks.insert(*network);
         }
+        networks.retain(|network| state.closing.iter().all(|(closing, _)| closing != network));
         let feed = state.catalog.as_mut().filter(|_| !networks.is_empty());
         let catalog = feed.and_then(|feed| feed(!has_catalog));
-        ResolverState { networks, catalog, ttl: state.ttl }
+        let tasks = state.project_tasks.values().flatten();
+        let tasks = tasks.filter_map(|(task, address)| Some((task.clone(), (*address)?)));
+        ResolverState {
+            networks,
+            catalog,
+            ttl: state.ttl,
+            projects: state.networks.projects.clone(),
+            project_tasks: (!state.project_tasks.is_empty()).then(|| tasks.collect()),
+            peer_address: state.peer_address,
+        }
     }
 
     /// A network that failed is tried again only for the next container. Retries in the background would take the port from
@@ -243,6 +312,9 @@ impl ResolverClient {
         }
         let mut state = self.state();
         state.status = ResolverStatus::Running;
+        for (_, respond) in state.closing.extract_if(.., |(network, _)| !sent.contains(network)) {
+            let _may_have_timed_out = respond.send(());
+        }
         for (network, respond) in state.waiting.extract_if(.., |(network, _)| sent.contains(network)) {
             let _may_have_timed_out = respond.send(failures.get(&network).cloned());
         }
@@ -262,4 +334,27 @@ impl ResolverClient {
             tracing::warn!(%error, path = %self.file.display(), "failed to record the networks of containers");
         }
     }
+}
+
+fn reason(failure: &ResolverFailure) -> String {
+    let text = match failure {
+        ResolverFailure::NotPermitted => {
+            "no permission for port 53; run as root, or set the sysctl net.ipv4.ip_unprivileged_port_start=53"
+        }
+        ResolverFailure::PortInUse => {
+            "port 53 is in use; stop the other program, or let it forward the zones consul and mesos to --dns"
+        }
+        ResolverFailure::NoSuchAddress => {
+            "the gateway is not an address of this host; use an engine that runs as root on this host"
+        }
+        ResolverFailure::NotPrivate => {
+            "other machines are in the same network; let their name server forward the zones consul and mesos to --dns"
+        }
+        ResolverFailure::Blocked => {
+            "a firewall blocks port 53 of the gateway, so containers that have just started resolve no name at all; \
+                 allow it, as with 'ufw allow in on docker0', or restart their apps"
+        }
+        ResolverFailure::Other(error) => return format!("{error}; see proxy.log in the data directory"),
+    };
+    text.to_owned()
 }

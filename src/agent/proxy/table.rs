@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ingress::IngressState;
+use super::project_rules::ProjectPorts;
+use super::project_state::ProjectState;
 use crate::IngressSettings;
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::{AgentId, AppId, PortRanges, TaskId, is_in_ingress_group};
-use platformd_core::protocol::{ClosedPort, Fence, IngressReport, Routes, RoutesApplied, ServiceRoutes};
+use platformd_core::protocol::{
+    ClosedPort, Fence, IngressChanges, IngressReport, Routes, RoutesApplied, ServiceRoutes,
+};
 
 const TASK_PORT_REASON: &str = "host port of a task on this host, which receives these connections itself";
 const OUTDATED_REASON: &str = "the agent could not replace an earlier proxy; see its log, and restart it";
@@ -24,6 +28,7 @@ pub(super) struct RouteTable {
     /// The running proxy could not be replaced, and may be too old for private ports.
     is_proxy_outdated: bool,
     ingress: IngressState,
+    projects: ProjectState,
     unsent: Unsent,
     /// Latest report of the proxy.
     applied: RoutesApplied,
@@ -61,17 +66,34 @@ impl RouteTable {
         Some((self.ingress.cluster_hosts.clone()?, self.ingress.guards_ports))
     }
 
+    /// The private ports of each project that has any. `None` without a table.
+    pub(super) fn project_ports(&self) -> Option<BTreeMap<String, ProjectPorts>> {
+        self.fence.as_ref()?;
+        let mut all: BTreeMap<String, ProjectPorts> = BTreeMap::new();
+        for service in self.services.values().filter(|it| it.exposure.is_private && it.exposure.is_of_project)
+        {
+            all.entry(service.app.parent().to_owned()).or_default().service_ports.push(service.service_port);
+        }
+        for app in self.projects.apps.values() {
+            for task in app.tasks.iter().filter(|task| !task.private_ports.is_empty()) {
+                all.entry(app.app.parent().to_owned()).or_default().tasks.push(task.clone());
+            }
+        }
+        Some(all)
+    }
+
     /// Call it before [`Self::on_connected`].
     pub(super) fn set_proxy_outdated(&mut self, is_outdated: bool) {
         self.is_proxy_outdated = is_outdated;
     }
 
     /// Ignores tables that are older than this one, and changed service ports that arrive before the first full table.
-    pub(super) fn merge(&mut self, routes: Routes) {
+    pub(super) fn merge(&mut self, mut routes: Routes) {
         if self.fence.as_ref().is_some_and(|current| !routes.fence.is_at_least(current)) {
             return;
         }
         self.stored = None;
+        self.projects.merge(std::mem::take(&mut routes.ingress.projects));
         self.ingress.merge(routes.ingress);
         if self.fence.is_none() && !routes.full {
             return;
@@ -109,7 +131,8 @@ impl RouteTable {
     pub(super) fn copy(&self) -> Option<Routes> {
         let Some(fence) = self.fence.clone() else { return self.stored.clone() };
         let services = self.services.values().cloned().collect();
-        Some(Routes { fence, full: true, services, removed: Vec::new(), ingress: self.ingress.copy() })
+        let ingress = IngressChanges { projects: self.projects.copy(), ..self.ingress.copy() };
+        Some(Routes { fence, full: true, services, removed: Vec::new(), ingress })
     }
 
     pub(super) fn remove_endpoints(&mut self, is_removed: &dyn Fn(&TaskId) -> bool) {
@@ -195,6 +218,7 @@ impl RouteTable {
     pub(super) fn on_connected(&mut self) {
         self.why_not_running = None;
         self.ingress.send_again();
+        self.projects.send_again();
         self.unsent = Unsent::Everything;
     }
 
@@ -215,7 +239,8 @@ impl RouteTable {
     pub(super) fn next_message(&mut self) -> Option<Routes> {
         let fence = self.fence.clone()?;
         let unsent = std::mem::take(&mut self.unsent);
-        let ingress = self.ingress.next_changes();
+        let ingress =
+            IngressChanges { projects: self.projects.next_changes(), ..self.ingress.next_changes() };
         match unsent {
             Unsent::Nothing if ingress == Default::default() => None,
             Unsent::Nothing => {

@@ -35,7 +35,7 @@ pub use https::{CA_FILE_BYTES_MAX, HandshakeProblem, HttpsAcceptor, HttpsConnect
 pub use pem::{PemError, decode_pem_file, read_pem_file};
 pub use pem_certificate::PemCertificate;
 pub use secret::{AgentSecret, ClusterSecret, PublicKey, SecretError};
-pub use security::{AgentKeys, KeyStatus, Security, crypto_provider};
+pub use security::{AgentKeys, KeyStatus, PeerSecurity, Security, crypto_provider};
 pub use sni::{AcceptedStream, NamedHost, SniAcceptor};
 pub use unverified_tls::connect_unverified;
 #[cfg(all(any(test, feature = "testkit"), not(feature = "sim")))]

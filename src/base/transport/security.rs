@@ -5,6 +5,7 @@
 //! plain TCP.
 
 mod own_keys;
+mod peers;
 
 use std::fmt;
 use std::io;
@@ -26,6 +27,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::own_keys::OwnKey;
 pub use self::own_keys::{AgentKeys, KeyStatus};
+pub use self::peers::PeerSecurity;
 use super::secret::{PublicKey, Seed};
 use super::{AgentSecret, ClusterSecret, Connection, DIAL_TIMEOUT, Io, MAGIC, Purpose, SecretError};
 use crate::env::net::{TcpStream, peek_byte};

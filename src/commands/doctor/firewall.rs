@@ -5,7 +5,9 @@ use std::process::Command;
 
 use super::{Check, Finding, Setup};
 use crate::agent::host::resources;
+use crate::agent::stored_peer_port;
 use crate::domain::{Address, SERVICE_PORTS};
+use crate::settings::{AgentSettings, Runtime};
 
 const CHECK: Check = Check("firewall");
 /// Stands for the addresses of the cluster's machines in a rule.
@@ -26,6 +28,7 @@ struct Allowed {
     /// A rule admits some network to all ports.
     has_trusted_network: bool,
     has_bridge: bool,
+    has_project_bridges: bool,
 }
 
 impl Allowed {
@@ -114,6 +117,9 @@ fn needed_ports(setup: &Setup) -> Vec<Needed> {
             agent.ingress.http.iter().chain(&agent.ingress.https).filter(|it| !it.ip().is_loopback());
         needed.extend(ingress.map(|it| Needed { ports: (it.port(), it.port()), is_internal: false }));
         needed.extend(listening(&agent.http, true));
+        let peer_port =
+            agent.peer_port.or_else(|| stored_peer_port(&agent.data_dir)).filter(|_| runs_projects(setup));
+        needed.extend(peer_port.map(|port| Needed { ports: (port, port), is_internal: true }));
         let service_ports = setup.master.as_ref().map_or(SERVICE_PORTS, |master| master.service_ports);
         let host_ports =
             agent.resources.ports.clone().or_else(|| Some(resources::measure("/".as_ref()).ok()?.ports));
@@ -122,6 +128,11 @@ fn needed_ports(setup: &Setup) -> Vec<Needed> {
         needed.extend(ranges.map(|ports| Needed { ports, is_internal: true }));
     }
     needed
+}
+
+fn runs_projects(setup: &Setup) -> bool {
+    let has_containers = |agent: &&AgentSettings| agent.runtime != Runtime::Process;
+    setup.agent.as_ref().filter(has_containers).is_some_and(|agent| agent.proxy.is_some())
 }
 
 fn finding(name: &str, rules: &[String]) -> Finding {
@@ -140,7 +151,12 @@ fn finding(name: &str, rules: &[String]) -> Finding {
 fn parse_ufw(status: &str) -> Option<Allowed> {
     status.lines().find(|line| *line == "Status: active")?;
     if status.lines().any(|line| line.starts_with("Default: allow (incoming)")) {
-        return Some(Allowed { ports: vec![(0, u16::MAX)], has_trusted_network: true, has_bridge: true });
+        return Some(Allowed {
+            ports: vec![(0, u16::MAX)],
+            has_trusted_network: true,
+            has_bridge: true,
+            has_project_bridges: true,
+        });
     }
     let mut allowed = Allowed::default();
     for (to, _) in status
@@ -149,6 +165,7 @@ fn parse_ufw(status: &str) -> Option<Allowed> {
     {
         match to.split_whitespace().collect::<Vec<_>>().as_slice() {
             [.., "on", "docker0"] => allowed.has_bridge |= to.starts_with("Anywhere"),
+            [.., "on", "pd-+"] => allowed.has_project_bridges |= to.starts_with("Anywhere"),
             ["Anywhere", ..] => allowed.has_trusted_network = true,
             words => words.iter().for_each(|word| allowed.add(word)),
         }
@@ -163,12 +180,12 @@ fn ufw_rules(allowed: &Allowed, needed: &[Needed], setup: &Setup) -> Vec<String>
         (!missing.is_empty()).then(|| missing.join(","))
     };
     // Containers use the name server and the service ports of their host.
-    let has_containers =
-        setup.agent.as_ref().is_some_and(|agent| agent.runtime != crate::settings::Runtime::Process);
+    let has_containers = setup.agent.as_ref().is_some_and(|agent| agent.runtime != Runtime::Process);
     let rules = [
         ports(false).map(|ports| format!("ufw allow {ports}/tcp")),
         ports(true).map(|ports| format!("ufw allow from {NETWORK} to any port {ports} proto tcp")),
         (has_containers && !allowed.has_bridge).then(|| "ufw allow in on docker0".to_owned()),
+        (runs_projects(setup) && !allowed.has_project_bridges).then(|| "ufw allow in on pd-+".to_owned()),
     ];
     rules.into_iter().flatten().collect()
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::attribute::Attributes;
 use super::resources::Resources;
 use super::role::Reserved;
-use super::{AgentId, Level, Timestamp};
+use super::{AgentId, Level, ProjectSupport, Timestamp};
 
 /// What an agent reports when it registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,16 +40,22 @@ pub struct AgentInfo {
     /// Whether the agent refuses tasks without an image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refuses_processes: bool,
+    #[serde(default, skip_serializing_if = "ProjectSupport::is_default")]
+    pub projects: ProjectSupport,
 }
 
 impl AgentInfo {
     /// Without the fields that masters of a cluster at this level may not know.
     #[must_use]
     pub fn at_level(&self, cluster: Level) -> Self {
-        if cluster >= Level::V0_2 {
-            return self.clone();
+        let mut info = self.clone();
+        if cluster < Level::V0_3 {
+            info.projects = ProjectSupport::default();
         }
-        Self { level: Level::INITIAL, refuses_processes: false, ..self.clone() }
+        if cluster < Level::V0_2 {
+            (info.level, info.refuses_processes) = (Level::INITIAL, false);
+        }
+        info
     }
 }
 

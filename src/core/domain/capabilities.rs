@@ -6,6 +6,7 @@ use super::{AgentInfo, Level, RunSpec, TaskLaunch};
 pub struct Capabilities {
     pub containers: bool,
     pub processes: bool,
+    pub project_network: bool,
     pub level: Level,
 }
 
@@ -13,6 +14,7 @@ impl Capabilities {
     pub fn includes(self, needed: Self) -> bool {
         (self.containers || !needed.containers)
             && (self.processes || !needed.processes)
+            && (self.project_network || !needed.project_network)
             && self.level >= needed.level
     }
 }
@@ -20,7 +22,12 @@ impl Capabilities {
 impl AgentInfo {
     /// What the agent can start while its runtimes work.
     pub fn capabilities(&self) -> Capabilities {
-        Capabilities { containers: self.has_docker, processes: !self.refuses_processes, level: self.level }
+        Capabilities {
+            containers: self.has_docker,
+            processes: !self.refuses_processes,
+            project_network: self.projects.problem.is_none(),
+            level: self.level,
+        }
     }
 }
 
@@ -44,7 +51,12 @@ impl RunSpec {
             levels.chain(self.health_checks.iter().filter(|it| !it.headers.is_empty()).map(|_| Level::V0_3));
         let level =
             levels.chain(self.unpublished_readiness_port().map(|_| Level::V0_2)).max().unwrap_or_default();
-        Capabilities { containers: self.image().is_some(), processes, level }
+        Capabilities {
+            containers: self.image().is_some(),
+            processes,
+            project_network: self.is_on_project_network(),
+            level,
+        }
     }
 }
 

@@ -28,6 +28,11 @@ impl MachineReport {
         };
     }
 
+    /// Why the containers of projects may not reach each other, or are not isolated.
+    pub fn set_project_problem(&mut self, problem: &str) {
+        self.problems.insert("the network of projects".to_owned(), condition_message(problem));
+    }
+
     pub fn is_within_limits(&self) -> bool {
         let is_valid = |(name, text): (&String, &String)| {
             name.len() <= NAME_BYTES_MAX && text.chars().count() <= CONDITION_CHARS_MAX

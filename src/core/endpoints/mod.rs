@@ -10,6 +10,7 @@ mod host_status;
 mod hosts;
 mod instance_changes;
 mod moving_routes;
+mod projects;
 mod shared_catalog;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ pub use catalog::{Catalog, ExportedCatalog};
 pub use catalog_app::{CatalogApp, ServiceEndpoint};
 pub use host_status::{HostList, HostProblem, HostProblemCode, HostStatus, Ingresses};
 pub use hosts::{AppHosts, cluster_hosts};
+pub use projects::ProjectTable;
 pub use shared_catalog::SharedCatalog;
 
 pub use crate::protocol::{ClosedPort, Endpoint, Exposure, ServiceRoutes, TrafficMode};
@@ -233,6 +235,8 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             is_private,
             shared: SharedPort::of(port.service_port, is_private).filter(|_| spec.is_on_project_network()),
             has_udp: spec.publishes_both_protocols(port),
+            is_of_project: spec.is_on_project_network(),
+            waits: spec.is_on_project_network() && spec.instances > 0,
             group: spec.marathon_lb_group(port.index).map(str::to_owned),
             ..Exposure::default()
         };

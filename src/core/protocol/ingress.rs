@@ -14,6 +14,12 @@ pub struct Exposure {
     pub hosts: Vec<HostRoute>,
     /// The service port accepts only the cluster's own hosts and containers. `hosts` stay public.
     pub is_private: bool,
+    /// The app is on the network of its project. If the port is private, it accepts no other containers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_project: bool,
+    /// Requests and connections wait for an instance if none accepts them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
     /// The port's group in marathon-lb. Only proxies with this `--ingress-group` serve it. The leader sends all groups
     /// of the port, separated by commas, and the agent passes on its own.
     pub group: Option<String>,
@@ -73,6 +79,8 @@ pub struct IngressChanges {
     pub certificate_ids: Option<Vec<String>>,
     /// All open challenges. `None` if they are unchanged.
     pub challenges: Option<Vec<AcmeChallenge>>,
+    #[serde(skip_serializing_if = "super::ProjectChanges::is_empty")]
+    pub projects: super::ProjectChanges,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ mod datacenters;
 mod exec;
 mod ingress;
 mod measurements;
+mod projects;
 mod request_result;
 mod resolver;
 mod routes;
@@ -43,6 +44,7 @@ pub use measurements::{
     MeasurementChanges, MeasurementPlan, MeasurementReport, REPORT_INTERVAL_MAX, REPORT_INTERVAL_MIN,
     RequestTotals, UsageTotals, Watch,
 };
+pub use projects::{PeerKeys, ProjectApp, ProjectChanges, ProjectTask};
 pub use request_result::RequestResult;
 pub use resolver::{
     ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,

@@ -3,13 +3,14 @@
 //! They use a socket of their own, which a proxy without a resolver does not have. Each request gets one response.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::CatalogChanges;
+use crate::domain::TaskId;
 
 /// The only port that `resolv.conf` can refer to.
 pub const RESOLVER_PORT: u16 = 53;
@@ -48,6 +49,7 @@ pub enum ResolverRequest {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "one response exists at a time")]
 pub enum ResolverResponse {
     /// Contains the networks that are not served.
     Applied(BTreeMap<ContainerNetwork, ResolverFailure>),
@@ -62,6 +64,15 @@ pub struct ResolverState {
     pub catalog: Option<CatalogChanges>,
     /// How long clients may cache answers from the catalog.
     pub ttl: Duration,
+    /// Those of `networks` that belong to projects, by the id of the project.
+    #[serde(default)]
+    pub projects: BTreeMap<String, ContainerNetwork>,
+    /// The addresses of this host's containers in those networks. `None` keeps the ones that the proxy has.
+    #[serde(default)]
+    pub project_tasks: Option<BTreeMap<TaskId, Ipv4Addr>>,
+    /// Where the proxy listens for other proxies while it has `projects`.
+    #[serde(default)]
+    pub peer_address: Option<SocketAddr>,
 }
 
 /// Why the containers of a network cannot use the resolver.

@@ -19,6 +19,9 @@ pub struct ProxyReport {
     /// At most a second old.
     #[serde(default)]
     pub traffic: Traffic,
+    /// Why containers of projects cannot reach each other across hosts. A message for users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_problem: Option<String>,
 }
 
 /// Requests since the start of the proxy.

@@ -72,6 +72,9 @@ pub struct ClusterState {
     /// Agents that are draining or drained (`DrainAgent`, `ActivateAgent`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub drains: Table<AgentId, DrainRow>,
+    /// How many agents were removed at level 6 or later, and when the latest was. Each removal replaces the peer key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent_removals: Option<(u64, Timestamp)>,
     /// Join tokens, and the keys of single agents (`Join`).
     #[serde(skip_serializing_if = "Joins::is_empty")]
     pub joins: Joins,
@@ -267,7 +270,9 @@ impl ClusterState {
 
     /// Whether proxies forward requests to an instance when it is ready.
     pub fn has_routed_ports(&self, instance: &InstanceRow) -> bool {
-        self.app_version_of(instance).is_some_and(|it| !it.spec.routed_ports(self.level).is_empty())
+        let is_routed =
+            |spec: &RunSpec| spec.is_on_project_network() || !spec.routed_ports(self.level).is_empty();
+        self.app_version_of(instance).is_some_and(|it| is_routed(&it.spec))
     }
 
     /// The first port of `spec` to which proxies open TCP connections.

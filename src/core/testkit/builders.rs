@@ -365,6 +365,7 @@ pub fn an_agent(id: &str) -> AgentBuilder {
         version: String::new(),
         level: crate::domain::Level::LATEST,
         refuses_processes: false,
+        projects: Default::default(),
     })
 }
 

@@ -149,6 +149,7 @@ pub(super) fn runtime_options<'a>(
         publish_on: IpAddr::V4(publish_on),
         name_server: None,
         proxy: None,
+        dev_dir: Some(&settings.data_dir),
         log_budget: KEPT_OUTPUT_BYTES,
     }
 }

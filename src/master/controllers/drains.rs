@@ -15,8 +15,12 @@ use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
 use crate::dispatcher::Proxies;
 use platformd_base::env::injected_bugs;
-use platformd_core::domain::InstanceId;
+use platformd_core::domain::{InstanceId, RunSpec};
 use platformd_core::state::{Command, InstanceRow, Table, TaskDrain, TaskRow};
+
+/// The default of `drainSeconds` for an app of a project that stops before it starts again. New clients wait meanwhile,
+/// and the idle connections of a pool never end by themselves.
+const WRITER_DRAIN_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Drains {
     store: LeaderStore,
@@ -30,6 +34,12 @@ pub(super) struct Drains {
 fn drain_of(row: &InstanceRow) -> Option<(&TaskRow, &TaskDrain)> {
     let task = row.task.as_ref().filter(|task| task.is_live())?;
     Some((task, task.drain.as_ref()?))
+}
+
+fn drain_time(spec: Option<&RunSpec>) -> Duration {
+    let options = spec.map(|spec| spec.upgrade.options).unwrap_or_default();
+    let is_awaited = spec.is_some_and(|spec| spec.is_on_project_network() && spec.is_exclusive_writer());
+    if is_awaited { options.drain.unwrap_or(WRITER_DRAIN_TIME) } else { options.drain() }
 }
 
 impl Drains {
@@ -57,8 +67,7 @@ impl Drains {
             if drain.index > applied && !injected_bugs::skips_route_check() {
                 continue; // The next report of a proxy wakes this controller.
             }
-            let options = view.app_version_of(row).map(|app_version| app_version.spec.upgrade.options);
-            let timeout = drain.since.plus(options.unwrap_or_default().drain());
+            let timeout = drain.since.plus(drain_time(view.app_version_of(row).map(|it| &it.spec)));
             let dns_expires_at = drain.since.plus(self.dns_ttl);
             let stops_at =
                 if self.proxies.is_busy(&task.id) { timeout.max(dns_expires_at) } else { dns_expires_at };

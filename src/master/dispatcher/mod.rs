@@ -15,6 +15,7 @@ mod images;
 mod launch;
 mod measurements;
 mod pod;
+mod projects;
 mod proxies;
 mod recorder;
 mod registration;
@@ -151,7 +152,8 @@ impl Dispatcher {
         let watcher = Arc::clone(self).watch_changes(shutdown.clone());
         let store = || Arc::clone(&self.store);
         let hosts = (Arc::clone(&self.masters), self.proxies.app_hosts());
-        let publisher = routes::publish(store(), Arc::clone(&self.routes), hosts, shutdown.clone());
+        let publisher =
+            routes::publish(store(), Arc::clone(&self.routes), hosts, self.keyring.clone(), shutdown.clone());
         let (masters, changed_at) = (Arc::clone(&self.masters), Arc::clone(&self.catalog_changed_at));
         let catalog = catalog::publish(store(), masters, self.catalog(), changed_at, shutdown.clone());
         let recorder_task = recorder_task.map(|task| env::spawn(task.run(store(), shutdown)));

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::MasterAddresses;
 use super::certificates::{SentCertificates, ServedCertificates};
 use super::handover::Handover;
+use super::projects::ServedProjects;
 use crate::keyring::Keyring;
 use platformd_base::store::{Leadership, StateStore, View};
 use platformd_core::domain::{AppId, Level, Setting};
@@ -36,6 +37,7 @@ pub(super) struct PublishedRoutes {
     table: RoutingTable,
     cluster_hosts: ClusterHosts,
     certificates: ServedCertificates,
+    projects: ServedProjects,
     pub(super) handover: Handover,
 }
 
@@ -51,8 +53,8 @@ struct ClusterHosts {
 
 impl ClusterHosts {
     /// Returns whether the list or the setting has changed.
-    fn update(&mut self, view: &View, table: &RoutingTable, masters: &MasterAddresses) -> bool {
-        if !table.has_private_ports() && !view.guards_ports() {
+    fn update(&mut self, view: &View, has_private_ports: bool, masters: &MasterAddresses) -> bool {
+        if !has_private_ports && !view.guards_ports() {
             return !std::mem::take(self).all.is_empty();
         }
         let masters: Vec<String> = masters().into_iter().map(|master| master.host).collect();
@@ -78,6 +80,7 @@ pub(super) async fn publish(
     store: Arc<dyn StateStore>,
     published: Arc<watch::Sender<PublishedRoutes>>,
     (masters, app_hosts): (MasterAddresses, AppHosts),
+    keyring: Keyring,
     shutdown: CancellationToken,
 ) {
     let (mut applied, mut leadership) = (store.applied_index(), store.leadership());
@@ -85,6 +88,7 @@ pub(super) async fn publish(
     let (mut table, mut handover) = (RoutingTable::new(app_hosts), Handover::default());
     let mut hosts = ClusterHosts::default();
     let mut certificates = ServedCertificates::default();
+    let mut projects = ServedProjects::default();
     loop {
         applied.borrow_and_update();
         let term =
@@ -93,7 +97,10 @@ pub(super) async fn publish(
         let view = store.snapshot();
         let current = if view.has_proxies() { View::clone(&view) } else { View::default() };
         let is_changed = table.update(&previous, &current) | handover.update(&view, Instant::now());
-        let is_changed = is_changed | hosts.update(&view, &table, &masters) | certificates.update(&current);
+        let is_changed = is_changed | projects.update(&previous, &current, &keyring);
+        let has_private_ports = table.has_private_ports() || !projects.is_empty();
+        let is_changed =
+            is_changed | hosts.update(&view, has_private_ports, &masters) | certificates.update(&current);
         previous = current;
         published.send_if_modified(|published| {
             // The first agent that returns after all were lost must not get the empty table.
@@ -106,6 +113,7 @@ pub(super) async fn publish(
                 table,
                 cluster_hosts: hosts.clone(),
                 certificates: certificates.clone(),
+                projects: projects.clone(),
                 handover,
             };
             must_notify
@@ -150,6 +158,7 @@ pub(super) struct SentRoutes {
     level: Level,
     /// With whether assigned ports are guarded.
     cluster_hosts: Option<(Arc<Vec<String>>, bool)>,
+    projects: Option<ServedProjects>,
     pub(super) certificates: SentCertificates,
 }
 
@@ -167,6 +176,7 @@ impl SentRoutes {
             left_out: Arc::default(),
             level,
             cluster_hosts: None,
+            projects: None,
             certificates: SentCertificates::new(keyring),
         }
     }
@@ -188,6 +198,12 @@ impl SentRoutes {
         }
         // Changes leave the other routes of a proxy as they are, while a full table replaces them.
         changes.services.retain(|routes| !waiting.contains(&routes.app));
+        if self.level < Level::V0_3 {
+            // Such a proxy would admit the containers of other projects.
+            let isolated =
+                changes.services.extract_if(.., |it| it.exposure.is_private && it.exposure.is_of_project);
+            changes.removed.extend(isolated.map(|routes| routes.service_port));
+        }
         if self.level < Level::INGRESS {
             for routes in std::mem::take(&mut changes.services) {
                 let port = routes.service_port;
@@ -203,6 +219,10 @@ impl SentRoutes {
         }
         let mut messages = messages(&fence, is_full, changes);
         self.certificates.add_to(&mut messages, &published.certificates);
+        if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_3) {
+            first.ingress.projects = published.projects.changes_since(self.projects.as_ref());
+            self.projects = Some(published.projects);
+        }
         let ClusterHosts { all: hosts, trusted, .. } = published.cluster_hosts;
         let current = (Arc::clone(&hosts), trusted.is_some());
         let is_new = self.cluster_hosts.replace(current.clone()) != Some(current);

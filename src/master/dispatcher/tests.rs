@@ -143,6 +143,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         version: String::new(),
         level: platformd_core::domain::Level::INITIAL,
         refuses_processes: false,
+        projects: Default::default(),
     }
 }
 

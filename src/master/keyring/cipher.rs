@@ -1,6 +1,7 @@
 //! Keys, and authenticated encryption with them: ChaCha20-Poly1305 with random nonces.
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::KeyringError;
@@ -33,6 +34,14 @@ impl Key {
     fn cipher(&self) -> Option<LessSafeKey> {
         UnboundKey::new(&CHACHA20_POLY1305, &self.0).ok().map(LessSafeKey::new)
     }
+}
+
+/// HKDF-SHA256.
+pub(super) fn derive(secret: &[u8], purpose: &str) -> Option<[u8; KEY_BYTES]> {
+    let (key, info) = (Salt::new(HKDF_SHA256, b"platformd").extract(secret), [purpose.as_bytes()]);
+    let mut derived = [0; KEY_BYTES];
+    key.expand(&info, HKDF_SHA256).and_then(|output| output.fill(&mut derived)).ok()?;
+    Some(derived)
 }
 
 /// Uses the system's random numbers. The simulator has no cluster secret, and never needs any.

@@ -204,6 +204,18 @@ impl Keyring {
         Ok(DataKey { seals: self.seals(&key.ok_or(KeyringError::Locked)?)?, ..stored.clone() })
     }
 
+    /// The key of the proxies after this number of agents were removed. `None` while the data key cannot be opened.
+    ///
+    /// Without a cluster secret it is no secret either: whoever can register as an agent gets it anyway.
+    pub fn peer_key(&self, state: &ClusterState, removals: u64) -> Option<[u8; KEY_BYTES]> {
+        let purpose = format!("peer key {} {removals}", state.epoch);
+        if self.has_keys() {
+            cipher::derive(&self.data_key(state).ok()?.1.0, &purpose)
+        } else {
+            cipher::derive(state.cluster.as_ref()?.as_str().as_bytes(), &purpose)
+        }
+    }
+
     fn generate(&self) -> Result<(DataKey, Key), KeyringError> {
         let key = Key(random()?);
         Ok((DataKey { id: u64::from_le_bytes(random()?), seals: self.seals(&key)?, recovery: None }, key))

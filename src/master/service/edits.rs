@@ -229,6 +229,7 @@ pub(super) fn plan(
     planned.warnings.extend(super::projects::check_volumes(state, &planned.changes)?);
     super::projects::check_ports(access, state, &planned.changes)?;
     check_paths(state, &targets, &edits.groups)?;
+    super::project_addresses::check(state, &planned.changes)?;
     super::hosts::check(access, state, &planned.changes)?;
     planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {
         let marathon_error = Violation::new("/", "Dependency graph has cyclic dependencies.");

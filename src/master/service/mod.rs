@@ -23,6 +23,7 @@ mod joins;
 mod key_status;
 mod kv;
 mod level;
+mod project_addresses;
 mod projects;
 mod quotas;
 mod rebalance;

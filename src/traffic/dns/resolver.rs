@@ -2,14 +2,14 @@
 //!
 //! Containers get no second name server, because musl asks all at once and takes the first response, even "no such name".
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
-use hickory_proto::rr::{RData, Record};
+use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -25,8 +25,23 @@ use platformd_core::protocol::{CatalogChanges, ContainerNetwork};
 
 /// Maximum number of UDP queries that wait for another server. Further ones get `SERVFAIL`.
 const FORWARDS_MAX: usize = 512;
+/// In seconds. The address of an app never changes, but an alias may move to another app.
+const PROJECT_TTL: u32 = 5;
+/// Of apps that share an alias. So many fit into a packet with the longest name.
+const PROJECT_ANSWERS_MAX: usize = 12;
+
+/// The networks of projects, whose containers know the apps of the project by short names.
+pub trait ProjectNetworks: Send + Sync {
+    /// The addresses of the apps with this name, which is in lower case and has no final dot. `None` while they are
+    /// unknown.
+    fn addresses(&self, network: ContainerNetwork, name: &str) -> Option<Vec<Ipv4Addr>>;
+
+    /// Takes a connection that the firewall has redirected to the resolver's port, and returns any other.
+    fn intercept(self: Arc<Self>, network: ContainerNetwork, stream: TcpStream) -> Option<TcpStream>;
+}
 
 pub struct Resolver {
+    projects: Arc<dyn ProjectNetworks>,
     zones: Mutex<Zones>,
     forwarder: Forwarder,
     forwards: Arc<Semaphore>,
@@ -52,18 +67,17 @@ enum Action {
     Forward(Box<Message>),
 }
 
-impl Default for Resolver {
-    fn default() -> Self {
+impl Resolver {
+    pub fn new(projects: Arc<dyn ProjectNetworks>) -> Self {
         Self {
+            projects,
             zones: Mutex::default(),
             forwarder: Forwarder::default(),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         }
     }
-}
 
-impl Resolver {
     fn zones(&self) -> MutexGuard<'_, Zones> {
         self.zones.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -112,6 +126,7 @@ impl Resolver {
                 }),
                 accepted = tcp.accept() => accepted.map(|(stream, address)| {
                     if network.contains(address.ip())
+                        && let Some(stream) = Arc::clone(&self.projects).intercept(network, stream)
                         && let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned()
                     {
                         let client = Client { network, address };
@@ -174,8 +189,19 @@ impl Resolver {
 
     fn decide(&self, message: &[u8], transport: Transport, client: Client) -> Action {
         let decide = || {
-            if let Some(request) = Message::from_vec(message).ok().filter(is_for_other_zone) {
-                return Action::Forward(Box::new(request));
+            if let Ok(request) = Message::from_vec(message)
+                && let Some(query) = only_query(&request)
+            {
+                let name = query.name().to_ascii().to_ascii_lowercase();
+                match self.projects.addresses(client.network, name.trim_end_matches('.')) {
+                    // The client asks again.
+                    None => return Action::Respond(None),
+                    Some(found) if !found.is_empty() => {
+                        return Action::Respond(answer(&request, query, &found));
+                    }
+                    Some(_) if is_for_other_zone(query) => return Action::Forward(Box::new(request)),
+                    Some(_) => {}
+                }
             }
             let zones = self.zones();
             let ttl = u32::try_from(zones.ttl.as_secs()).unwrap_or(u32::MAX);
@@ -199,12 +225,29 @@ impl Resolver {
     }
 }
 
-fn is_for_other_zone(request: &Message) -> bool {
-    let [query] = request.queries.as_slice() else { return false };
+fn only_query(request: &Message) -> Option<&Query> {
+    let [query] = request.queries.as_slice() else { return None };
+    let is_query = request.metadata.message_type == MessageType::Query;
+    (is_query && request.metadata.op_code == OpCode::Query).then_some(query)
+}
+
+fn is_for_other_zone(query: &Query) -> bool {
     let is_own = |zone: &[u8]| zone.eq_ignore_ascii_case(b"consul") || zone.eq_ignore_ascii_case(b"mesos");
-    request.metadata.message_type == MessageType::Query
-        && request.metadata.op_code == OpCode::Query
-        && !query.name().iter().next_back().is_some_and(is_own)
+    !query.name().iter().next_back().is_some_and(is_own)
+}
+
+/// The response for a name in a project. It has no records of other types than `A`.
+fn answer(request: &Message, query: &Query, addresses: &[Ipv4Addr]) -> Option<Vec<u8>> {
+    let mut response = Message::response(request.metadata.id, OpCode::Query);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    (response.metadata.recursion_available, response.metadata.authoritative) = (true, true);
+    response.queries.clone_from(&request.queries);
+    if matches!(query.query_type(), RecordType::A | RecordType::ANY) {
+        let record =
+            |address: &Ipv4Addr| Record::from_rdata(query.name().clone(), PROJECT_TTL, RData::A(A(*address)));
+        response.answers = addresses.iter().take(PROJECT_ANSWERS_MAX).map(record).collect();
+    }
+    response.to_vec().ok()
 }
 
 fn server_failure(request: &Message) -> Option<Vec<u8>> {

@@ -67,12 +67,20 @@ pub async fn forward(
     let mut failure = Failure::NoInstance;
     let (mut request, mut repeat) = Repeat::of(request, is_grpc);
     let worker = client.accepted.worker;
-    for attempt in 0..ATTEMPTS_MAX {
+    let mut has_waited = false;
+    while tried.len() < ATTEMPTS_MAX {
         let chosen = tally.service.begin_request(&tried).or_else(|| last_resort.take()?.begin());
-        let Some(upstream) = chosen else { break };
+        let Some(upstream) = chosen else {
+            let is_unsent = matches!(failure, Failure::NoInstance | Failure::Connect(_));
+            if !is_unsent || !Box::pin(tally.service.wait_for_instance(tally.started_at)).await {
+                break;
+            }
+            (tried, has_waited) = (Vec::new(), true);
+            continue;
+        };
         tally.attempt(&upstream);
         let mut now = tally.started_at;
-        if attempt > 0 {
+        if has_waited || !tried.is_empty() {
             tally.service.counts.count_retry();
             now = Instant::now();
         }
@@ -86,7 +94,7 @@ pub async fn forward(
                     tracing::debug!(task = %upstream.endpoint.task, %error, "connect failed");
                     tried.push(Arc::clone(&upstream));
                     let unconnected = Failure::Connect(error);
-                    if unconnected.is_caused_by_instance() {
+                    if unconnected.is_caused_by_instance() && !has_waited {
                         tally.fail_attempt();
                     }
                     // The failure of a request that was sent says more.

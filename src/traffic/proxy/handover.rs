@@ -27,8 +27,8 @@ use super::private::HostAddresses;
 use platformd_base::env;
 use platformd_base::transport::Connection;
 use platformd_core::protocol::{
-    AcmeChallenge, Fence, HostCertificate, IngressChanges, IngressReport, ProxyReport, Routes, RoutesApplied,
-    ServiceRoutes, TrafficMode,
+    AcmeChallenge, Fence, HostCertificate, IngressChanges, IngressReport, ProjectChanges, ProxyReport,
+    Routes, RoutesApplied, ServiceRoutes, TrafficMode,
 };
 
 /// Timeout for each step of a handover.
@@ -66,6 +66,8 @@ pub struct ProxyState {
     pub challenges: Vec<AcmeChallenge>,
     #[serde(default)]
     pub cluster_hosts: HostAddresses,
+    #[serde(default)]
+    pub projects: ProjectChanges,
     /// Number of the messages with certificates that follow.
     #[serde(default)]
     pub certificate_messages: usize,
@@ -81,6 +83,7 @@ impl ProxyState {
             listeners: IngressReport::default(),
             challenges: Vec::new(),
             cluster_hosts: HostAddresses::new(),
+            projects: ProjectChanges::default(),
             certificate_messages: 0,
         }
     }

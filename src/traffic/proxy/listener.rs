@@ -42,10 +42,8 @@ pub struct PortFrontend {
 
 impl PortFrontend {
     pub fn admits(&self, client: IpAddr, shared: &Shared) -> bool {
-        match self.network {
-            Some(network) => network.contains(client),
-            None => self.service.admits(client, &shared.private_clients),
-        }
+        self.network.is_none_or(|network| network.contains(client))
+            && self.service.admits(client, &shared.private_clients)
     }
 }
 

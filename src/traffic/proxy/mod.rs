@@ -4,7 +4,8 @@
 //! One process per host. The agent starts it and sends it routing tables over a Unix socket (`control`): [`Routes`] in
 //! one direction, [`ProxyReport`] in the other. The proxy outlives the agent and keeps using its last table. The main thread
 //! applies tables (`table`), one thread per CPU serves clients (`workers`). If a proxy runs already, a new one takes over
-//! from it (`handover`). The process is also the name server of containers (`name_server`).
+//! from it (`handover`). The process is also the name server of containers (`name_server`), and connects
+//! those of a project with each other (`projects`).
 //!
 //! A request passes `listener`, `client` (its connection), `http` (its headers), on the ingress `router` (its app), and
 //! `forward` (its instance).
@@ -26,9 +27,12 @@ mod instance_stream;
 mod listener;
 mod name_server;
 mod outcome;
+mod peer;
 mod port_sockets;
 mod preface;
 mod private;
+mod project_table;
+mod projects;
 mod replay;
 mod response_body;
 mod router;
@@ -72,6 +76,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long connections may last after another proxy has taken over.
 const REPLACED_TIME_MAX: Duration = Duration::from_secs(600);
+/// The same while it has connections of projects. Those to databases last for long, and not every client reconnects.
+const REPLACED_WITH_PROJECTS_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How long open requests and connections may last after a request to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -119,7 +125,7 @@ async fn serve(
     let ingress = IngressTable::new(ingress, shared.ingress_connections.max).map_err(ProxyError::Tls)?;
     let workers = Workers::start(listen, Arc::clone(&shared)).map_err(ProxyError::Threads)?;
     let mut table = RoutingTable::new(workers, ingress);
-    let mut names = NameServer::default();
+    let mut names = NameServer::new(Arc::clone(&table.projects));
     let mut previous_proxy = take_over(socket, &mut table, &mut names).await.map_err(ProxyError::Handover)?;
     table.open_ingress();
     // Bound first, since an agent connects to it as soon as it has reached this process.
@@ -130,7 +136,11 @@ async fn serve(
     let successors = control::bind(&handover::socket_path(socket))?;
     let socket_id = control::socket_id(socket);
     let (routes, mut received) = mpsc::channel::<Routes>(QUEUED_ROUTES_MAX);
-    let reports = watch::Sender::new(ProxyReport { routes: table.report(), traffic: table.traffic() });
+    let reports = watch::Sender::new(ProxyReport {
+        routes: table.report(),
+        traffic: table.traffic(),
+        peer_problem: None,
+    });
     let control = env::spawn(control::serve(agents, routes.clone(), reports.subscribe()));
     let mut successor: Option<Successor> = None;
     let mut cleanup = interval(CLEANUP_INTERVAL);
@@ -182,10 +192,15 @@ async fn serve(
             }
             _ = cleanup.tick() => {
                 table.check_upstreams();
+                let unreachable_peer = table.projects.read().check_peers();
+                let peer_problem = names.open_peer_port(&mut Vec::new()).err().or(unreachable_peer);
+                // An even earlier proxy ends with this one.
+                let is_needed = table.has_project_connections() || previous_proxy.is_some();
+                let time_max = if is_needed { REPLACED_WITH_PROJECTS_TIME_MAX } else { REPLACED_TIME_MAX };
                 match &successor {
                     // The successor has ended, so no more routing tables arrive.
                     Some(successor) if successor.connection.is_finished() => break,
-                    Some(successor) if successor.since.elapsed() > REPLACED_TIME_MAX => break,
+                    Some(successor) if successor.since.elapsed() > time_max => break,
                     Some(_) if previous_proxy.is_none() && shared.is_idle() && names.is_idle() => break,
                     None if !control::is_same_socket(socket, socket_id) => {
                         tracing::info!("the socket was removed, so no agent can find this proxy");
@@ -194,7 +209,7 @@ async fn serve(
                     _ => {}
                 }
                 let traffic = table.traffic();
-                reports.send_if_modified(|report| replace(&mut report.traffic, traffic));
+                reports.send_if_modified(|report| replace(&mut report.traffic, traffic) | replace(&mut report.peer_problem, peer_problem));
                 if Instant::now() >= retry_at {
                     table.retry_closed_ports().await;
                     retry_at = Instant::now() + BIND_RETRY_INTERVAL;
@@ -243,6 +258,8 @@ async fn take_over(
     // Asked first, since the previous proxy does nothing else during the handover.
     let resolver = name_server::import(&resolver_socket(socket)).await;
     let Some((handover, mut inheritance)) = Handover::receive(socket).await? else { return Ok(None) };
+    // First, since queries and connections are waiting on the resolver's sockets.
+    table.apply_projects(std::mem::take(&mut inheritance.state.projects));
     // The agent asks again for networks that fail here.
     names.apply(resolver.unwrap_or_default(), &mut inheritance.sockets);
     table.set_networks(names.networks());

@@ -1,5 +1,6 @@
 //! Runs the resolver for containers on the gateway of each of their networks. It is part of the proxy's process, because
-//! containers have no other name server, and this process outlives the agent.
+//! containers have no other name server, and this process outlives the agent. Also opens the peer port while one of the
+//! networks belongs to a project.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,6 +17,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::handover::SharedSocket;
+use super::peer::PeerPort;
+use super::projects::Projects;
 use crate::dns::Resolver;
 use platformd_base::env;
 use platformd_base::transport::Connection;
@@ -23,16 +26,19 @@ use platformd_core::protocol::{
     ContainerNetwork, RESOLVER_PORT, ResolverFailure, ResolverRequest, ResolverResponse, ResolverState,
 };
 
-/// Twice as many as Docker has addresses for by default.
-const NETWORKS_MAX: usize = 64;
+/// Each project on this host has one. Docker has addresses for 31 by default.
+const NETWORKS_MAX: usize = 256;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 pub type PendingRequest = (ResolverRequest, oneshot::Sender<ResolverResponse>);
 
-#[derive(Default)]
 pub struct NameServer {
     resolver: Arc<Resolver>,
+    projects: Arc<Projects>,
+    /// `None` while this host has no network of a project.
+    peer_address: Option<SocketAddr>,
+    peer_port: Option<PeerPort>,
     networks: BTreeMap<ContainerNetwork, ServedNetwork>,
 }
 
@@ -43,12 +49,25 @@ struct ServedNetwork {
 }
 
 impl NameServer {
+    pub fn new(projects: Arc<Projects>) -> Self {
+        let resolver = Arc::new(Resolver::new(projects.clone()));
+        Self { resolver, projects, peer_address: None, peer_port: None, networks: BTreeMap::new() }
+    }
+
     pub fn handle(&mut self, request: ResolverRequest) -> ResolverResponse {
         match request {
             ResolverRequest::Apply(state) => ResolverResponse::Applied(self.apply(state, &mut Vec::new())),
             ResolverRequest::Export => {
                 let (catalog, ttl) = self.resolver.export();
-                ResolverResponse::Exported(ResolverState { networks: self.networks(), catalog, ttl })
+                let routes = self.projects.read();
+                ResolverResponse::Exported(ResolverState {
+                    networks: self.networks(),
+                    catalog,
+                    ttl,
+                    projects: routes.networks.iter().map(|(network, it)| (it.clone(), *network)).collect(),
+                    project_tasks: Some(routes.tasks.clone()),
+                    peer_address: self.peer_address,
+                })
             }
         }
     }
@@ -60,6 +79,16 @@ impl NameServer {
         inherited: &mut Vec<OwnedFd>,
     ) -> BTreeMap<ContainerNetwork, ResolverFailure> {
         self.resolver.update(state.catalog, state.ttl);
+        self.peer_address = state.peer_address.filter(|_| !state.projects.is_empty());
+        {
+            let mut routes = self.projects.write();
+            routes.networks =
+                state.projects.into_iter().map(|(project, network)| (network, project)).collect();
+            if let Some(tasks) = state.project_tasks {
+                routes.tasks = tasks;
+            }
+        }
+        let _reported_later = self.open_peer_port(inherited);
         let mut failures = BTreeMap::new();
         if self.networks.keys().eq(&state.networks) {
             return failures;
@@ -74,6 +103,20 @@ impl NameServer {
             }
         }
         failures
+    }
+
+    /// Opens or closes the peer port as needed. The error is a message for users.
+    pub fn open_peer_port(&mut self, inherited: &mut Vec<OwnedFd>) -> Result<(), String> {
+        self.peer_port.take_if(|port| Some(port.address) != self.peer_address);
+        let Some(address) = self.peer_address.filter(|_| self.peer_port.is_none()) else { return Ok(()) };
+        let socket = take_socket(inherited, SocketType::STREAM, address);
+        let socket = socket.map_or_else(|| TcpListener::bind(address), |it| Ok(it.into()));
+        let port = socket.and_then(|socket| PeerPort::serve(socket, Arc::clone(&self.projects)));
+        let failed = |error| {
+            format!("cannot listen on the peer port {address}: {error}; choose another with --peer-port")
+        };
+        self.peer_port = Some(port.map_err(failed)?);
+        Ok(())
     }
 
     fn open(
@@ -100,10 +143,7 @@ impl NameServer {
 
     fn serve(&self, network: ContainerNetwork, inherited: &mut Vec<OwnedFd>) -> io::Result<ServedNetwork> {
         let address = SocketAddr::from((network.gateway, RESOLVER_PORT));
-        let mut take = |kind| {
-            let position = inherited.iter().position(|socket| is_socket(socket, kind, address))?;
-            Some(inherited.swap_remove(position))
-        };
+        let mut take = |kind| take_socket(inherited, kind, address);
         let udp = take(SocketType::DGRAM).map_or_else(|| UdpSocket::bind(address), |it| Ok(it.into()))?;
         let tcp = take(SocketType::STREAM).map_or_else(|| TcpListener::bind(address), |it| Ok(it.into()))?;
         env::net::lengthen_queue(&tcp)?;
@@ -123,11 +163,13 @@ impl NameServer {
     }
 
     pub fn sockets(&self) -> impl Iterator<Item = SharedSocket> {
-        self.networks.values().flat_map(|network| network.sockets.clone())
+        let peer_port = self.peer_port.iter().map(|port| Arc::clone(&port.socket));
+        self.networks.values().flat_map(|network| network.sockets.clone()).chain(peer_port)
     }
 
-    /// Takes no more queries.
+    /// Takes no more queries and connections.
     pub fn close(&mut self) {
+        (self.peer_address, self.peer_port) = (None, None);
         self.networks.clear();
     }
 
@@ -138,6 +180,11 @@ impl NameServer {
 
 fn exists(network: &ContainerNetwork) -> bool {
     !UdpSocket::bind((network.gateway, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
+fn take_socket(inherited: &mut Vec<OwnedFd>, kind: SocketType, address: SocketAddr) -> Option<OwnedFd> {
+    let position = inherited.iter().position(|socket| is_socket(socket, kind, address))?;
+    Some(inherited.swap_remove(position))
 }
 
 fn is_socket(socket: &OwnedFd, kind: SocketType, address: SocketAddr) -> bool {

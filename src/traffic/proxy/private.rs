@@ -41,6 +41,8 @@ struct State {
     trusted: Vec<IpNet>,
     /// The networks that the agent has named. It names none if containers use another name server.
     networks: BTreeSet<ContainerNetwork>,
+    /// The project of each network that has one.
+    projects: BTreeMap<ContainerNetwork, String>,
     bridges: Vec<Ipv4Net>,
     bridges_read_at: Option<Instant>,
 }
@@ -53,20 +55,29 @@ impl State {
 }
 
 impl PrivateClients {
-    pub fn contains(&self, client: IpAddr) -> bool {
+    /// The port of a `project` accepts no containers besides those of the project.
+    pub fn contains(&self, client: IpAddr, project: Option<&str>) -> bool {
         let client = client.to_canonical();
         let is_known = || {
             let state = lock(&self.state);
-            state.addresses.contains(&client)
-                || state.trusted.iter().any(|network| network.contains(&client))
-                || state.networks.iter().any(|network| network.contains(client))
+            if state.networks.iter().any(|network| network.contains(client))
                 || matches!(client, IpAddr::V4(client) if state.bridges.iter().any(|it| it.contains(&client)))
+            {
+                let own = || state.projects.iter().find(|(network, _)| network.contains(client));
+                return project.is_none_or(|project| own().is_some_and(|(_, own)| own == project));
+            }
+            state.addresses.contains(&client) || state.trusted.iter().any(|network| network.contains(&client))
         };
         client.is_loopback() || is_known() || is_own_address(client)
     }
 
-    pub fn set_networks(&self, networks: BTreeSet<ContainerNetwork>) {
-        lock(&self.state).networks = networks;
+    pub fn set_networks(
+        &self,
+        networks: BTreeSet<ContainerNetwork>,
+        projects: BTreeMap<ContainerNetwork, String>,
+    ) {
+        let mut state = lock(&self.state);
+        (state.networks, state.projects) = (networks, projects);
     }
 
     /// Names that were known before keep their addresses. Others have none until [`PrivateClients::refresh`].

@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::balancer::Balancer;
@@ -15,6 +17,10 @@ use platformd_core::protocol::TrafficMode;
 
 /// Maximum attempts to choose an instance. An attempt fails only if the instance left the table at that moment.
 const CHOICES_MAX: usize = 10;
+/// How long the clients of a project's app wait for an instance.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(30);
+/// Minimum and maximum pause between their attempts.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
 pub struct Service {
     pub port: u16,
@@ -30,6 +36,9 @@ pub struct ActiveRoutes {
     pub app: AppId,
     pub mode: TrafficMode,
     pub is_private: bool,
+    pub is_of_project: bool,
+    /// Whether clients wait for an instance if none accepts them.
+    pub waits: bool,
     /// Whether its host names yield to other routes, because it has had no instance yet.
     pub is_awaited: bool,
     pub balancer: Balancer,
@@ -51,7 +60,15 @@ impl Service {
 
     /// Whether a client may use the service port.
     pub fn admits(&self, client: IpAddr, private_clients: &PrivateClients) -> bool {
-        !self.routes().is_private || private_clients.contains(client)
+        let routes = self.routes();
+        !routes.is_private
+            || private_clients.contains(client, routes.is_of_project.then(|| routes.app.parent()))
+    }
+
+    /// Call it when no instance has accepted a client that came at `started_at`. Returns whether to try again.
+    pub async fn wait_for_instance(&self, started_at: Instant) -> bool {
+        let waits = self.routes().waits;
+        waits && !self.closed.is_cancelled() && pause_for_instance(started_at).await
     }
 
     pub fn publish(&self, routes: ActiveRoutes) {
@@ -66,4 +83,13 @@ impl Service {
             None => Some(None),
         })?
     }
+}
+
+/// Waits until the next attempt of a client that came at `started_at`. Returns `false` if it has waited long enough.
+pub async fn pause_for_instance(started_at: Instant) -> bool {
+    let (elapsed, (min, max)) = (started_at.elapsed(), PAUSES);
+    if elapsed < WAIT_TIME_MAX {
+        sleep((elapsed / 10).clamp(min, max)).await;
+    }
+    elapsed < WAIT_TIME_MAX
 }

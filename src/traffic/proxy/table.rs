@@ -11,14 +11,15 @@ use super::handover::{Inheritance, ProxyState, SharedSocket};
 use super::ingress_table::IngressTable;
 use super::listener::{Listeners, bind_error};
 use super::port_sockets::PortSockets;
+use super::projects::Projects;
 use super::service::{ActiveRoutes, Service};
 use super::upstream::Upstream;
 use super::workers::{Shared, Workers};
 use platformd_base::env;
 use platformd_core::domain::TaskId;
 use platformd_core::protocol::{
-    ClosedPort, ContainerNetwork, DurationHistogram, Exposure, Fence, Routes, RoutesApplied, ServiceRoutes,
-    ServiceTraffic, Traffic, TrafficMode,
+    ClosedPort, ContainerNetwork, DurationHistogram, Exposure, Fence, ProjectChanges, Routes, RoutesApplied,
+    ServiceRoutes, ServiceTraffic, Traffic, TrafficMode,
 };
 
 /// Maximum searches per pass for the process that occupies a port. A search takes up to 50 ms.
@@ -33,6 +34,7 @@ const REPORTED_TASKS_MAX: usize = 10_000;
 pub struct RoutingTable {
     workers: Workers,
     ingress: IngressTable,
+    pub projects: Arc<Projects>,
     fence: Option<Fence>,
     ports: BTreeMap<u16, ServicePort>,
     /// Instances that left the table and had open requests when last checked.
@@ -107,6 +109,7 @@ impl RoutingTable {
     pub fn new(mut workers: Workers, ingress: IngressTable) -> Self {
         workers.reserved = ingress.addresses();
         Self {
+            projects: Projects::new(&workers),
             workers,
             ingress,
             fence: None,
@@ -140,6 +143,7 @@ impl RoutingTable {
         {
             self.shared().private_clients.refresh();
         }
+        self.apply_projects(std::mem::take(&mut routes.ingress.projects));
         self.ingress.apply(routes.ingress);
         let is_served =
             |it: &ServiceRoutes| it.exposure.group.is_none() || it.exposure.group == self.ingress.group;
@@ -168,6 +172,19 @@ impl RoutingTable {
             self.remove(port).await;
         }
         self.fence = Some(routes.fence);
+    }
+
+    pub fn apply_projects(&mut self, changes: ProjectChanges) {
+        let left = self.projects.write().apply(changes, &self.drained);
+        left.iter().for_each(|upstream| upstream.drain());
+        self.draining.extend(left);
+    }
+
+    /// Whether a connection to an app of a project is open, by its name or through a service port.
+    pub fn has_project_connections(&self) -> bool {
+        let ports = self.ports.values().filter(|port| port.routes.exposure.is_of_project);
+        self.projects.has_connections()
+            || ports.flat_map(|port| port.upstreams.values()).any(|upstream| upstream.open_requests() > 0)
     }
 
     /// Changes all host names at once, so that one that moves to another port is never unknown.
@@ -315,7 +332,7 @@ impl RoutingTable {
     /// Makes the service ports reachable for the containers of these networks, and of no others.
     pub fn set_networks(&mut self, mut networks: BTreeSet<ContainerNetwork>) {
         networks.retain(|network| !network.is_loopback());
-        self.shared().private_clients.set_networks(networks.clone());
+        self.shared().private_clients.set_networks(networks.clone(), self.projects.read().networks.clone());
         networks.retain(|network| self.workers.is_hidden_from(network));
         if networks == self.networks {
             return;
@@ -359,6 +376,7 @@ impl RoutingTable {
             listeners: self.ingress.report(),
             challenges: self.ingress.router().read().challenges(),
             cluster_hosts: self.shared().private_clients.hosts(),
+            projects: self.projects.read().copy(),
             ..ProxyState::new(self.fence.clone()?, services)
         };
         Some(Inheritance { sockets, state, certificates: self.ingress.certificates() })
@@ -419,6 +437,8 @@ fn active_routes(routes: &ServiceRoutes, balancer: Balancer) -> ActiveRoutes {
         app: routes.app.clone(),
         mode: routes.mode,
         is_private: routes.exposure.is_private,
+        is_of_project: routes.exposure.is_of_project,
+        waits: routes.exposure.waits,
         is_awaited: routes.exposure.is_awaited,
         balancer,
     }

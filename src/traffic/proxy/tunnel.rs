@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::activity::{Activity, Monitored, StallDetector};
 use super::service::Service;
@@ -21,8 +21,15 @@ const LAST_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects a client to an instance. If no instance accepts, closes the client's connection.
 pub async fn forward_connection(client: impl AsyncRead + AsyncWrite + Unpin, service: &Service) {
-    let mut tried = Vec::new();
-    while let Some(request) = service.begin_request(&tried) {
+    let (mut tried, started_at) = (Vec::new(), Instant::now());
+    loop {
+        let Some(request) = service.begin_request(&tried) else {
+            if !service.wait_for_instance(started_at).await {
+                break;
+            }
+            tried.clear();
+            continue;
+        };
         if !tried.is_empty() {
             service.counts.count_retry();
         }

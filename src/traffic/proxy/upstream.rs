@@ -22,7 +22,7 @@ use platformd_core::protocol::Endpoint;
 
 pub type RequestSender = SendRequest<RequestBody>;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Common servers close idle connections after 2 s or more. The proxy closes them earlier, because a request that
 /// is sent while the server closes the connection may be lost.
 const IDLE_TIME_MAX: Duration = Duration::from_millis(1500);

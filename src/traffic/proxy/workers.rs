@@ -27,13 +27,13 @@ const WORKERS_MAX: usize = 16;
 /// Maximum number of client connections, for service ports and for the ingress each.
 const CONNECTIONS_MAX: usize = 100_000;
 /// Idle time after which the kernel checks whether a client still exists.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+pub const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Connections that the kernel holds per listener until they are accepted.
 const BACKLOG: u32 = 4096;
 
 pub struct Workers {
     listen: IpAddr,
-    runtimes: Vec<Handle>,
+    pub runtimes: Vec<Handle>,
     pub shared: Arc<Shared>,
     /// Addresses of the ingress. A service port never gets them, even if it is opened first.
     pub reserved: Vec<SocketAddr>,

@@ -449,6 +449,7 @@ impl TestApi {
             version: "0.1.0".into(),
             level: platformd::domain::Level::LATEST,
             refuses_processes: false,
+            projects: Default::default(),
         };
         self.record(Command::RegisterAgent {
             info: Box::new(info),

@@ -257,6 +257,8 @@ impl Drop for Cluster {
         kill_tasks_below(self.dir.path());
         if self.runtime != "process" {
             remove_containers_below(self.dir.path());
+            (0..self.agents.len())
+                .for_each(|n| remove_networks_of(&self.dir.path().join(format!("agent{n}"))));
         }
     }
 }
@@ -269,5 +271,19 @@ fn remove_containers_below(dir: &Path) {
         if mounts.split(',').any(|mount| Path::new(mount).starts_with(dir)) {
             let _ = docker(&["rm", "--force", "--volumes", id]);
         }
+    }
+}
+
+/// Removes the networks of projects and the firewall table that a killed agent has left. `dir` is its data directory.
+pub fn remove_networks_of(dir: &Path) {
+    if !dir.join("proxy.networks").exists() {
+        return;
+    }
+    let filter = format!("label=platformd.dir={}", dir.display());
+    for id in docker(&["network", "ls", "--quiet", "--filter", &filter]).unwrap_or_default().lines() {
+        let _ = docker(&["network", "rm", id]);
+    }
+    if let Ok(table) = std::fs::read_to_string(dir.join("proxy.firewall")) {
+        let _ = std::process::Command::new("nft").args(["delete", "table", "inet", &table]).output();
     }
 }

@@ -33,6 +33,7 @@ mod mesos;
 mod placement;
 mod project_commands;
 mod project_data;
+mod project_network;
 mod readiness;
 mod recovery;
 mod recovery_page;

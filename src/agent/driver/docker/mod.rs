@@ -22,6 +22,7 @@ mod leftovers;
 mod name_server;
 mod ownership;
 mod parameters;
+mod project_network;
 mod pull;
 mod pull_progress;
 mod pulled_images;
@@ -50,6 +51,8 @@ pub use self::credentials::check_config;
 use self::engine::{CallError, ContainerInfo, Engine, unavailable};
 use self::images::Images;
 use self::name_server::FirewallCheck;
+use self::project_network::MayHaveNetworks;
+pub use self::project_network::ProjectSettings;
 use self::pull::{ChosenImage, PullRequest};
 use super::command::RunningCommand;
 use super::image_store::{IMAGE_GC_PERCENT, ImageStore};
@@ -97,6 +100,7 @@ pub struct DockerSettings {
     pub name_servers: Vec<IpAddr>,
     /// The name server of containers that get no others.
     pub resolver: Option<Arc<ResolverClient>>,
+    pub projects: ProjectSettings,
 }
 
 impl DockerSettings {
@@ -104,6 +108,7 @@ impl DockerSettings {
     pub fn with_defaults(agent: AgentId, tasks: PathBuf) -> Self {
         Self {
             agent,
+            projects: ProjectSettings { dir: tasks.clone(), ..ProjectSettings::default() },
             tasks,
             publish_on: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             bridge: "bridge".to_owned(),
@@ -127,6 +132,7 @@ pub struct DockerDriver {
     images: Arc<Images>,
     kill_deadlines: KillDeadlines,
     info: CachedInfo,
+    may_have_networks: MayHaveNetworks,
 }
 
 /// A container that has never run.
@@ -170,6 +176,7 @@ impl DockerDriver {
             host_mounts: RwLock::default(),
             kill_deadlines: KillDeadlines::default(),
             info: CachedInfo::default(),
+            may_have_networks: MayHaveNetworks::default(),
         })
     }
 
@@ -206,7 +213,10 @@ impl DockerDriver {
         let request = PullRequest { task: &launch.task, container, sandbox, cancellation };
         let ChosenImage { name: image, config } = self.choose_image(&name, &request).await?;
         body.image = Some(image.clone());
-        let firewall_check = self.choose_name_server(&mut body).await;
+        let (_reservation, firewall_check) = match &container.project {
+            Some(project) => self.join_project(&launch.task, project, &mut body).await?,
+            None => (Arc::default(), self.choose_name_server(&mut body).await),
+        };
         let mut created = self.create(&name, body.clone(), config).await;
         if matches!(&created, Err(CallError::NotFound(_))) {
             match self.images.puller.find_by_digest(&image).await {
@@ -380,6 +390,7 @@ impl DockerDriver {
         }
         self.kill_deadlines.remove(&handle.task);
         self.images.on_container_removed();
+        self.remove_unused_networks().await;
         let dir = task_dir(&self.settings.tasks, &handle.task)?;
         if dir.join(PROCESS_RECORD).exists() {
             return Ok(());
@@ -391,6 +402,7 @@ impl DockerDriver {
         self.resume_after_interruption().await;
         let containers = self.engine.list_labelled(LABEL_TASK.to_owned()).await;
         let containers = containers.map_err(|error| error.into_driver_error("cannot list containers"))?;
+        self.remove_unused_networks().await;
         let mut handles: Vec<TaskHandle> =
             containers.into_iter().filter_map(|container| self.own_handle(container)).collect();
         handles.order_by(|a, b| a.task.cmp(&b.task));

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::DockerDriver;
 use super::engine::{CallError, ContainerInfo, Engine, QUERY_TIMEOUT, within};
 use crate::proxy::ResolverClient;
 use platformd_base::env;
+use platformd_core::domain::PROJECT_ADDRESSES;
 use platformd_core::protocol::{ContainerNetwork, RESOLVER_PORT, ResolverFailure};
 
 /// A DNS header without a question. The resolver responds with an error.
@@ -24,8 +25,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Finds out whether the host's firewall lets a container reach the resolver. Only a running container can tell.
 pub(super) struct FirewallCheck {
-    resolver: Arc<ResolverClient>,
-    network: ContainerNetwork,
+    pub(super) resolver: Arc<ResolverClient>,
+    pub(super) network: ContainerNetwork,
+    /// Whether connections to the addresses of apps must reach the proxy, too.
+    pub(super) is_of_project: bool,
 }
 
 impl DockerDriver {
@@ -50,7 +53,11 @@ impl DockerDriver {
         if !resolver.is_blocked(network) {
             host.dns = Some(vec![network.gateway.to_string()]);
         }
-        (!network.is_loopback()).then(|| FirewallCheck { resolver: Arc::clone(resolver), network })
+        (!network.is_loopback()).then(|| FirewallCheck {
+            resolver: Arc::clone(resolver),
+            network,
+            is_of_project: false,
+        })
     }
 
     async fn bridge_network(&self, name: &str) -> Option<ContainerNetwork> {
@@ -85,10 +92,15 @@ impl FirewallCheck {
     /// `None` if there is no result: the container has ended, or the agent may not enter its network.
     async fn run(self, engine: Engine, container: ContainerInfo) -> Option<()> {
         let (path, gateway) = (namespace(container.inspect)?, self.network.gateway);
-        let is_answered = env::blocking(move || probe(&path, gateway)).await.ok()?;
+        let is_of_project = self.is_of_project;
+        let is_answered = env::blocking(move || probe(&path, gateway, is_of_project)).await.ok()?;
         if !is_answered {
             namespace(engine.inspect(&container.id).await.ok()?.inspect)?;
-            self.resolver.warn_once(self.network, ResolverFailure::Blocked);
+            if is_of_project {
+                tracing::warn!(%gateway, "a firewall blocks the network of a project; allow the interfaces pd-*");
+            } else {
+                self.resolver.warn_once(self.network, ResolverFailure::Blocked);
+            }
         }
         self.resolver.set_blocked(self.network, !is_answered);
         Some(())
@@ -100,15 +112,27 @@ fn namespace(container: ContainerInspectResponse) -> Option<String> {
     container.state?.running?.then_some(container.network_settings?.sandbox_key?)
 }
 
-/// Whether the resolver responds to packets from the network namespace with this path.
-fn probe(namespace: &str, gateway: Ipv4Addr) -> io::Result<bool> {
+/// Whether the proxy responds to packets from the network namespace with this path.
+fn probe(namespace: &str, gateway: Ipv4Addr, is_of_project: bool) -> io::Result<bool> {
     let namespace = File::open(namespace)?;
     // A thread of its own, because it stays in the namespace.
-    let bind = std::thread::Builder::new().spawn(move || {
+    let probe = std::thread::Builder::new().spawn(move || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+        Ok(is_resolver_reached(gateway)? && (!is_of_project || is_redirected()))
     })?;
-    let socket = bind.join().map_err(|_| io::ErrorKind::Other)??;
+    probe.join().map_err(|_| io::ErrorKind::Other)?
+}
+
+/// The proxy resets the connection, since no app has the address.
+fn is_redirected() -> bool {
+    (0..PROBE_ATTEMPTS).any(|_| {
+        let connected = TcpStream::connect_timeout(&(PROJECT_ADDRESSES.network(), 1).into(), PROBE_TIMEOUT);
+        connected.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionReset)
+    })
+}
+
+fn is_resolver_reached(gateway: Ipv4Addr) -> io::Result<bool> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.set_read_timeout(Some(PROBE_TIMEOUT))?;
     for _ in 0..PROBE_ATTEMPTS {
         socket.send_to(&PROBE, (gateway, RESOLVER_PORT))?;
@@ -121,7 +145,7 @@ fn probe(namespace: &str, gateway: Ipv4Addr) -> io::Result<bool> {
 
 /// `None` unless it is a bridge with IPv4. Containers in an internal network must not reach other name servers through
 /// the resolver.
-fn container_network(network: NetworkInspect) -> Option<ContainerNetwork> {
+pub(super) fn container_network(network: NetworkInspect) -> Option<ContainerNetwork> {
     if network.driver.as_deref() != Some("bridge") || network.internal == Some(true) {
         return None;
     }

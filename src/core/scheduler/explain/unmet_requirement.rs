@@ -25,6 +25,7 @@ pub enum UnmetRequirement {
     CannotStartTasks(String),
     /// The app runs in a container, and the agent cannot start containers, for this reason.
     CannotStartContainers(String),
+    NoProjectNetwork(String),
     /// The app runs as a process, and the agent has `--runtime docker`.
     CannotStartProcesses,
     /// The app needs a higher level than that of the agent, which has this version.
@@ -134,6 +135,8 @@ impl<'a> AgentCheck<'a> {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
         }
+        let problem = info.projects.problem.as_ref().filter(|_| needed.project_network);
+        unmet.extend(problem.cloned().map(UnmetRequirement::NoProjectNetwork));
         for (position, constraint) in self.constraints.iter().enumerate() {
             let violation = constraint.violation(info);
             unmet.extend(violation.map(|violation| UnmetRequirement::Constraint {
@@ -202,6 +205,7 @@ impl UnmetRequirement {
             Self::Ineligible(_) => "disconnected",
             Self::CannotStartTasks(_) => "cannotStartTasks",
             Self::CannotStartContainers(_) => "cannotStartContainers",
+            Self::NoProjectNetwork(_) => "noProjectNetwork",
             Self::CannotStartProcesses => "cannotStartProcesses",
             Self::TooOld { .. } => "tooOld",
             Self::Constraint { .. } => "constraint",
@@ -237,6 +241,7 @@ impl UnmetRequirement {
             Self::Quota(exceeded) => return format!("cannot be used, because {exceeded}"),
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
+            Self::NoProjectNetwork(_) => return "cannot provide the network of a project".to_owned(),
             Self::TooOld { .. } => return format!("{is} too old for this definition"),
             Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
             Self::Constraint { has_own_instance: true, .. } => {
@@ -284,7 +289,9 @@ impl UnmetRequirement {
                 return None;
             }
             Self::Unreachable { since } => format!("since {since}"),
-            Self::CannotStartTasks(why) | Self::CannotStartContainers(why) => why.clone(),
+            Self::CannotStartTasks(why) | Self::CannotStartContainers(why) | Self::NoProjectNetwork(why) => {
+                why.clone()
+            }
             Self::TooOld { version } => format!("version {version}; upgrade the masters, then the agents"),
             Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),
             Self::Constraint { violation, .. } => violation.clone(),

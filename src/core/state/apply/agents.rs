@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Recorder;
 use crate::domain::{
-    AgentConditions, AgentId, AgentInfo, Goal, Incarnation, InstanceId, PortRanges, Reserved, Resources,
-    Timestamp,
+    AgentConditions, AgentId, AgentInfo, Goal, Incarnation, InstanceId, Level, PortRanges, Reserved,
+    Resources, Timestamp,
 };
 use crate::state::cluster_state::DerivedIndex;
 use crate::state::event::{AgentChange, InstanceChange};
@@ -220,6 +220,9 @@ pub(super) fn remove(state: &mut ClusterState, agent: &AgentId, record: &mut Rec
     super::project_volumes::forget_deleted(state, agent, |_| true);
     state.drains.remove(agent);
     state.agents.remove(agent);
+    if state.level() >= Level::V0_3 {
+        state.agent_removals = Some((state.agent_removals.map_or(1, |(count, _)| count + 1), state.now));
+    }
     state.agents_changed_at = DerivedIndex(state.index);
 }
 

@@ -1,0 +1,133 @@
+//! The chains of the firewall's table that concern projects.
+//!
+//! A container reaches other hosts with the address of its own host, which their private ports accept. So the host of
+//! the container has to keep it from the private ports of other projects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::IpAddr;
+use std::path::Path;
+
+use platformd_base::env::bridges::PROJECT_BRIDGE_PREFIX;
+use platformd_core::domain::PROJECT_ADDRESSES;
+use platformd_core::protocol::{ProjectTask, RESOLVER_PORT};
+
+/// The name of a project's network on this host, and of its bridge. `dir` is the directory of the proxy.
+pub fn project_bridge(dir: &Path, project: &str) -> String {
+    let text = [dir.as_os_str().as_encoded_bytes(), b"\0", project.as_bytes()].concat();
+    let digest = ring::digest::digest(&ring::digest::SHA256, &text);
+    // The name of an interface has at most 15 bytes.
+    let id: String = digest.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+    format!("{PROJECT_BRIDGE_PREFIX}{id}")
+}
+
+/// The private ports of a project, as the leader has sent them.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct ProjectPorts {
+    pub(super) service_ports: Vec<u16>,
+    pub(super) tasks: Vec<ProjectTask>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProjectRules {
+    /// The bridges of this host's projects, each with the private ports of its project.
+    pub bridges: BTreeMap<String, ClosedPorts>,
+    /// The private ports of all projects.
+    pub closed: ClosedPorts,
+    /// Keeps the closed ports that the table has, because the agent does not know them yet.
+    pub keeps_closed: bool,
+    /// The addresses of the cluster's machines. Empty unless there are closed service ports.
+    pub machines: BTreeSet<IpAddr>,
+    /// The other bridges of containers on this host.
+    pub other_bridges: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClosedPorts {
+    /// On all machines. The proxy guards those of this one.
+    pub service_ports: BTreeSet<u16>,
+    pub host_ports: BTreeSet<(IpAddr, u16)>,
+    /// Host ports of this machine, on any of its addresses.
+    pub local_ports: BTreeSet<u16>,
+}
+
+impl ClosedPorts {
+    /// The conditions of nftables that match packets to these ports.
+    fn conditions(&self, machines: &BTreeSet<IpAddr>) -> Vec<String> {
+        let mut all = Vec::new();
+        all.extend(
+            set(self.local_ports.iter()).map(|ports| format!("th dport {ports} fib daddr type local")),
+        );
+        for (family, is_v4) in [("ip", true), ("ip6", false)] {
+            let machines = set(machines.iter().filter(|it| it.is_ipv4() == is_v4));
+            let services = machines.zip(set(self.service_ports.iter()));
+            all.extend(
+                services.map(|(machines, ports)| format!("{family} daddr {machines} th dport {ports}")),
+            );
+            let pairs = self.host_ports.iter().filter(|(address, _)| address.is_ipv4() == is_v4);
+            let pairs = set(pairs.map(|(address, port)| format!("{address} . {port}")));
+            all.extend(pairs.map(|pairs| format!("{family} daddr . th dport {pairs}")));
+        }
+        all.iter().map(|condition| format!("meta l4proto {{ tcp, udp }} {condition}")).collect()
+    }
+}
+
+impl ProjectRules {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bridges.is_empty() && self.closed == ClosedPorts::default() && !self.keeps_closed
+    }
+
+    /// Commands for `nft -f`. `table` includes the family.
+    pub(super) fn script(&self, table: &str) -> String {
+        let mut script = String::new();
+        // A chain without rules is deleted, so that a host without projects needs no support for NAT.
+        let mut chain = |name: &str, hook: &str, rules: Vec<String>| {
+            let _ = writeln!(
+                script,
+                "add chain {table} {name}\nflush chain {table} {name}\ndelete chain {table} {name}"
+            );
+            if !rules.is_empty() {
+                let _ = writeln!(script, "add chain {table} {name} {{ {hook}; }}");
+            }
+            for rule in rules {
+                let _ = writeln!(script, "add rule {table} {name} {rule}");
+            }
+        };
+        let (mut redirect, mut forward) = (Vec::new(), Vec::new());
+        for bridge in self.bridges.keys() {
+            let by_name = format!("iifname \"{bridge}\" ip daddr {PROJECT_ADDRESSES}");
+            redirect.push(format!("{by_name} meta l4proto tcp redirect to :{RESOLVER_PORT}"));
+            forward.push(format!("{by_name} reject"));
+            // Only published ports lead into the network. Not every engine sees to that.
+            let from_outside = format!("oifname \"{bridge}\" iifname != \"{bridge}\"");
+            forward.push(format!("{from_outside} ct state new ct status & dnat == 0 drop"));
+        }
+        // Before the engine changes the destination (-100).
+        chain("project_names", "type nat hook prerouting priority -110", redirect);
+        chain("project_bridges", "type filter hook forward priority -10", forward);
+        if !self.keeps_closed {
+            chain("project_ports", "type filter hook prerouting priority -140", self.isolation());
+        }
+        script
+    }
+
+    fn isolation(&self) -> Vec<String> {
+        let closed = self.closed.conditions(&self.machines);
+        let bridges =
+            set(self.other_bridges.iter().chain(self.bridges.keys()).map(|name| format!("\"{name}\"")));
+        let Some(bridges) = bridges.filter(|_| !closed.is_empty()) else { return Vec::new() };
+        let mut rules = vec!["ct state established,related accept".to_owned()];
+        for (bridge, own) in &self.bridges {
+            let own = own.conditions(&self.machines);
+            rules.extend(own.iter().map(|condition| format!("iifname \"{bridge}\" {condition} accept")));
+        }
+        rules.extend(closed.iter().map(|condition| format!("iifname {bridges} {condition} drop")));
+        rules
+    }
+}
+
+/// `None` if it would be empty, which nftables does not allow.
+fn set(elements: impl Iterator<Item = impl ToString>) -> Option<String> {
+    let elements: Vec<String> = elements.map(|it| it.to_string()).collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}

@@ -1,0 +1,44 @@
+//! TLS between the proxies of a cluster. All have the same key, so each side proves only that it belongs to the cluster.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::ServerName;
+use rustls::server::AlwaysResolvesServerRawPublicKeys;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::{Io, KnownKeys, SecretError, Seed, UNUSABLE_KEYS, certified_key, connector, provider};
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct PeerSecurity {
+    /// The public key. A client sends it before the handshake, so that a server with two keys knows which to use.
+    pub id: [u8; 32],
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
+}
+
+impl PeerSecurity {
+    pub fn new(key: [u8; 32]) -> Result<Self, SecretError> {
+        let seed = Seed(key);
+        let (own, public_key) = (certified_key(Some(&seed))?, seed.public_key()?);
+        let peers = KnownKeys::new(&[public_key]);
+        let mut server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|_| UNUSABLE_KEYS)?
+            .with_client_cert_verifier(Arc::new(peers.clone()))
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
+        server.send_tls13_tickets = 0;
+        Ok(Self { id: public_key.0, connector: connector(own, peers)?, acceptor: Arc::new(server).into() })
+    }
+
+    pub async fn connect(&self, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        let name = ServerName::try_from("platformd").map_err(io::Error::other)?;
+        Ok(Box::new(self.connector.connect(name, stream).await?))
+    }
+
+    pub async fn accept(&self, stream: impl Io + 'static) -> io::Result<Box<dyn Io>> {
+        Ok(Box::new(self.acceptor.accept(stream).await?))
+    }
+}
