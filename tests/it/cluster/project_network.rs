@@ -156,6 +156,9 @@ fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
         [db, server(&image, "/shop/api", version, 1), server(&image, "/shop/web", "web", 0)]
     };
     deploy(api, &apps("1"));
+    eventually("the first version is ready", || {
+        get(&format!("127.0.0.2:{port}"), "/").filter(|it| it.body == "1")
+    });
     let web = container(api, "/shop/web");
     let client = |name: &str| {
         let request = format!("(exec 3<>/dev/tcp/{name}/81 && {REQUEST}) 2>&1");
@@ -185,10 +188,11 @@ fn loses_no_connection_during_upgrades_and_waits_for_an_app_that_stops_first() {
         is_done.store(true, Ordering::Relaxed);
         bash(web, ": >/tmp/end").unwrap();
         upgraded.unwrap();
-        for client in by_name.into_iter().chain([by_port]) {
+        for (name, client) in ["db", "api", "the port"].into_iter().zip(by_name.into_iter().chain([by_port]))
+        {
             let bodies = client.join().unwrap();
             let distinct: std::collections::BTreeSet<&str> = bodies.lines().collect();
-            assert_eq!(distinct, ["1", "2"].into());
+            assert_eq!(distinct, ["1", "2"].into(), "{name}");
         }
     });
 }
