@@ -12,7 +12,10 @@ use super::health_evaluation::{self, ProbeResult};
 use super::record::TaskRecord;
 use crate::checks::check_target::TaskNetwork;
 use crate::driver::{DriverError, Ended, TaskHandle};
-use platformd_core::domain::{Exit, FailedResponse, TaskLaunch, TaskState, TaskStatus};
+use platformd_core::domain::{Exit, FailedResponse, HealthProtocol, TaskLaunch, TaskState, TaskStatus};
+
+/// Longest output of a check in the message of a task.
+const CHECK_OUTPUT_CHARS_MAX: usize = 200;
 
 /// First delay after a failed driver call. Doubles up to [`RETRY_DELAY_MAX`].
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -205,16 +208,29 @@ impl Task {
         } else if let Some(cause) = result.failure.as_ref().filter(|_| !result.is_early)
             && self.record.status.health.iter().all(|reported| reported.check != result.check)
         {
-            self.report_ignored_failure(cause, check.grace_period, batch);
+            let output = result.response.as_deref().filter(|_| check.protocol == HealthProtocol::Command);
+            self.report_ignored_failure(cause, output, check.grace_period, batch);
         }
     }
 
     /// A failure in the grace period does not count as a health result, but it explains why a deployment waits.
-    fn report_ignored_failure(&mut self, cause: &str, grace_period: Duration, batch: &mut EffectBatch) {
+    /// Another `output` alone is not reported, since it may change with every probe.
+    fn report_ignored_failure(
+        &mut self,
+        cause: &str,
+        output: Option<&str>,
+        grace_period: Duration,
+        batch: &mut EffectBatch,
+    ) {
         let seconds = grace_period.as_secs();
-        let message =
+        let mut message =
             format!("{cause}; failures do not count for the first {seconds} s (gracePeriodSeconds)");
-        if self.record.status.message != message {
+        if !self.record.status.message.starts_with(&message) {
+            if let Some(line) = output.into_iter().flat_map(str::lines).rfind(|line| !line.trim().is_empty())
+            {
+                message.push_str("; its output ends with: ");
+                message.extend(line.trim().chars().take(CHECK_OUTPUT_CHARS_MAX));
+            }
             self.set_status(TaskState::Running, &message, batch);
         }
     }
