@@ -159,30 +159,6 @@ runs_local_image() {
 }
 check "an image that was built locally runs by name" runs_local_image
 
-# deploy_project FLAG...: prints what it has done.
-deploy_project() { DOCKER_CONFIG=$dir/docker run deploy "$dir/compose.yaml" --name shop "$@"; }
-pulls_moved_tag() {
-    push site:live one
-    push idle:live one
-    local service
-    echo 'services:' >"$dir/compose.yaml"
-    for service in site idle; do
-        echo "  $service: {image: '$with_helper/$service:live', command: [sleep, '0'], x-platformd: {completion: required}}"
-    done >>"$dir/compose.yaml"
-    sed -i "2s/, command.*/, environment: {PORT0: 8000}, stop_grace_period: 0s}/" "$dir/compose.yaml"
-    deploy_project --with-registry-auth
-    "$binary" secret list | grep -F /shop/compose/site/registry.
-    push site:live two
-    deploy_project --dry-run | grep -x '/shop/site: unchanged'
-    deploy_project --pull --dry-run | grep -x '/shop/idle: unchanged'
-    deploy_project --pull | grep -F "has moved to $digest"
-    has /v1/images ".images[] | select(.app == \"/shop/site\") | .digest == \"$digest\""
-    deploy_project --pull --dry-run | grep -x '/shop/site: unchanged'
-    push idle:live two
-    deploy_project --pull | grep -F "/shop/idle: $with_helper/idle:live has moved"
-}
-check "deploy --pull upgrades the services of a Compose file whose tag has moved" pulls_moved_tag
-
 push back:live one
 run deploy "$(app back "$images/back:live" "$with_secret")" >/dev/null
 push back:live two

@@ -2,13 +2,17 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use platformd::testkit::image::TestImage;
+use platformd::testkit::not_run;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, Process, eventually, get, task_ports};
+use super::harness::{Cluster, Process, eventually, get, http, task_ports};
 use crate::spawned::{free_addresses, platformd};
 
 /// A directory `shop` with a Compose file.
@@ -44,20 +48,34 @@ impl Shop {
         text
     }
 
+    fn apps(&self) -> Option<Value> {
+        let as_ann = format!("Basic {}", STANDARD.encode("ann:pass-of-ann"));
+        let headers = Vec::from_iter(
+            self.dir.with_file_name("credentials").exists().then_some(("Authorization", as_ann.as_str())),
+        );
+        http(&self.api, "GET", "/v2/apps", &headers, "").filter(|it| it.status == 200).map(|it| it.json())
+    }
+
     /// The id and the version of each app.
     fn versions(&self) -> Vec<Value> {
-        let apps = get(&self.api, "/v2/apps").unwrap().json();
+        let apps = self.apps().unwrap();
         apps["apps"].as_array().unwrap().iter().map(|app| json!([app["id"], app["version"]])).collect()
     }
 }
 
 /// A master that assigns only the service port `assigned`, and an agent with its proxy.
-fn a_cluster(assigned: u16) -> Cluster {
+fn a_cluster(assigned: u16) -> Option<Cluster> {
+    let has_nft = std::process::Command::new("nft").args(["list", "tables"]).output();
+    if !has_nft.is_ok_and(|output| output.status.success()) {
+        not_run("Compose projects on an agent", "they need root and nft");
+        return None;
+    }
     let range: &str = format!("{assigned}-{assigned}").leak();
     let mut cluster = Cluster::start_with(1, 0, "docker", vec!["--service-ports", range].leak());
     cluster.proxy = "127.0.0.1";
+    cluster.agent_flags = vec!["--dns".to_owned(), free_addresses(1).remove(0)];
     cluster.add_agent();
-    cluster
+    Some(cluster)
 }
 
 fn free_port() -> u16 {
@@ -83,7 +101,7 @@ fn web(port: u16) -> String {
 #[test]
 fn upgrades_only_what_has_changed_and_shows_a_failed_migration() {
     let (Some(first), Some(second)) = (TestImage::shared("v1"), TestImage::shared("v2")) else { return };
-    let (cluster, port) = (a_cluster(free_port()), free_port());
+    let (Some(cluster), port) = (a_cluster(free_port()), free_port()) else { return };
     let mut shop = Shop::new(cluster.dir.path(), &cluster.http[0], first.name());
     let rest = "    depends_on: {migrate: {condition: service_completed_successfully}}
   migrate:
@@ -130,16 +148,24 @@ volumes: {data: }
 fn deployer_gets_a_stable_port_and_all_problems_at_once() {
     let Some(image) = TestImage::with_instructions("compose", &["VOLUME /cache"]) else { return };
     let assigned = free_port();
-    let cluster = a_cluster(assigned);
+    let Some(mut cluster) = a_cluster(assigned) else { return };
     let mut shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
+    let credentials = cluster.data_dir("credentials");
+    fs::write(&credentials, "ann:pass-of-ann\n").unwrap();
+    fs::set_permissions(&credentials, fs::Permissions::from_mode(0o600)).unwrap();
+    (cluster.masters[0], cluster.prelude) =
+        (None, format!("export PLATFORMD_HTTP_CREDENTIALS={credentials}"));
+    cluster.start_master(0);
+    shop.variables.push(("PLATFORMD_HTTP_CREDENTIALS", credentials));
+    eventually("the master leads", || shop.apps());
     let token = shop.run("token create ci --role deployer --scope /shop", 0, &[]);
     let foreign = "services: {web: {image: $IMAGE, scale: 0, ports: ['8081:80']}}";
     shop.write("blog.yaml", foreign);
     shop.run("deploy blog.yaml --name blog", 0, &[]);
     shop.write("compose.yaml", &web(8081));
     shop.run("deploy .", 2, &["error: ", "compose.yaml:4: ports: port 8081 is taken by /blog/web"]);
-    shop.variables
-        .push(("PLATFORMD_TOKEN", token.lines().find(|it| it.starts_with("pdt_")).unwrap().to_owned()));
+    shop.variables =
+        vec![("PLATFORMD_TOKEN", token.lines().find(|it| it.starts_with("pdt_")).unwrap().to_owned())];
     shop.run("deploy . --name blog", 2, &["your token covers only /shop"]);
 
     let bad =
@@ -169,7 +195,7 @@ fn deployer_gets_a_stable_port_and_all_problems_at_once() {
 #[test]
 fn fails_for_a_broken_check_and_for_a_port_of_another_program() {
     let Some(image) = TestImage::shared("v1") else { return };
-    let (cluster, port) = (a_cluster(free_port()), free_port());
+    let (Some(cluster), port) = (a_cluster(free_port()), free_port()) else { return };
     let shop = Shop::new(cluster.dir.path(), &cluster.http[0], image.name());
     let _other_program = TcpListener::bind(("127.0.0.1", port)).unwrap();
     shop.write("compose.yaml", &web(port));

@@ -86,6 +86,14 @@ impl<'a> Draft<'a> {
         let mode = if is_read_only { "RO" } else { "RW" };
         let octal = |mode: Option<u32>| mode.map(|mode| format!("{mode:04o}"));
         let name = target.trim_start_matches('/');
+        let mut mounted = self.current.iter().flat_map(|it| it.project_volumes());
+        if let Some((earlier, _)) = mounted.find(|(_, volume)| volume.container_path == target)
+            && !matches!(&source, Source::Directory(directory) if directory == earlier)
+        {
+            origin.warn(format!(
+                "{target} no longer gets the directory '{earlier}' of the project's volume; its data stays there"
+            ));
+        }
         let volume = match source {
             Source::Directory(name) => json!({"containerPath": target, "mode": mode, "project": name}),
             Source::Host(path) => json!({"containerPath": target, "mode": mode, "hostPath": path}),
@@ -252,6 +260,7 @@ impl<'a> Draft<'a> {
         let shown = relative.display();
         // Data stays where it is, whatever this machine has at the path.
         let found = if cluster.directories.contains(&name) { Ok(Tree::default()) } else { read(path) };
+        let is_refused = matches!(found, Err(FileError::TooLarge | FileError::Unreadable(_)));
         match found {
             Ok(tree) if !tree.is_empty_directory() => return Some(Source::Files(tree)),
             Err(FileError::Missing)
@@ -276,6 +285,9 @@ impl<'a> Draft<'a> {
             Err(FileError::Unreadable(why)) => {
                 item.error(format!("cannot read {why}; {}", data_advice(self.inputs)));
             }
+        }
+        if is_refused {
+            return None;
         }
         let is_nested = |other: &&PathBuf| {
             **other != relative && (other.starts_with(&relative) || relative.starts_with(other))

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::draft::Draft;
 use super::field::Field;
-use platformd_core::domain::ImageName;
+use platformd_core::domain::{ImageName, secret_name};
 
 /// Has the digest for which `--pull` has last upgraded the app. Its change makes a new version.
 const PULLED_LABEL: &str = "compose.pulled";
@@ -92,7 +92,7 @@ impl<'a> Draft<'a> {
             None => {
                 let name = format!("registry.{}", super::draft::plain_name(registry));
                 let Some(source) = self.current.and_then(|it| it.secrets.get(&name)) else { return };
-                self.insert("/secrets", &name, json!({ "source": source }), image);
+                self.insert("/secrets", &name, json!({ "source": secret_name(source) }), image);
                 name
             }
         };

@@ -79,6 +79,8 @@ volumes:
         2,
         "{errors:#?}"
     );
+    let renamed = shop.convert(&text.replace("./data:", "./rows:")).1;
+    expect_lines(&renamed.warnings, &[(2, "no longer gets the directory 'local-data'")]);
     fs::remove_file(shop.dir.path().join("shop/app.conf")).unwrap();
     shop.refuses(text, &[(2, "app.conf does not exist")]);
 }
@@ -136,7 +138,7 @@ configs:
     );
     let spec = deployed.service("web").spec.clone().unwrap();
     let describe = |volume: &platformd_core::domain::Volume| {
-        let source = &spec.secrets[volume.secret.as_ref().unwrap()];
+        let source = &platformd_core::domain::secret_name(&spec.secrets[volume.secret.as_ref().unwrap()]);
         let value = deployed.converted.secrets.get(source).filter(|_| !volume.unpack);
         let value = value.map_or(source.clone(), |it| String::from_utf8(it.clone()).unwrap());
         format!("{} {value} {:o}", volume.container_path, volume.file_mode.unwrap_or(0))
