@@ -1,4 +1,4 @@
-//! Which proxies get keys and challenges.
+//! Which proxies get keys, challenges and the private ports of projects.
 
 use platformd::dispatcher::Dispatcher;
 use platformd::domain::{AgentInfo, ClusterId, Level};
@@ -143,4 +143,32 @@ async fn sends_all_in_parts_then_changes_and_prefers_own_certificates() {
     let sent = routes(&mut proxy, leader.record(vec![delete, issued("7.example.org", None, day(2))])).await;
     assert_eq!(names(&sent), [("7.example.org".to_owned(), false), ("shop.example.com".to_owned(), true)]);
     assert_eq!(sent.ingress.removed_certificates, ["own:*.example.com"]);
+}
+
+#[tokio::test]
+async fn sends_peer_key_and_private_ports_of_projects_only_to_proxies_that_isolate_them() {
+    use platformd::domain::{DeploymentId, Network};
+    let leader = Leader::start();
+    leader.store.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
+    let app =
+        platformd::testkit::an_app("/shop/db").bridged("db:1", &[0, 0]).label("PLATFORMD_0_PRIVATE", "true");
+    let app = app.with(|spec| {
+        spec.networks = vec![Network::Project { aliases: Vec::new() }];
+        let mappings = &mut spec.container.as_mut().unwrap().port_mappings;
+        (mappings[0].service_port, mappings[1].service_port) = (10_000, 10_001);
+    });
+    let index = leader.store.record(vec![app.put(&leader.store.snapshot(), DeploymentId::new("d"))]).index;
+    for (id, level, expected) in [
+        ("old", Level::MEASUREMENTS, (vec![10_001], 0, false)),
+        ("new", Level::V0_3, (vec![10_000, 10_001], 1, true)),
+    ] {
+        let mut connection = leader.connect(id, level, IngressReport::default()).await;
+        let Routes { services, ingress, .. } = routes(&mut connection, index).await;
+        let ports: Vec<u16> = services.iter().map(|it| it.service_port).collect();
+        assert_eq!(
+            (ports, ingress.projects.apps.len(), ingress.projects.peer_keys.is_some()),
+            expected,
+            "{id}"
+        );
+    }
 }
