@@ -200,7 +200,8 @@ def show_project(browser, master):
         return {"id": name.replace("_", "-"), "cmd": cmd, "cpus": 0.1, "mem": 32, "portDefinitions": [],
                 "labels": {"compose.service": name}, "upgradeStrategy": {"minReadySeconds": 1}, **fields}
 
-    apps = [service("my_db", "sleep 1000"), service("migrate", "echo migrated", completion="required", dependencies=["my-db"])]
+    migrate = service("migrate", "echo migrated", completion="required", dependencies=["my-db"], instances=2)
+    apps = [service("my_db", "sleep 1000"), migrate]
     send("POST", f"{master}/v1/definitions", {"definitions": [{"id": "/blog", "apps": apps}]})
     browser.open(f"{master}/ui/#/apps")
     project = "//main//tbody[tr/th[a='/blog' and span='Project: 1 healthy, 1 finished']]"
@@ -209,7 +210,7 @@ def show_project(browser, master):
     browser.save("project")
     browser.press("migrate")
     browser.wait("//h1[.='migrate']/following-sibling::*[.='finished']")
-    browser.wait("//main//tbody/tr[td='finished']")
+    browser.wait("//main//tbody[count(tr[td='finished'])=2]")
     browser.save("finished")
     browser.press("Logs")
     browser.wait("//main//*[@role='log'][contains(., 'migrated')]")

@@ -68,8 +68,10 @@ pub struct RebalanceFlags {
 /// Prints why instances of an app are pending, or why its tasks run where they do, and why runs of a job wait. If an app and a
 /// job have the same name, prints both.
 pub async fn explain(master: &MasterClient, name: &str) -> Result<(), ExitError> {
-    let job = if name.contains('/') { None } else { jobs::explanation(master, name).await? };
+    let job = if name.contains('/') { Ok(None) } else { jobs::explanation(master, name).await };
     let app = explain_app(master, name).await;
+    // A token that is limited to /shop may not ask about a job with the name shop.
+    let job = if app.is_ok() { job.unwrap_or_default() } else { job? };
     let text = match (app, job.as_ref().map(format_job_explanation)) {
         (Ok(app), Some(job)) => format!("{app}\n{job}"),
         (Err(_), Some(job)) => job,

@@ -84,7 +84,7 @@ pub(crate) async fn status(
 async fn named(master: &MasterClient, name: &str, format: OutputFormat) -> Result<(), ExitError> {
     let screen = Screen::stdout();
     // An app takes precedence over an agent with the same name.
-    if name.starts_with('/') {
+    if name.starts_with('/') && parse_name(name).is_ok() {
         return app_or_group(master, groups::resolve(master, name).await?, format).await;
     }
     if let Ok(id) = parse_name(name)

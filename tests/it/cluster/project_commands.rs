@@ -230,7 +230,10 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
     ] {
         admin(&format!("secret set {name} --generate"));
     }
-    admin("run --name /shopping/web --instances 0 --secret A=/shop/compose/shared -- sleep 1");
+    admin(&format!(
+        "run {} --name /shopping/web --instances 0 --secret A=/shop/compose/shared",
+        image.name()
+    ));
     let mut db = service("my_db", "echo started >>/data/log; wc -l </data/log; exec sleep 1000", &[]);
     db.as_object_mut().unwrap().remove("portDefinitions");
     db["networks"] = json!([{"mode": "container/bridge"}]);

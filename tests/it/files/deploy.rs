@@ -176,7 +176,7 @@ async fn yaml_of_status_has_no_defaults_and_restarts_nothing() {
         let master = Master::start().await;
         master.api.agent("h1");
         master.api.agent("h2");
-        master.api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::ACCESS });
+        master.api.record(platformd::state::Command::RaiseLevel { level: platformd::domain::Level::LATEST });
         master.api.send_text("PUT", "/v1/secrets/postgres", &[], "x").await.expect_status(201);
         for key in ["db-url", "settings.yml"] {
             master.api.send_text("PUT", &format!("/v1/kv/shop/{key}"), &[], "x").await.expect_status(200);

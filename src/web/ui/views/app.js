@@ -108,7 +108,7 @@ const instanceRow = (app, task, version, usage) => {
     <td class="wide">${versionLabel(version)}</td>
     <td class="wide number">${usage ? formatNumber(usage.used.cpus, 2) : '–'}</td>
     <td class="wide number">${usage ? formatMemory(usage.used.mem) : '–'}</td>
-    <td class="wide soft">${formatAgo(task.startedAt ?? task.stagedAt)}</td>
+    <td class="wide soft">${task.stagedAt ? formatAgo(task.startedAt ?? task.stagedAt) : '–'}</td>
     <td class="number">${may('deployer') && state !== 'finished' && html`<button class="quiet above" data-do="stopInstance" data-app="${app.id}" data-task="${task.id}">Replace</button>`}</td></tr>`;
 };
 
@@ -121,7 +121,7 @@ const instancesTab = {
   render({ data }, app) {
     const { tasks, versions, explanation, output } = data;
     const usages = new Map(data.usage?.instances.map((it) => [it.name, it]));
-    const sorted = [...tasks].sort((a, b) => ORDER.indexOf(taskState(a)) - ORDER.indexOf(taskState(b)) || b.version.localeCompare(a.version) || a.id.localeCompare(b.id));
+    const sorted = [...tasks].sort((a, b) => ORDER.indexOf(taskState(a)) - ORDER.indexOf(taskState(b)) || (b.version ?? '').localeCompare(a.version ?? '') || a.id.localeCompare(b.id));
     return html`
       ${vitals(data)}
       ${app.problems.filter((it) => NOTED_PROBLEMS.includes(it.code)).map(problemNote)}
