@@ -234,7 +234,7 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
         "run {} --name /shopping/web --instances 0 --secret A=/shop/compose/shared",
         image.name()
     ));
-    let mut db = service("my_db", "echo started >>/data/log; wc -l </data/log; exec sleep 1000", &[]);
+    let mut db = service("my_db", "echo started >>/data/log; cat /data/log; exec sleep 1000", &[]);
     db.as_object_mut().unwrap().remove("portDefinitions");
     db["networks"] = json!([{"mode": "container/bridge"}]);
     db["container"] = json!({"type": "DOCKER", "docker": {"image": image.name()}, "portMappings": [],
@@ -242,9 +242,9 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
     (db["secrets"], db["env"]) =
         (json!({"a": {"source": "/shop/compose/db/password"}}), json!({"A": {"secret": "a"}}));
     let deploy = format!("deploy {}", write_group(&cluster, &[db]));
-    let has_started = |count: u32| {
+    let has_started = |count: usize| {
         eventually("it has started", || {
-            deployer("logs shop", 0).ends_with(&format!("| {count}\n")).then_some(())
+            (deployer("logs shop", 0).matches("| started\n").count() == count).then_some(())
         });
     };
     for line in [deploy.as_str(), "stop shop", "start shop", "restart shop", "explain shop"] {
