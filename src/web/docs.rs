@@ -61,6 +61,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "kv" "docs/guides/kv.md"
             "logs-and-exec" "docs/guides/logs-and-exec.md"
             "web-ui" "docs/guides/web-ui.md"
+            "move-from-compose" "docs/guides/compose.md"
             "move-from-marathon" "docs/guides/move-from-marathon.md"
         },
     ),
@@ -135,6 +136,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "examples/monitoring/alerts.test.yml" "examples/monitoring/alerts.yml" "examples/monitoring/prometheus.yml"
     "examples/monitoring/prometheus-cluster.yml"
     "examples/monitoring/dashboards/app.json" "examples/monitoring/dashboards/cluster.json"
+    "examples/compose/compose.yaml"
     "examples/framework/executor.py" "examples/framework/scheduler.py"
     "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"
     "examples/platformd.toml" "examples/postgres.json" "examples/rolling.json" "examples/spread.json"

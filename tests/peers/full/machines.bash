@@ -2,14 +2,15 @@
 # processes, name, /etc, /var/lib and /run. A script stands in for systemctl; systemd.sh has the real one.
 # shellcheck shell=bash disable=SC2154
 
-# Runs the calling script again in namespaces of its own, with the argument "inside".
+# Runs the calling script again in namespaces of its own, with the argument "inside". A script of another directory sets
+# isolated_script to its path.
 isolate() { # isolate PROGRAM...
     local program isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     for program in ip nsenter curl "$@"; do
         command -v "$program" >/dev/null || { echo "NOT RUN: $0: $program is missing" >&2; exit 77; }
     done
     "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: $0: cannot create namespaces" >&2; exit 77; }
-    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "tests/peers/full/$(basename "$0")" inside
+    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "${isolated_script:-tests/peers/full/$(basename "$0")}" inside
     exit
 }
 
