@@ -70,7 +70,8 @@ fn bash(container: &str, script: &str) -> Result<String, String> {
     docker(&["exec", container, "bash", "-c", script]).map(|text| text.trim().to_owned())
 }
 
-const REQUEST: &str = r"printf 'GET / HTTP/1.0\r\n\r\n' >&3 && tail -n 1 <&3";
+/// `printf` would write each line on its own, and the server resets a connection with unread data.
+const REQUEST: &str = r"cat <<<$'GET / HTTP/1.0\r\n\r' >&3 && tail -n 1 <&3";
 
 /// The body of the response. Empty if there is none.
 fn fetch(container: &str, host: &str, port: u16) -> String {
