@@ -328,9 +328,13 @@ impl Followed {
             (it.stopping, "stopping"),
         ]);
         let ready = it.ready.saturating_sub(self.progress.not_listening + it.finished);
-        let mut line = format!("{id}: {ready} of {} instances ready{others}", it.desired);
+        let state = if self.progress.must_end { "running" } else { "ready" };
+        let mut line = format!("{id}: {ready} of {} instances {state}{others}", it.desired);
         line.extend(describe_pull(&self.progress.pulls, is_live).map(|pull| format!("; {pull}")));
-        line.extend(self.progress.upgrade.as_ref().and_then(|upgrade| describe_upgrade(upgrade, is_live)));
+        let upgrade = self.progress.upgrade.as_ref().filter(|it| {
+            !self.progress.must_end || it.upgrade.as_ref().is_some_and(|it| it.paused_since.is_some())
+        });
+        line.extend(upgrade.and_then(|upgrade| describe_upgrade(upgrade, is_live)));
         line
     }
 }

@@ -24,7 +24,7 @@ use platformd_core::api_types::progress::{
     CHANGES_MAX, Change, ChangeKind, ChangeProgress, DETAILED_MAX, Note, NoteCode, Outcome, Progress,
     ProgressRequest, WAIT_MILLIS_MAX,
 };
-use platformd_core::domain::{AppId, DeploymentId, Object, Permission, Timestamp};
+use platformd_core::domain::{AppId, Completion, DeploymentId, Object, Permission, Timestamp};
 use platformd_core::scheduler::{FailingChecks, InstanceCounts, brake_note, explain};
 use platformd_core::state::{ClusterState, FailedStarts, InstanceRow};
 use platformd_master::service::progress::{self, AppFacts, Facts, PENDING_NOTE_DELAY, UNREADY_NOTE_DELAY};
@@ -105,6 +105,8 @@ fn evaluate(context: &Context, state: &ClusterState, changes: &[Change]) -> Prog
         let not_listening = rows.filter(is_counted).count();
         let mut progress = progress::progress(change, facts, now);
         progress.not_listening = not_listening.min(progress.instances.ready);
+        progress.must_end =
+            state.current(app).is_some_and(|it| it.spec.completion == Some(Completion::Required));
         let is_late = !progress.instances.is_settled() && details_left > 0;
         if progress.outcome == Outcome::Running && !is_deletion && (is_detailed || is_late) {
             details_left = details_left.saturating_sub(1);

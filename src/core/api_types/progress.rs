@@ -98,6 +98,9 @@ pub struct ChangeProgress {
     pub instances: InstanceProgress,
     /// Those of the ready instances that have no checks and have not opened their ports. The outcome does not depend on it.
     pub not_listening: usize,
+    /// The deployment waits for the instances to exit, so it says little that they are ready.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_end: bool,
     /// A failure that no earlier response has had. After a rollback, the deployment's last one.
     pub failure: Option<FailedTask>,
     pub notes: Vec<Note>,
