@@ -3,7 +3,7 @@
 #
 # Usage: compose.sh [guide] [cluster]
 #   guide     the commands of docs/guides/compose.md
-#   cluster   upgrades, migrations, data, a second copy, encryption, and connections during an upgrade of platformd
+#   cluster   upgrades, migrations, data, a second copy, everyday commands, encryption, and connections during an upgrade of platformd
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
@@ -116,6 +116,26 @@ check_second_copy() {
 }
 
 has_no_containers() { [ -z "$(containers)" ]; }
+# The table of commands in the guide.
+check_commands() {
+    local orders runs before
+    orders=$(get 1 /orders) runs=$(migrations)
+    expect "exec reaches the database" "$runs" "$(platformd exec shop/db psql -U shop -tAc 'SELECT count(*) FROM migrations' 2>/dev/null)"
+    platformd logs shop/web >"$dir/web.out" 2>&1
+    grep -q 'GET /orders' "$dir/web.out" || fail "the output of web lacks a request: $(cat "$dir/web.out")"
+    quietly platformd scale shop/web 3
+    quietly platformd stop --yes shop
+    wait_for 60 "all containers have ended" has_no_containers
+    quietly platformd start shop
+    expect "stop and start keep the rows and the number of instances" "$orders 3" "$(get 1 /orders) $(container 2 /shop/web | wc -l)"
+    before=$(containers)
+    quietly platformd restart shop
+    expect "restart replaces every container, and keeps the rows" "$orders" "$(comm -12 <(echo "$before") <(containers))$(get 1 /orders)"
+    expect "none of these commands has run the migration" "$runs" "$(migrations)"
+    quietly platformd deploy --prune compose.yaml two-hosts.yaml
+    expect "--prune removes a service" "" "$(container 1 /shop/client)$(container 2 /shop/client)"
+}
+
 check_delete() {
     local orders
     orders=$(get 1 /orders)
@@ -141,6 +161,7 @@ cluster() {
     check_encryption
     check_lasting_connection
     check_second_copy
+    check_commands
     check_delete
 }
 
