@@ -16,8 +16,8 @@ pub type TargetApp = Option<(RunSpec, bool)>;
 /// Plans the changes in `target` and `groups`.
 ///
 /// Removed apps stop first. The next step starts new apps; it has no effect, but clients of Marathon expect it.
-/// New and changed apps follow in the order of their dependencies. If all of them get no instances, the order is reversed,
-/// so that an app stops before those that it needs.
+/// New and changed apps follow in the order of their dependencies. If all of them are in projects and get no instances, the
+/// order is reversed, so that an app stops before those that it needs.
 pub fn plan_deployment(
     state: &ClusterState,
     target: &[(AppId, TargetApp)],
@@ -45,7 +45,7 @@ pub fn plan_deployment(
     let is_stop = starts.is_empty()
         && changes
             .keys()
-            .all(|app| matches!(target.apps.get(app), Some(Some((spec, _))) if spec.instances == 0));
+            .all(|app| matches!(target.apps.get(app), Some(Some((spec, _))) if spec.instances == 0 && spec.name_in_project(app).is_some()));
     let mut layers = layers(&target.dependencies())?;
     if is_stop {
         layers.reverse();
@@ -212,19 +212,20 @@ mod tests {
     #[test]
     fn stops_apps_before_those_that_they_need() {
         let old = [an_app("/shop/db"), an_app("/shop/web").after("/shop/db")];
-        let scaled = |db: u32, web: u32| {
+        let network = || vec![crate::domain::Network::Project { aliases: Vec::new() }];
+        let project = old.clone().map(|app| app.with(|spec| spec.networks = network()));
+        let scaled = |apps: &[crate::testkit::AppBuilder; 2], count: u32| {
             [
-                ("/shop/db", Some(old[0].clone().instances(db))),
-                ("/shop/web", Some(old[1].clone().instances(web))),
+                ("/shop/db", Some(apps[0].clone().instances(count))),
+                ("/shop/web", Some(apps[1].clone().instances(count))),
             ]
         };
-        check(&old, &scaled(0, 0), &["Scale /shop/web", "Scale /shop/db"]);
-        check(&old, &scaled(2, 2), &["Scale /shop/db", "Scale /shop/web"]);
+        check(&project, &scaled(&project, 0), &["Scale /shop/web", "Scale /shop/db"]);
+        check(&project, &scaled(&project, 2), &["Scale /shop/db", "Scale /shop/web"]);
+        check(&old, &scaled(&old, 0), &["Scale /shop/db", "Scale /shop/web"]);
 
         let removed = [("/shop/db", None), ("/shop/web", None)];
         check(&old, &removed, &["Stop /shop/db, Stop /shop/web"]);
-        let network = || vec![crate::domain::Network::Project { aliases: Vec::new() }];
-        let project = old.map(|app| app.with(|spec| spec.networks = network()));
         check(&project, &removed, &["Stop /shop/web", "Stop /shop/db"]);
     }
 
