@@ -59,16 +59,21 @@ impl Group {
     }
 }
 
+/// The id of the project `my_shop` is `/my-shop`.
+fn group_id(name: &str) -> Result<AppId, ExitError> {
+    parse_name(name).or_else(|_| parse_name(&name.replace('_', "-")))
+}
+
 /// Finds a group, or an app by its project and its name there, such as `shop/my_db`. An app that has the id `name` comes
 /// first, so the caller must have ruled that out.
 pub(crate) async fn find_unless_app(master: &MasterClient, name: &str) -> Result<Option<Named>, ExitError> {
-    if let Ok(id) = parse_name(name)
+    if let Ok(id) = group_id(name)
         && let Some(group) = Group::find(master, id).await?
     {
         return Ok(Some(Named::Group(group)));
     }
     let name = name.trim_end_matches('/');
-    let Ok(project) = parse_name(parent_group(name)) else { return Ok(None) };
+    let Ok(project) = group_id(parent_group(name)) else { return Ok(None) };
     let service = name.rsplit('/').next();
     let is_named = |(app, it): &(AppId, AppWithSummary)| {
         app.parent() == project.as_str() && it.summary.service.as_deref() == service

@@ -42,6 +42,7 @@ pub fn plan_deployment(
             }
         }
     }
+    take_over_waiting(state, &target, &removed, &mut changes);
     let is_stop = starts.is_empty()
         && changes
             .keys()
@@ -57,6 +58,28 @@ pub fn plan_deployment(
     }
     steps.retain(|actions| !actions.is_empty());
     Ok(Plan { steps: steps.into_iter().map(|actions| Step { actions }).collect() })
+}
+
+/// Adds the unchanged apps of projects that still wait in a deployment which this one replaces. Otherwise they would keep
+/// their old instances, or start before the apps that they need.
+fn take_over_waiting<'a>(
+    state: &ClusterState,
+    target: &Target<'a>,
+    removed: &[&AppId],
+    changes: &mut BTreeMap<&'a AppId, ActionKind>,
+) {
+    let affected = changes.keys().chain(removed);
+    let replaced: BTreeMap<_, _> =
+        affected.flat_map(|app| state.app_deployments(app)).map(|it| (&it.id, it)).collect();
+    let steps = replaced.values().flat_map(|row| row.plan.steps.iter().skip(row.steps_done as usize));
+    for Action { app, kind, .. } in steps.flat_map(|step| &step.actions) {
+        if let Some((app, Some((spec, _)))) = target.apps.get_key_value(app)
+            && spec.name_in_project(app).is_some()
+            && matches!(kind, ActionKind::Scale | ActionKind::Restart)
+        {
+            changes.entry(app).or_insert(*kind);
+        }
+    }
 }
 
 /// One step, as in Marathon. If all apps are on the network of a project, each stops before those that it needs.

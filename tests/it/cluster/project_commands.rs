@@ -271,3 +271,26 @@ fn deployer_deletes_a_project_with_the_secrets_of_its_file_and_keeps_its_data() 
     assert!(admin("delete shop --purge").contains("for good"));
     eventually("the volume is gone", || (!admin("volumes list").contains("/shop")).then_some(()));
 }
+
+#[test]
+fn a_corrected_deployment_takes_over_the_services_that_were_waiting() {
+    let cluster = Cluster::start(1, 1, "process");
+    let (api, journal) = (&cluster.http[0], cluster.data_dir("journal"));
+    let deploy = |step: &str, cmd: &str, exit_code: i32| {
+        let mut migrate = service(step, cmd, &[]);
+        migrate["completion"] = json!("required");
+        let web = service("web", &format!("echo web >>{journal}; exec sleep 1000"), &[step]);
+        let file = cluster.data_dir("group.json");
+        fs::write(&file, json!({"id": "/my-shop", "apps": [migrate, web]}).to_string()).unwrap();
+        run(api, &format!("deploy --prune {file}"), exit_code);
+    };
+    let good = format!("sleep 0.5; echo migrated >>{journal}");
+    // A new step has no version to go back to, so its deployment stays.
+    for (step, expected) in [("first", 1), ("second", 2)] {
+        deploy(step, "exit 3", 6);
+        deploy(step, &good, 0);
+        assert_eq!(fs::read_to_string(&journal).unwrap(), "migrated\nweb\n".repeat(expected));
+    }
+    assert!(run(api, "ps my_shop", 0).contains("finished"));
+    run(api, "logs my_shop/web", 0);
+}

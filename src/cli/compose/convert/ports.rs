@@ -245,7 +245,7 @@ impl<'a> Draft<'a> {
         } else {
             if let Some(user) = cluster.ports.get(&number).filter(|app| !all.replaced.contains(app)) {
                 let remedy = match cluster.apps.contains_key(user) {
-                    true => "pass --prune to delete that app",
+                    true => "pass --prune to delete that app before this one starts",
                     false if is_of_ingress => {
                         "give this service a host name with 'x-platformd: {host: NAME}'"
                     }
