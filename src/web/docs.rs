@@ -137,6 +137,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "examples/monitoring/prometheus-cluster.yml"
     "examples/monitoring/dashboards/app.json" "examples/monitoring/dashboards/cluster.json"
     "examples/compose/compose.yaml"
+    "examples/project.yaml"
     "examples/framework/executor.py" "examples/framework/scheduler.py"
     "examples/flags.py" "examples/group.json" "examples/hello.json" "examples/master.service" "examples/placement.json" "examples/pod.json"
     "examples/platformd.toml" "examples/postgres.json" "examples/rolling.json" "examples/spread.json"
