@@ -19,11 +19,12 @@ use super::image_store::ImageStore;
 use super::kept_output::KeptOutput;
 #[cfg(not(feature = "sim"))]
 use super::task_inputs::TaskInputs;
-use super::{DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage};
+use super::{
+    CheckExit, DriverError, Ended, OutputRange, OutputStream, Started, TaskDriver, TaskHandle, Usage,
+};
+use platformd_core::domain::{CheckCommand, TaskLaunch};
 #[cfg(not(feature = "sim"))]
-use crate::driver::CheckExit;
-use platformd_core::domain::TaskLaunch;
-use platformd_core::domain::{CheckCommand, InstanceId, TaskId, VolumeContent};
+use platformd_core::domain::{InstanceId, TaskId, VolumeContent};
 use platformd_core::protocol::ExecRequest;
 
 /// A task is considered still running if `wait` does not return within this time.
