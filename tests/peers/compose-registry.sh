@@ -20,11 +20,12 @@ api /v1/agents | jq -r '.agents[0].id' >"$dir/agent.id"
 
 mkdir "$dir/docker"
 docker_config "127.0.0.1:$registry_port" >"$dir/docker/config.json"
+# A new bridge would abort the requests of Chromium in scripts that run at the same time.
 cat >"$dir/compose.yaml" <<YAML
 name: shop
 services:
-  site: {image: "$images/site:live", environment: {PORT0: 8000}, stop_grace_period: 0s}
-  step: {image: "$images/step:live", command: [sleep, "0"], x-platformd: {completion: required}}
+  site: {image: "$images/site:live", command: [sleep, "1000"], network_mode: host, stop_grace_period: 0s}
+  step: {image: "$images/step:live", command: [sleep, "0"], network_mode: host, x-platformd: {completion: required}}
 YAML
 
 # deploys TEXT FLAG...: whether the output has TEXT.

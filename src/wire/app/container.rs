@@ -31,8 +31,9 @@ pub(super) struct ContainerDraft {
 
 pub(super) fn read(fields: &mut Fields) -> Option<ContainerDraft> {
     let networks = fields.value("networks").and_then(Value::as_array);
-    let is_project =
-        networks.into_iter().flatten().any(|it| it.get("mode").is_some_and(|mode| mode == "project"));
+    let is_service = fields.value("labels").is_some_and(|labels| labels.get("compose.service").is_some());
+    let is_project = is_service
+        || networks.into_iter().flatten().any(|it| it.get("mode").is_some_and(|mode| mode == "project"));
     let mut inner = fields.object("container")?;
     let kinds = [("DOCKER", ContainerKind::Docker), ("MESOS", ContainerKind::Mesos)];
     let kind = inner.choice("type", &kinds).unwrap_or_default();
