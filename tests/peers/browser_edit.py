@@ -139,6 +139,9 @@ def edit_only_what_changed(browser, master, send):
     send("PATCH", f"{master}/v2/apps{PROCESS['id']}", {"env": {**definition(PROCESS)["env"], "THEIRS": "1"}})
     browser.text("Somebody else has changed env")
     assert not browser.find(DEPLOY)
+    # The page of an app would ask for it again after its deletion, and log the 404.
+    browser.open(f"{master}/ui/#/apps")
+    browser.wait("//main//h1[starts-with(., 'Apps')]")
     for app in [PROCESS, CONTAINER]:
         send("DELETE", f"{master}/v2/apps{app['id']}?force=true")
     print("the form changes only what was edited")
