@@ -1,7 +1,6 @@
 """The executor of scheduler.py: counts the primes in the range of each task."""
 
 import time
-from http.client import HTTPException
 from math import isqrt
 from threading import Thread
 from typing import Any
@@ -19,12 +18,13 @@ def count_primes(start: int, end: int) -> int:
 
 
 def report(driver: Any, status: dict[str, Any]) -> None:
-    # While the agent restarts, pymesos raises an error. The agent recognizes a repeated update by its uuid.
+    # While the agent restarts, pymesos raises errors of any type, because its own thread closes the connection that this
+    # one uses. The agent recognizes a repeated update by its uuid.
     while True:
         try:
             driver.sendStatusUpdate(status)
             return
-        except (OSError, HTTPException, RuntimeError):
+        except Exception:
             time.sleep(0.5)
 
 
