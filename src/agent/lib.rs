@@ -289,6 +289,14 @@ impl Agent {
             driver: Arc::clone(&dependencies.driver),
             proxy: proxy.clone().filter(|_| settings.updates_proxy),
         };
+        if let Some(images) = dependencies.driver.images() {
+            images.set_source(driver::image_store::ImageSource {
+                agent: data_dir.agent_id().clone(),
+                identity_token: data_dir.identity_token().clone(),
+                configured_masters: settings.masters.clone(),
+                security: settings.security.clone(),
+            });
+        }
         let operations = Operations::new(dependencies, settings.probe_host, results);
         let port_ranges = settings.totals.ports.clone();
         let info = AgentInfo {
@@ -306,6 +314,7 @@ impl Agent {
             level: platformd_core::domain::Level::LATEST,
             refuses_processes: settings.refuses_processes,
             projects: settings.projects,
+            architecture: platformd_core::domain::Architecture::parse(std::env::consts::ARCH),
         };
         if let Some(validation_error) = info.validation_error() {
             return Err(AgentError::Info(validation_error));

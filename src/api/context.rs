@@ -26,6 +26,7 @@ use platformd_core::endpoints::{ClosedPort, Ingresses, SharedCatalog};
 use platformd_core::scheduler::{IneligibleAgents, draining_agents};
 use platformd_core::state::ClusterState;
 use platformd_master::frameworks::Frameworks;
+use platformd_master::image_store::ImageStore;
 use platformd_master::links::Links;
 use platformd_master::measurements::Measurements;
 use platformd_master::service::ClusterService;
@@ -39,6 +40,7 @@ pub type Context = Arc<ApiState>;
 pub struct ApiState {
     pub service: Arc<ClusterService>,
     pub frameworks: Arc<Frameworks>,
+    pub images: Arc<ImageStore>,
     pub clock: Arc<dyn Clock>,
     pub access: AccessControl,
     /// This master, with its advertised addresses.

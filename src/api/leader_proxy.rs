@@ -23,7 +23,7 @@ use crate::error::ApiError;
 use crate::extract::{Query, incomplete};
 use crate::http::accept::accepts_event_stream;
 use crate::http::headers::{FORMER_LEADER, FORWARDED_FOR, HOST_CHECKED, INDEX, VIA};
-use crate::route::{Route, ServedBy};
+use crate::route::{Resolved, Route, ServedBy};
 use platformd_base::env::{ClientSocket, injected_bugs, net::TcpStream, open_files};
 use platformd_base::store::{Leadership, Master, View};
 use platformd_base::transport::{Connection, Io, Purpose, send_http};
@@ -47,6 +47,9 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Longest time for request and response, including bodies.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Replaces both of these for an upload, whose handler ends it if no data arrives.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Time that a former leader has to respond to requests that it already received.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
@@ -377,11 +380,14 @@ async fn forward(
     request: Request,
     is_read: bool,
 ) -> Result<Response, ForwardError> {
+    let is_upload = request.extensions().get::<Resolved>().is_some_and(|it| it.route.is_upload);
+    let [response_timeout, exchange_timeout] =
+        if is_upload { [UPLOAD_TIMEOUT; 2] } else { [RESPONSE_TIMEOUT, EXCHANGE_TIMEOUT] };
     let body_failed = Arc::new(AtomicBool::new(false));
     let request = request.map(|body| watch_body(body, Arc::clone(&body_failed)));
     let outgoing = leader_request(request, &context.local_master).map_err(ForwardError::Final)?;
     let limit = async move {
-        tokio::time::sleep(EXCHANGE_TIMEOUT).await;
+        tokio::time::sleep(exchange_timeout).await;
         drop(permit);
     };
     let was_replaced = async {
@@ -398,8 +404,8 @@ async fn forward(
             let what_happened = "The leader stopped responding, and no new leader was elected.";
             return Err(ForwardError::Final(leader_failure(what_happened, is_read)));
         }
-        () = tokio::time::sleep(RESPONSE_TIMEOUT) => {
-            let what_happened = format!("The leader did not respond within {} s.", RESPONSE_TIMEOUT.as_secs());
+        () = tokio::time::sleep(response_timeout) => {
+            let what_happened = format!("The leader did not respond within {} s.", response_timeout.as_secs());
             return Err(ForwardError::Final(leader_failure(&what_happened, is_read)));
         }
     };

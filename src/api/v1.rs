@@ -35,6 +35,7 @@ pub(super) mod routes;
 mod secrets;
 mod settings;
 pub(super) mod status;
+mod stored_images;
 mod tokens;
 pub(super) mod usage;
 pub(super) mod volumes;
@@ -150,6 +151,7 @@ fn agent(row: &AgentRow, status: &str, tasks: usize, drain: Option<Drain>, block
             .map(|(name, value)| (name.clone(), value.to_string()))
             .collect(),
         has_docker: row.info.has_docker,
+        architecture: row.info.architecture.map(|it| it.to_string()),
         conditions: row.conditions.messages().cloned().chain(blocked).collect(),
         version: row.info.version.clone(),
         level: row.info.level,

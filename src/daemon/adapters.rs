@@ -15,6 +15,7 @@ use crate::domain::Sorting as _;
 use crate::domain::{AgentId, FileContent, Level, TaskId};
 use crate::endpoints::{ClosedPort, Ingresses};
 use crate::env;
+use crate::image_store::Peer;
 use crate::protocol::MasterAddress;
 use crate::raft::{self, MasterNode, Membership, MembershipError, MembershipStatus, RaftHandle};
 use crate::scheduler::IneligibleAgents;
@@ -120,6 +121,15 @@ impl api::Members for Members {
                 .to_owned()
         })
     }
+}
+
+pub(super) fn peers(raft: &RaftHandle) -> impl Fn() -> Vec<Peer> + use<> {
+    let (membership, own) = (raft.membership(), raft.node());
+    let peer = |raft::Member { node, at, is_voter, .. }: raft::Member| Peer {
+        master: Master { node, http: at.http, https: at.https, cluster: at.cluster_address },
+        is_voter,
+    };
+    move || membership.members().into_iter().filter(|member| member.node != own).map(peer).collect()
 }
 
 fn change_error(action: &str, error: &MembershipError) -> ReplaceError {

@@ -1,4 +1,4 @@
-//! Cluster port of a master: authenticates each connection and passes it to Raft, the dispatcher or the API.
+//! Cluster port of a master: authenticates each connection and passes it to Raft, the dispatcher, the image store or the API.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,6 +17,7 @@ use crate::api::ForwardedConnection;
 use crate::dispatcher::Dispatcher;
 use crate::env::net::{TcpListener, TcpStream, peek_byte};
 use crate::env::{self, open_files};
+use crate::image_store::ImageStore;
 use crate::raft::RaftHandle;
 use crate::transport::{Connection, DIAL_TIMEOUT, Purpose, Security};
 
@@ -43,6 +44,7 @@ pub(super) struct ClusterServer {
     /// Runtime for connections of other masters; `None` uses the caller's runtime.
     pub(super) raft_runtime: Option<Handle>,
     pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) images: Arc<ImageStore>,
     pub(super) joined_agents: JoinedAgents,
     pub(super) api: mpsc::Sender<ForwardedConnection>,
     pub(super) shutdown: CancellationToken,
@@ -135,6 +137,15 @@ impl ClusterServer {
                         None => dispatcher.serve(connection, self.shutdown.clone()).await,
                     }
                 }
+                Ok((mut connection, Purpose::AgentImages)) => {
+                    let Ok(_permit) = self.limits.agents.try_acquire() else { return };
+                    if connection.agent_key().is_none()
+                        || self.joined_agents.greet(&mut connection).await.is_some()
+                    {
+                        let _agent_reports_errors = self.images.serve_agent(connection).await;
+                    }
+                }
+                Ok((connection, Purpose::MasterImages)) => drop(self.images.serve_master(connection).await),
                 // The sender limits its connections, and so the number that wait here.
                 Ok((connection, Purpose::Api)) => drop(self.api.send((connection.into_stream(), peer)).await),
                 Ok((_, Purpose::Exec)) => {

@@ -48,6 +48,13 @@ impl JoinedAgents {
         Self { keys: agent_keys(raft.store()), masters }
     }
 
+    /// Sends the list of masters, which such an agent expects first on every connection. Returns its later changes.
+    pub(super) async fn greet(&self, connection: &mut Connection) -> Option<watch::Receiver<MasterList>> {
+        let mut changes = self.masters.clone();
+        let masters = changes.borrow_and_update().clone();
+        timeout(DIAL_TIMEOUT, connection.send(&masters)).await.ok()?.ok().map(|()| changes)
+    }
+
     /// Sends the list of masters, and then serves the agent until that list changes. The agent connects again at once.
     pub(super) async fn serve(
         &self,
@@ -55,11 +62,7 @@ impl JoinedAgents {
         mut connection: Connection,
         shutdown: &CancellationToken,
     ) {
-        let mut changes = self.masters.clone();
-        let masters = changes.borrow_and_update().clone();
-        if !matches!(timeout(DIAL_TIMEOUT, connection.send(&masters)).await, Ok(Ok(()))) {
-            return;
-        }
+        let Some(mut changes) = self.greet(&mut connection).await else { return };
         let outdated = shutdown.child_token();
         let end_when_outdated = async {
             let _ = changes.changed().await;

@@ -23,6 +23,7 @@ use crate::endpoints::{AppHosts, SharedCatalog};
 use crate::env::net::TcpListener;
 use crate::env::{self, Clock};
 use crate::frameworks::{FrameworkLimits, Frameworks};
+use crate::image_store::ImageStore;
 use crate::keyring::Keyring;
 use crate::raft::{self, RaftHandle, RaftSettings, StartError};
 use crate::service::ClusterService;
@@ -114,6 +115,10 @@ pub async fn start_for_hosts(
     let service = ClusterService::new(Arc::clone(&store), Arc::clone(&clock), config.strategy);
     let service = Arc::new(service.with_service_ports(config.service_ports).with_keyring(keyring.clone()));
     let frameworks = Arc::new(Frameworks::new(Arc::clone(&store), Arc::clone(&clock)));
+    let (address, peers) = (local_master.http.clone(), adapters::peers(&raft));
+    let images = Arc::new(ImageStore::new(&data_dir, address, Arc::clone(&service), security.clone(), peers));
+    #[cfg(not(feature = "sim"))]
+    drop(env::spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&images).run())));
     let registry = Arc::new(Registry::master());
     let eligibility = AgentEligibility::new(dispatcher.sessions(), config.liveness);
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
@@ -164,6 +169,7 @@ pub async fn start_for_hosts(
     let api_state = api::ApiState {
         service: Arc::clone(&service),
         frameworks: Arc::clone(&frameworks),
+        images: Arc::clone(&images),
         clock,
         local_master: local_master.clone(),
         strategy: config.strategy,
@@ -217,6 +223,7 @@ pub async fn start_for_hosts(
         raft: raft.clone(),
         raft_runtime: raft_runtime.clone(),
         dispatcher,
+        images,
         api: to_api,
         shutdown: shutdown.clone(),
         limits: ConnectionLimits::new(config.max_connections),

@@ -8,6 +8,7 @@
 pub mod controllers;
 pub mod dispatcher;
 pub mod frameworks;
+pub mod image_store;
 pub mod keyring;
 pub mod links;
 pub mod measurements;

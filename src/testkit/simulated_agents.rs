@@ -187,6 +187,7 @@ impl Agent {
             level: Level::LATEST,
             refuses_processes: false,
             projects: Default::default(),
+            architecture: None,
         };
         Self { info, local_state: Mutex::default(), is_registered: AtomicBool::new(false) }
     }

@@ -178,3 +178,12 @@ fn reads_log_entry_about_settings_and_machines() {
             .collect(),
     );
 }
+
+#[test]
+fn reads_log_entry_about_stored_images() {
+    use platformd::domain::{Blob, Digest};
+    let name = "cluster.invalid/shop/web:amd64-0123456789abcdef0123".to_owned();
+    let [config, layer] = [1, 2].map(|byte| Blob { digest: Digest([byte; 32]), bytes: 1 << 33 });
+    let remove = Command::RemoveImages { images: vec![(name.clone(), AT)] };
+    check("entry-stored-images.bin", vec![Command::StoreImage { name, config, layers: vec![layer] }, remove]);
+}

@@ -71,6 +71,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("frameworks", &["domain", "mesos", "api_types", "state", "scheduler", "service", "store", "env"]),
+    (
+        "image_store",
+        &["domain", "state", "protocol", "planner", "service", "dispatcher", "store", "transport", "env"],
+    ),
     ("links", &["domain", "api_types", "state", "protocol", "endpoints", "service", "transport", "env"]),
     (
         "controllers",
@@ -104,6 +108,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "wire",
             "service",
             "frameworks",
+            "image_store",
             "links",
             "store",
             "keyring",
@@ -142,6 +147,7 @@ const ALL_MODULES: &[&str] = &[
     "proxy",
     "service",
     "frameworks",
+    "image_store",
     "links",
     "controllers",
     "api",

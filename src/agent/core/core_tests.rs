@@ -45,6 +45,7 @@ pub(crate) fn an_agent(boot: &str) -> AgentInfo {
         level: platformd_core::domain::Level::LATEST,
         refuses_processes: false,
         projects: Default::default(),
+        architecture: None,
     }
 }
 

@@ -4,8 +4,11 @@ use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 
+use platformd_base::env;
+use platformd_base::transport::Security;
 use platformd_core::domain::image::ImageDetails;
-use platformd_core::domain::{PullProgress, UnusedImage};
+use platformd_core::domain::{AgentId, PullProgress, UnusedImage};
+use platformd_core::protocol::IdentityToken;
 
 /// Percentage of the runtime's disk above which unused images are deleted, unless `--image-gc-threshold` overrides it.
 /// Source: `imageGCHighThresholdPercent` of Kubernetes.
@@ -28,9 +31,33 @@ pub struct ImageQuery {
     pub resolve: bool,
 }
 
+/// How the agent gets the images that the masters store.
+pub struct ImageSource {
+    pub agent: AgentId,
+    pub identity_token: IdentityToken,
+    /// Cluster addresses from the agent's settings.
+    pub configured_masters: Vec<String>,
+    pub security: Security,
+}
+
+impl ImageSource {
+    /// Starts at a random one, so that the masters share the work.
+    pub fn masters(&self) -> Vec<String> {
+        let mut masters = self.security.learned_masters();
+        masters.retain(|address| !self.configured_masters.contains(address));
+        masters.extend(self.configured_masters.iter().cloned());
+        let first = usize::try_from(env::random_u64() % masters.len().max(1) as u64).unwrap_or(0);
+        masters.rotate_left(first);
+        masters
+    }
+}
+
 pub trait ImageStore: Send + Sync + 'static {
     /// Replaces all earlier ones.
     fn set_logins(&self, logins: Logins);
+
+    /// Only the first call counts.
+    fn set_source(&self, source: ImageSource);
 
     /// The pulls that tasks wait for now.
     fn pulls(&self) -> Vec<PullProgress>;

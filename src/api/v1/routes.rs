@@ -2,7 +2,7 @@
 
 use super::{
     app_logs, backup, brake, definitions, deployments, drain, endpoints, events, exec, files, flags, images,
-    instances, logs, member_changes, rebalance, resilience, status, tokens, usage, what_if,
+    instances, logs, member_changes, rebalance, resilience, status, stored_images, tokens, usage, what_if,
 };
 use crate::route::Permission::{Admin, Deploy, Public, View};
 use crate::route::Scoping::{Filtered, Handler, Open, Path};
@@ -194,6 +194,20 @@ pub(crate) fn all() -> Vec<Route> {
             .scoped(Filtered)
             .query("app stale")
             .ok("ImageList"),
+        route("POST /v1/images", Deploy, stored_images::push, "Store an image, or list its missing layers")
+            .scoped(Handler)
+            .body("PushRequest")
+            .ok("PushResponse")
+            .or(202, "Layers are missing, or are being copied to other masters", "PushResponse"),
+        route("PUT /v1/images/layers/{digest}", Deploy, stored_images::upload, "Upload a layer with gzip")
+            .scoped(Handler)
+            .body(BYTES)
+            .responds(204, "")
+            .uploads(),
+        route("GET /v1/images/stored", View, stored_images::list, "List the images that the masters store")
+            .scoped(Filtered)
+            .query("stale")
+            .ok("StoredImageList"),
         route("GET /v1/index", View, super::index, "Show the index of the latest change")
             .scoped(Open)
             .query("stale")

@@ -49,6 +49,7 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         ingresses: context.ingresses(state),
         request_errors: request_errors(context, state),
         masters: context.members.known(),
+        lacking_blobs: context.images.lacking(),
         clocks: context.members.clocks(),
         linked_datacenters: context.links.describe(&context.service, context.now()),
         backup_problem: context.backups.problem(),

@@ -6,6 +6,7 @@
 mod acme;
 mod agent_key;
 mod certificate;
+mod gzip_digest;
 mod http;
 mod https;
 mod pem;
@@ -30,6 +31,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 pub use acme::{AcmeClient, AcmeError, AcmeOrder};
 pub use agent_key::{AgentKeyFile, MasterList, random_text};
 pub use certificate::{Authority, CertificateError, Fingerprint, ServerCertificate};
+pub use gzip_digest::GzipDigest;
 pub use http::send_http;
 pub use https::{CA_FILE_BYTES_MAX, HandshakeProblem, HttpsAcceptor, HttpsConnector, presented_certificates};
 pub use pem::{PemError, decode_pem_file, read_pem_file};
@@ -70,6 +72,10 @@ pub enum Purpose {
     Exec,
     /// From a master to the leader, with HTTP requests that it forwards instead of messages. From level 3 on.
     Api,
+    /// From an agent that needs a stored image to any master. From level 6 on, like the next one.
+    AgentImages,
+    /// Between two masters, which copy the blobs of stored images.
+    MasterImages,
 }
 
 impl Purpose {
@@ -79,6 +85,8 @@ impl Purpose {
             Self::Agent => b'A',
             Self::Exec => b'E',
             Self::Api => b'H',
+            Self::AgentImages => b'I',
+            Self::MasterImages => b'L',
         }
     }
 
@@ -88,20 +96,22 @@ impl Purpose {
         match self {
             Self::Masters => 16 << 10,
             Self::Agent => 1 << 10,
-            Self::Exec => 16 << 10,
+            Self::Exec | Self::AgentImages | Self::MasterImages => 16 << 10,
             Self::Api => 0,
         }
     }
 
     fn frame_bytes_max(self) -> usize {
         match self {
-            Self::Masters | Self::Agent => FRAME_BYTES_MAX,
-            Self::Exec | Self::Api => EXEC_FRAME_BYTES_MAX,
+            Self::Masters | Self::Agent | Self::MasterImages => FRAME_BYTES_MAX,
+            Self::Exec | Self::Api | Self::AgentImages => EXEC_FRAME_BYTES_MAX,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Masters, Self::Agent, Self::Exec, Self::Api].into_iter().find(|purpose| purpose.byte() == byte)
+        [Self::Masters, Self::Agent, Self::Exec, Self::Api, Self::AgentImages, Self::MasterImages]
+            .into_iter()
+            .find(|purpose| purpose.byte() == byte)
     }
 }
 

@@ -249,8 +249,8 @@ impl Acceptor {
         let (mut connection, purpose) = Connection::read_preamble(stream).await?;
         let is_master = self.masters.is_known(&peer_key);
         let is_for_masters = match purpose {
-            Purpose::Masters | Purpose::Api => true,
-            Purpose::Agent | Purpose::Exec => false,
+            Purpose::Masters | Purpose::Api | Purpose::MasterImages => true,
+            Purpose::Agent | Purpose::Exec | Purpose::AgentImages => false,
         };
         if is_master != is_for_masters {
             return Err(refused(format!("the peer's secret is not for the role {purpose:?}")));

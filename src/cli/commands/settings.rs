@@ -36,6 +36,7 @@ const NAMES: &str = "Settings:
   backup-dir DIR          Directory on the masters for scheduled backups
   backup-every DURATION   Time between two backups [default: 1h]
   backup-keep NUMBER      Number of backups to keep [default: 48]
+  image-store-size SIZE   Space on each master for images without a registry [default: 10G]
   log-sink URL            Server that gets the output of all tasks, such as loki://HOST:3100
   trusted-networks LIST   Close assigned ports to all but the cluster and these networks, such as
                           10.0.0.0/24,10.0.1.7, or 'none'";

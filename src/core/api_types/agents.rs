@@ -33,6 +33,8 @@ pub struct Agent {
     pub ports_in_use_by_others: String,
     pub attributes: BTreeMap<String, String>,
     pub has_docker: bool,
+    /// Such as `amd64`; `None` for an agent of an earlier release.
+    pub architecture: Option<String>,
     /// Also why instances cannot leave the agent.
     pub conditions: Vec<String>,
     pub version: String,

@@ -1,6 +1,8 @@
-//! `GET /v1/images`
+//! `/v1/images`
 
 use serde::{Deserialize, Serialize};
+
+use crate::domain::Digest;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -31,4 +33,48 @@ pub struct Pull {
     pub downloaded_bytes: u64,
     pub total_bytes: u64,
     pub extracted_bytes: u64,
+}
+
+/// `POST /v1/images`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct PushRequest {
+    pub app: String,
+    /// The text of the image's configuration, byte for byte.
+    pub config: String,
+    /// The size of the layers that the client is about to upload. The request fails if they do not fit.
+    pub upload_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PushResponse {
+    pub name: String,
+    /// If not, the client uploads the missing layers, if any, and repeats the request.
+    pub is_stored: bool,
+    pub missing_layers: Vec<Digest>,
+}
+
+/// `GET /v1/images/stored`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StoredImageList {
+    pub index: u64,
+    pub images: Vec<StoredImageInfo>,
+    /// Of the listed images. A layer that several have counts once.
+    pub bytes: u64,
+    pub bytes_max: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct StoredImageInfo {
+    pub name: String,
+    pub bytes: u64,
+    pub pushed_at: String,
+    pub pushed_by: Option<String>,
+    /// The apps whose current versions name it, and the jobs.
+    pub used_by: Vec<String>,
+    /// The addresses of the masters that are known to lack a part of it.
+    pub missing_on: Vec<String>,
 }

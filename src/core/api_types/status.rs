@@ -187,6 +187,10 @@ problem_codes! {
     SettingFailing = "setting_failing",
     /// An agent is connected, but the leader cannot reach it at its address.
     AgentAddressUnreachable = "agent_address_unreachable",
+    /// No master has all layers of a stored image that an app or a job uses.
+    ImageMissing = "image_missing",
+    /// A master has not copied stored images that other masters have.
+    MasterLacksImages = "master_lacks_images",
 }
 
 impl ProblemCode {

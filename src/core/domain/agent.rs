@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::attribute::Attributes;
 use super::resources::Resources;
 use super::role::Reserved;
-use super::{AgentId, Level, ProjectSupport, Timestamp};
+use super::{AgentId, Architecture, Level, ProjectSupport, Timestamp};
 
 /// What an agent reports when it registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub struct AgentInfo {
     pub refuses_processes: bool,
     #[serde(default, skip_serializing_if = "ProjectSupport::is_default")]
     pub projects: ProjectSupport,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<Architecture>,
 }
 
 impl AgentInfo {
@@ -50,7 +52,7 @@ impl AgentInfo {
     pub fn at_level(&self, cluster: Level) -> Self {
         let mut info = self.clone();
         if cluster < Level::V0_3 {
-            info.projects = ProjectSupport::default();
+            (info.projects, info.architecture) = (ProjectSupport::default(), None);
         }
         if cluster < Level::V0_2 {
             (info.level, info.refuses_processes) = (Level::INITIAL, false);

@@ -171,6 +171,7 @@ mod tests {
             level: crate::domain::Level::LATEST,
             refuses_processes: false,
             projects: Default::default(),
+            architecture: None,
         }
     }
 

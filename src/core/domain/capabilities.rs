@@ -1,12 +1,14 @@
 //! Which kinds of task an agent can start, and which an app needs.
 
-use super::{AgentInfo, Level, RunSpec, TaskLaunch};
+use super::{AgentInfo, Architecture, Level, RunSpec, StoredImageName, TaskLaunch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Capabilities {
     pub containers: bool,
     pub processes: bool,
     pub project_network: bool,
+    /// `None` fits every other one.
+    pub architecture: Option<Architecture>,
     pub level: Level,
 }
 
@@ -15,6 +17,7 @@ impl Capabilities {
         (self.containers || !needed.containers)
             && (self.processes || !needed.processes)
             && (self.project_network || !needed.project_network)
+            && self.architecture.zip(needed.architecture).is_none_or(|(own, needed)| own == needed)
             && self.level >= needed.level
     }
 }
@@ -26,6 +29,7 @@ impl AgentInfo {
             containers: self.has_docker,
             processes: !self.refuses_processes,
             project_network: self.projects.problem.is_none(),
+            architecture: self.architecture,
             level: self.level,
         }
     }
@@ -44,6 +48,7 @@ impl RunSpec {
         let levels = levels.chain((!self.secret_revisions.is_empty()).then_some(Level::ACCESS));
         let levels = levels.chain(self.has_private_port().then_some(Level::INGRESS));
         let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
+        let levels = levels.chain(self.stored_images().map(|_| Level::V0_3));
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
         let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
         let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));
@@ -55,6 +60,7 @@ impl RunSpec {
             containers: self.image().is_some(),
             processes,
             project_network: self.is_on_project_network(),
+            architecture: self.stored_images().find_map(StoredImageName::parse).map(|name| name.architecture),
             level,
         }
     }

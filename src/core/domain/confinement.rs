@@ -3,9 +3,10 @@
 //! These rules need only the definition. `service::authorization` adds those about names and ports that other apps use.
 
 use super::container::parameter::needs_permission;
+use super::stored_image::{CLUSTER_REGISTRY, is_in_cluster_registry};
 use super::{
     Access, AccessRole, Container, DockerImage, Network, PodVolumeSource, PortDemand, RunSpec, Scope,
-    Violation, Volume,
+    StoredImageName, Violation, Volume,
 };
 
 /// Why a caller with `access` could not submit `spec`. Empty for admins.
@@ -110,6 +111,11 @@ fn check_references(scope: &Scope, spec: &RunSpec, found: &mut Vec<Violation>) {
     let is_covered = |source: &str| scope.covers_secret(&format!("/{}", source.trim_start_matches('/')));
     for (name, _) in spec.secrets.iter().filter(|(_, source)| !is_covered(source)) {
         found.push(Violation::new(format!("/secrets/{name}/source"), format!("must start with {scope}/")));
+    }
+    let image = spec.image().filter(|image| spec.pod.is_none() && is_in_cluster_registry(image));
+    if image.is_some_and(|image| !StoredImageName::is_covered(image, scope)) {
+        let message = format!("must be an image that was pushed below {CLUSTER_REGISTRY}{scope}");
+        found.push(Violation::new("/container/docker/image", message));
     }
     let variables = spec.env_keys.iter().map(|(name, source)| (format!("/env/{name}/kv"), &source.key));
     let files = spec.file_keys().map(|(at, file)| (format!("/container/volumes({at})/kv"), &file.key));

@@ -7,6 +7,7 @@ pub mod address;
 pub mod agent;
 pub mod agent_conditions;
 pub mod agent_limits;
+mod architecture;
 pub mod artifact;
 pub mod attribute;
 pub mod autoscaling;
@@ -60,6 +61,7 @@ pub mod service_name;
 pub mod setting;
 mod sorting;
 mod sparse_spec;
+pub mod stored_image;
 pub mod stored_volume;
 pub mod task;
 pub mod time;
@@ -70,6 +72,7 @@ pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authoriz
 pub use address::Address;
 pub use agent::{AgentInfo, Incarnation};
 pub use agent_conditions::{AgentConditions, condition_message};
+pub use architecture::Architecture;
 pub use artifact::{ARTIFACT_SCHEMES, Artifact};
 pub use attribute::{AttributeValue, Attributes, separator_warning};
 pub use autoscaling::{AutoscalePolicy, AutoscaleState, AutoscaleStatus, COOLDOWN_SECONDS, Load, ScaleCause};
@@ -129,6 +132,7 @@ pub use secret::{LaunchSecret, SECRET_BYTES_MAX, parse_secret_name, secret_name}
 pub use service_name::{NamedPort, ServiceName, dns_label};
 pub use setting::{AcmeSettings, BackupSettings, Setting, parse_networks};
 pub use sorting::Sorting;
+pub use stored_image::{Blob, Digest, StoredImageName};
 pub use stored_volume::{
     AGENT_VOLUMES_MAX, StoredVolume, VOLUME_PATHS_MAX, VOLUME_RETENTION, VolumeAction, VolumeContent,
     VolumeStatus, format_size,

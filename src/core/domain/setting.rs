@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::stored_image::parse_store_size;
 use super::{LogSinkUrl, fingerprint, parse_duration};
 
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -21,7 +22,7 @@ pub const SETTING_BYTES_MAX: usize = 64 << 10;
 const LINE_BYTES_MAX: usize = 4 << 10;
 const NETWORKS_MAX: usize = 256;
 
-/// Each has the name of a flag, except for `trusted-networks`.
+/// Each has the name of a flag, except for `image-store-size` and `trusted-networks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
     AcmeEmail,
@@ -32,12 +33,13 @@ pub enum Setting {
     BackupDir,
     BackupEvery,
     BackupKeep,
+    ImageStoreSize,
     LogSink,
     TrustedNetworks,
 }
 
 impl Setting {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::AcmeEmail,
         Self::AcmeDirectory,
         Self::AcmeCaFile,
@@ -45,6 +47,7 @@ impl Setting {
         Self::BackupDir,
         Self::BackupEvery,
         Self::BackupKeep,
+        Self::ImageStoreSize,
         Self::LogSink,
         Self::TrustedNetworks,
     ];
@@ -59,6 +62,7 @@ impl Setting {
             Self::BackupDir => "--backup-dir",
             Self::BackupEvery => "--backup-every",
             Self::BackupKeep => "--backup-keep",
+            Self::ImageStoreSize => "--image-store-size",
             Self::LogSink => "--log-sink",
             Self::TrustedNetworks => "--trusted-networks",
         }
@@ -88,6 +92,7 @@ impl Setting {
             Self::AcmeCaFile => "the CAs of the system",
             Self::BackupEvery => "1h",
             Self::BackupKeep => "48",
+            Self::ImageStoreSize => "10G",
             Self::TrustedNetworks => "all ports are open",
         }
     }
@@ -147,6 +152,9 @@ impl Setting {
                 value.parse().is_ok_and(|keep| (1..=BACKUP_KEEP_MAX).contains(&keep)),
                 &format!("expected 1 to {BACKUP_KEEP_MAX}"),
             ),
+            Self::ImageStoreSize => {
+                require(parse_store_size(value).is_some(), "expected a size, such as 20G")
+            }
             Self::LogSink => LogSinkUrl::parse(value).map(drop).map_err(str::to_owned),
             Self::TrustedNetworks if value == "none" => Ok(()),
             Self::TrustedNetworks => require(

@@ -30,6 +30,7 @@ mod rollout;
 pub mod scheduled_backups;
 mod secrets;
 mod spread_victims;
+pub mod stored_images;
 mod unhealthy;
 mod unreachable;
 mod unready;

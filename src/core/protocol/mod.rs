@@ -12,6 +12,7 @@
 mod catalog;
 mod datacenters;
 mod exec;
+mod images;
 mod ingress;
 mod measurements;
 mod projects;
@@ -37,6 +38,7 @@ pub use catalog::{
 };
 pub use datacenters::{CatalogExport, DatacenterChanges};
 pub use exec::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
+pub use images::{ImageRequest, ImageResponse};
 pub use ingress::{
     AcmeChallenge, Exposure, HostCertificate, HostRoute, IngressChanges, IngressReport, SharedPort,
 };

@@ -84,6 +84,9 @@ pub struct ClusterState {
     /// Digests of images, by app and `last_config_change` (`StartDeployment`, `PinImages`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub images: Table<(AppId, SpecVersion), PinnedImages>,
+    /// By name (`StoreImage`, `RemoveImages`).
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub stored_images: Table<String, super::StoredImage>,
     /// Groups that are empty, have settings, or were created as groups. Others exist only through their apps.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub groups: Table<String, GroupSettings>,

@@ -196,6 +196,11 @@ pub enum Command {
     /// Records the digests that a task runs, for the images of its version that have none yet. Stops the task if its
     /// version has other ones. Proposed by `dispatcher`, from [`Level::V0_2`] on. Ignores tasks of other agents.
     PinImages { agent: AgentId, task: TaskId, digests: ImageDigests },
+    /// Records an image whose blobs a majority of the masters has. Proposed by `image_store`, from [`Level::V0_3`] on, like the
+    /// next one.
+    StoreImage { name: String, config: crate::domain::Blob, layers: Vec<crate::domain::Blob> },
+    /// Each image is paired with the time of its latest push, and stays if it was pushed again.
+    RemoveImages { images: Vec<(String, Timestamp)> },
     /// Restarts the progress deadline of an upgrade, because a new instance waits for a pull that advances. Proposed by
     /// `dispatcher`, from [`Level::V0_2`] on. Ignored when the app is not being upgraded.
     ExtendDeadline { app: AppId },
@@ -495,6 +500,8 @@ impl Command {
             Self::RecordStatuses { .. } => "record_statuses",
             Self::RecordEvidence { .. } => "record_evidence",
             Self::PinImages { .. } => "pin_images",
+            Self::StoreImage { .. } => "store_image",
+            Self::RemoveImages { .. } => "remove_images",
             Self::ExtendDeadline { .. } => "extend_deadline",
             Self::RecordVolumes { .. } => "record_volumes",
             Self::PurgeVolumes { .. } => "purge_volumes",

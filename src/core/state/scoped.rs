@@ -12,7 +12,7 @@ use super::{
     AppChangeRecord, ClusterState, DeploymentFailures, DeploymentOutcome, DeploymentRow, EndedDeployment,
     Event, GroupVersionRow, Table,
 };
-use crate::domain::{AppId, Plan, Scope, Step, TaskId};
+use crate::domain::{AppId, Plan, Scope, Step, StoredImageName, TaskId};
 
 /// Replaces the reason why a deployment failed, if that may be about an app of another scope.
 const SHARED_FAILURE: &str = "a deployment of several scopes failed";
@@ -67,6 +67,9 @@ fn follow_apps(scope: &Scope, view: &mut ClusterState, old: &ClusterState, new: 
     follow(&mut view.apps, &old.apps, &new.apps, |app, row| scope.covers_app(app).then(|| Arc::clone(row)));
     follow(&mut view.images, &old.images, &new.images, |(app, _), row| {
         scope.covers_app(app).then(|| Arc::clone(row))
+    });
+    follow(&mut view.stored_images, &old.stored_images, &new.stored_images, |name, row| {
+        StoredImageName::is_covered(name, scope).then(|| Arc::clone(row))
     });
     follow(&mut view.runs, &old.runs, &new.runs, |run, row| scope.covers_app(run).then(|| Arc::clone(row)));
     follow(&mut view.groups, &old.groups, &new.groups, |group, row| {

@@ -366,6 +366,7 @@ pub fn an_agent(id: &str) -> AgentBuilder {
         level: crate::domain::Level::LATEST,
         refuses_processes: false,
         projects: Default::default(),
+        architecture: None,
     })
 }
 

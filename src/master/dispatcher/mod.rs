@@ -51,6 +51,7 @@ pub use catalog::MasterAddresses;
 pub use executor_messages::ExecutorMessages;
 pub use images::Pulls;
 pub use proxies::Proxies;
+pub(crate) use registration::key_error;
 pub use sessions::{ConnectionStatus, Sessions};
 pub use task_env::MasterUrls;
 

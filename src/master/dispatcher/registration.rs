@@ -76,7 +76,7 @@ pub(super) fn admit(
 }
 
 /// Why a connection with `own_key`, or else with the shared agent secret, cannot speak for `agent`.
-pub(super) fn key_error(state: &ClusterState, agent: &AgentId, own_key: Option<PublicKey>) -> Option<String> {
+pub(crate) fn key_error(state: &ClusterState, agent: &AgentId, own_key: Option<PublicKey>) -> Option<String> {
     let problem = match (state.joins.public_key(agent), own_key) {
         (None, None) => return None,
         (Some(bound), Some(key)) if bound == key.to_string() => return None,

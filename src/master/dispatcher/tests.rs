@@ -144,6 +144,7 @@ fn info(boot: &str, run: u64) -> AgentInfo {
         level: platformd_core::domain::Level::INITIAL,
         refuses_processes: false,
         projects: Default::default(),
+        architecture: None,
     }
 }
 

@@ -276,6 +276,10 @@ fn plan_request(
         version,
         service_ports,
     )?;
+    // Not a part of `plan`, since a dry run may name images that are yet to be pushed.
+    for version in planned.changes.iter().filter_map(|change| change.content.as_ref()) {
+        super::stored_images::check(state, state.current(&version.app).map(|it| &it.spec), &version.spec)?;
+    }
     if options.force {
         let affected = planned.plan.affected_apps();
         let mut cancelled =

@@ -221,6 +221,11 @@ impl ClusterService {
             authorization::job_definition(&caller.access, &state, id, &content.definition)?;
             check_dependencies(&state, id, &content)?;
             super::level::check(&state, known.map(|row| &row.definition.spec), &content.definition.spec)?;
+            super::stored_images::check(
+                &state,
+                known.map(|row| &row.definition.spec),
+                &content.definition.spec,
+            )?;
             if self.put(caller, id, known.map(|row| row.changed_at), Some(content)).await? {
                 let state = self.store.snapshot();
                 return state.jobs.get(id).cloned().ok_or_else(|| JobError::UnknownJob(id.clone()));

@@ -32,6 +32,7 @@ mod secrets;
 mod service_ports;
 mod settings;
 pub mod status;
+mod stored_images;
 mod tasks;
 mod tokens;
 mod volumes;

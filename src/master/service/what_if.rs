@@ -240,6 +240,7 @@ fn registrations(state: &ClusterState, added: &[AddedAgents]) -> Vec<Command> {
             level: platformd_core::domain::Level::LATEST,
             refuses_processes: false,
             projects: Default::default(),
+            architecture: None,
         };
         let held_ports = PortRanges::default();
         Command::RegisterAgent { info: Box::new(info), held_ports, identity_token: None }

@@ -70,6 +70,15 @@ pub struct Fakes {
     pub ineligible_agents: Mutex<IneligibleAgents>,
     pub ingresses: Mutex<platformd::endpoints::Ingresses>,
     pub closed_ports: Mutex<Vec<(AgentId, ClosedPort)>>,
+    pub data_dir: DataDir,
+}
+
+pub struct DataDir(pub tempfile::TempDir);
+
+impl Default for DataDir {
+    fn default() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
 }
 
 impl StateStore for TestStore {
@@ -270,10 +279,15 @@ impl TestApi {
             is_deposed: Mutex::default(),
         });
         let fakes = Arc::new(Fakes::default());
+        let service = Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default()));
+        let (dir, address) = (fakes.data_dir.0.path(), local_master.http.clone());
+        let images =
+            platformd::image_store::ImageStore::new(dir, address, service.clone(), Security::off(), Vec::new);
         let state = ApiState {
+            images: Arc::new(images),
             frameworks: Arc::new(Frameworks::new(store.clone(), clock.clone())),
             web: Arc::new(platformd::web::Embedded),
-            service: Arc::new(ClusterService::new(store.clone(), clock.clone(), Default::default())),
+            service,
             clock: clock.clone(),
             access,
             local_master,
@@ -450,6 +464,7 @@ impl TestApi {
             level: platformd::domain::Level::LATEST,
             refuses_processes: false,
             projects: Default::default(),
+            architecture: None,
         };
         self.record(Command::RegisterAgent {
             info: Box::new(info),

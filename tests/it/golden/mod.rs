@@ -79,6 +79,7 @@ fn an_agent(id: &str) -> AgentInfo {
         level: platformd::domain::Level::INITIAL,
         refuses_processes: false,
         projects: Default::default(),
+        architecture: None,
     }
 }
 

@@ -76,7 +76,8 @@ impl DockerDriver {
             && !name.contains("//")
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-:/@".contains(&byte));
         if is_plain && image.is_none() {
-            image = within(QUERY_TIMEOUT, self.engine.docker()?.inspect_image(name)).await?.config;
+            let found = self.images.puller.find_permitted(name).await?;
+            image = found.ok_or_else(|| CallError::NotFound(format!("no such image: {name}")))?.config;
         }
         let image = image.unwrap_or_default();
         adapt(body, &self.engine_info().await?, &image);

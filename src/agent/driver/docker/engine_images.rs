@@ -3,18 +3,25 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::{CreateImageInfo, ImageInspect};
 use bollard::query_parameters::{
-    CreateImageOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
-    RemoveImageOptionsBuilder,
+    CreateImageOptionsBuilder, ImportImageOptionsBuilder, ListContainersOptionsBuilder,
+    ListImagesOptionsBuilder, RemoveImageOptionsBuilder,
 };
-use futures_util::StreamExt as _;
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::engine::{CHANGE_TIMEOUT, CallError, Engine, QUERY_TIMEOUT, within};
-use platformd_core::domain::ImageName;
+use platformd_core::domain::{ImageName, Sorting as _};
+
+/// The engine responds to a load only after it has read the archive.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of images whose layers are compared with those of a new one.
+const COMPARED_IMAGES_MAX: usize = 16;
 
 pub(super) type PullMessages<'a> = BoxStream<'a, Result<CreateImageInfo, CallError>>;
 
@@ -31,6 +38,41 @@ impl Engine {
         let options = if is_complete { builder } else { builder.tag("latest") }.build();
         let messages = self.docker()?.create_image(Some(options), None, credentials);
         Ok(messages.map(|message| message.map_err(CallError::from)).boxed())
+    }
+
+    /// The caller limits the time.
+    pub(super) async fn import(
+        &self,
+        archive: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<(), CallError> {
+        let docker = self.docker()?.clone().with_timeout(IMPORT_TIMEOUT);
+        let options = ImportImageOptionsBuilder::default().quiet(true).build();
+        let messages = docker.import_image(options, bollard::body_stream(archive), None);
+        Ok(messages.try_for_each(|_| std::future::ready(Ok(()))).await?)
+    }
+
+    /// How many of `layers`, from the lowest on, a load of `image` can leave out. Looks at the latest images, and first at
+    /// those of the same repository. containerd's image store needs all layers.
+    pub(super) async fn count_present_layers(&self, image: &str, layers: &[String]) -> usize {
+        let Ok(docker) = self.docker() else { return 0 };
+        let options = ListImagesOptionsBuilder::default().build();
+        let mut images = within(QUERY_TIMEOUT, docker.list_images(Some(options))).await.unwrap_or_default();
+        let repository = |name: &str| ImageName::parse(name).map(|name| name.canonical_repository());
+        let own = repository(image);
+        images.order_by_key(|it| {
+            (it.repo_tags.iter().all(|tag| repository(tag) != own), std::cmp::Reverse(it.created))
+        });
+        let mut count = 0;
+        for summary in images.iter().take(COMPARED_IMAGES_MAX) {
+            let Ok(Some(found)) = self.find_image(&summary.id).await else { continue };
+            if found.descriptor.is_some() {
+                return 0;
+            }
+            let present = found.root_fs.and_then(|it| it.layers).unwrap_or_default();
+            count = count
+                .max(present.iter().zip(layers).take_while(|(present, needed)| present == needed).count());
+        }
+        count
     }
 
     /// `None` if the engine does not have the image.

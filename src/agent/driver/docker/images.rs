@@ -17,9 +17,10 @@ use super::engine::{CallError, Engine};
 use super::pull::Puller;
 use super::pull_progress::lock;
 use super::pulled_images::{PulledImage, PulledImages};
-use crate::driver::image_store::{ImageQuery, ImageStore, Logins};
+use crate::driver::image_store::{ImageQuery, ImageSource, ImageStore, Logins};
 use platformd_base::env;
 use platformd_core::domain::image::{ImageDetails, UNUSED_IMAGES_MAX, is_image_digest};
+use platformd_core::domain::stored_image::is_in_cluster_registry;
 use platformd_core::domain::{ImageName, PullProgress, UnusedImage};
 
 /// Below this free space on the engine's disk, the agent reports disk pressure.
@@ -162,10 +163,15 @@ impl Images {
         remove.await.map_err(|error| error.into_driver_error("cannot delete it").to_string())
     }
 
-    /// Asks the registries whether they still have the image under each of its digests.
+    /// Asks the registries whether they still have the image under each of its digests. For an image from the masters, the
+    /// leader's word is enough.
     async fn check_can_pull(&self, image: &UnusedImage, pulled: PulledImage) -> Result<(), String> {
+        if image.names.iter().all(|name| is_in_cluster_registry(name)) {
+            return Ok(());
+        }
         let names = image.names.iter().filter_map(|text| Some((text, ImageName::parse(text)?)));
-        let digests: Vec<_> = names.filter(|(_, name)| name.digest.is_some()).collect();
+        let digests: Vec<_> =
+            names.filter(|(text, name)| name.digest.is_some() && !is_in_cluster_registry(text)).collect();
         let registries: BTreeSet<&str> = digests.iter().map(|(_, name)| name.registry()).collect();
         // The credentials of one registry must not be sent to another one.
         let (Some(registry), 1) = (registries.first(), registries.len()) else {
@@ -204,7 +210,7 @@ impl Images {
         let name = ImageName::parse(&query.name).ok_or("the image has an invalid name")?;
         let exact =
             query.digest.as_deref().filter(|it| is_image_digest(it)).map(|digest| name.with_digest(digest));
-        let found = self.engine.find_image(exact.as_deref().unwrap_or(&query.name)).await;
+        let found = self.puller.find_permitted(exact.as_deref().unwrap_or(&query.name)).await;
         let image = found
             .map_err(|error| error.into_driver_error("cannot inspect the image").to_string())?
             .unwrap_or_default();
@@ -239,6 +245,10 @@ impl Images {
 impl ImageStore for Images {
     fn set_logins(&self, logins: Logins) {
         *lock(&self.puller.logins) = logins;
+    }
+
+    fn set_source(&self, source: ImageSource) {
+        self.puller.set_source(source);
     }
 
     fn inspect(&self, query: ImageQuery) -> BoxFuture<'_, Result<ImageDetails, String>> {

@@ -19,6 +19,7 @@ mod host_volumes;
 mod image_files;
 mod images;
 mod leftovers;
+mod load;
 mod name_server;
 mod ownership;
 mod parameters;
@@ -63,6 +64,7 @@ use crate::driver::CheckExit;
 use crate::proxy::ResolverClient;
 use platformd_base::env;
 use platformd_core::domain::Sorting as _;
+use platformd_core::domain::stored_image::is_in_cluster_registry;
 use platformd_core::domain::{AgentId, CheckCommand, ImageName, LaunchContainer, TaskId, TaskLaunch};
 use platformd_core::protocol::ExecRequest;
 
@@ -244,7 +246,7 @@ impl DockerDriver {
     /// A container that an earlier call has created keeps its image.
     async fn choose_image(&self, name: &str, request: &PullRequest<'_>) -> Result<ChosenImage, DriverError> {
         let LaunchContainer { image, force_pull, resolves_tag, .. } = request.container;
-        if !force_pull && !resolves_tag {
+        if (!force_pull && !resolves_tag) || is_in_cluster_registry(image) {
             return Ok(ChosenImage::named(image.clone()));
         }
         match self.engine.inspect(name).await {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bollard::models::{ImageConfig, ImageInspect};
@@ -15,11 +15,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::credentials::{CredentialFiles, Credentials};
 use super::engine::{CallError, Engine, unavailable};
+use super::load::Load;
 use super::pull_progress::{self, Progress, lock};
 use super::pulled_images::PulledImages;
 use crate::driver::DriverError;
+use crate::driver::image_store::ImageSource;
 use platformd_base::env;
 use platformd_core::domain::image::is_image_digest;
+use platformd_core::domain::stored_image::is_in_cluster_registry;
 use platformd_core::domain::{ImageName, LaunchContainer, PullProgress, RegistryLogin, TaskId};
 
 /// Concurrent pulls of images that the engine does not have.
@@ -61,6 +64,7 @@ struct PullContext {
     pulled: Arc<PulledImages>,
     permits: Semaphore,
     any_progress_at: Mutex<Instant>,
+    source: OnceLock<ImageSource>,
 }
 
 struct Pull {
@@ -82,8 +86,27 @@ struct PullError {
 impl Puller {
     pub(super) fn new(engine: Engine, pulled: Arc<PulledImages>, docker_config: Option<PathBuf>) -> Self {
         let (permits, any_progress_at) = (Semaphore::new(PULLS_MAX), Mutex::new(Instant::now()));
-        let shared = Arc::new(PullContext { engine, pulled, permits, any_progress_at });
+        let shared =
+            Arc::new(PullContext { engine, pulled, permits, any_progress_at, source: OnceLock::new() });
         Self { shared, docker_config, logins: Mutex::default(), waiting: Mutex::default() }
+    }
+
+    pub(super) fn set_source(&self, source: ImageSource) {
+        let _already_set = self.shared.source.set(source);
+    }
+
+    /// `None` if the engine does not have the image. One from the masters is found only by its full name, which tells its
+    /// scope; engines would also find it by a part of its id, or of its name.
+    pub(super) async fn find_permitted(&self, image: &str) -> Result<Option<ImageInspect>, CallError> {
+        let Some(found) = self.shared.engine.find_image(image).await? else { return Ok(None) };
+        let mut names: Vec<String> =
+            found.repo_tags.iter().chain(&found.repo_digests).flatten().cloned().collect();
+        if names.is_empty() {
+            let pulled = self.shared.pulled.get(found.id.as_deref().unwrap_or_default()).await;
+            names.extend(pulled.into_iter().flat_map(|pulled| pulled.names));
+        }
+        let is_stored = !names.is_empty() && names.iter().all(|name| is_in_cluster_registry(name));
+        Ok((!is_stored || found.repo_tags.iter().flatten().any(|name| name == image)).then_some(found))
     }
 
     pub(super) fn login(&self, registry: &str) -> Option<RegistryLogin> {
@@ -116,7 +139,7 @@ impl Puller {
         let unresolved = || ChosenImage::named(image.clone());
         let Some(name) = ImageName::parse(image) else { return Ok(unresolved()) };
         let resolve = async {
-            let cached = self.shared.engine.find_image(image).await.map_err(|error| match error {
+            let cached = self.find_permitted(image).await.map_err(|error| match error {
                 CallError::NoResponse(reason) => unavailable(reason, true),
                 error => error.into_driver_error(format!("cannot inspect image '{image}'")),
             })?;
@@ -184,7 +207,8 @@ impl Puller {
         let credentials = credentials.map_err(|error| failed(format!("cannot {error}")))?;
         let join = |is_cached| self.join(request.task, image, &credentials, &files, is_cached);
         let mut pull = join(is_cached);
-        let needs_current = request.container.force_pull || request.container.resolves_tag;
+        let needs_current = (request.container.force_pull || request.container.resolves_tag)
+            && !is_in_cluster_registry(image);
         let is_late = lock(&pull.progress).has_begun;
         if is_late && needs_current && name.digest.is_none() {
             // The tag may have moved since that pull resolved it. If not, the second pull downloads nothing.
@@ -226,6 +250,15 @@ impl Puller {
 }
 
 impl PullContext {
+    async fn load(&self, image: &str, progress: &Mutex<Progress>) -> Result<(), PullError> {
+        let loaded = match self.source.get() {
+            Some(source) => Load { engine: &self.engine, source, image, progress }.run().await,
+            None => Err("this agent knows no masters".to_owned()),
+        };
+        let message = |reason| format!("cannot load image '{image}': {reason}");
+        loaded.map_err(|reason| PullError { message: message(reason), is_permanent: false, has_begun: false })
+    }
+
     async fn run(
         self: Arc<Self>,
         image: String,
@@ -235,18 +268,20 @@ impl PullContext {
     ) -> Result<Option<String>, PullError> {
         // The pull of a cached image usually downloads nothing, so it does not wait for those that do.
         let _permit = if is_cached { None } else { Some(self.permits.acquire().await) };
-        let login = credentials.login().await;
         let earlier_ids = self.engine.image_ids().await;
         tracing::info!(image, "pulling image");
-        let pulled = match self.engine.pull(&image, login.credentials) {
-            Ok(messages) => pull_progress::follow(messages, &progress, &self.any_progress_at).await,
-            Err(error) => Err(error),
-        };
-        let (has_begun, digest) = {
-            let progress = lock(&progress);
-            (progress.has_begun, progress.digest.clone())
-        };
-        pulled.map_err(|error| pull_error(&image, error, login.helper_error, has_begun))?;
+        if is_in_cluster_registry(&image) {
+            self.load(&image, &progress).await?;
+        } else {
+            let login = credentials.login().await;
+            let pulled = match self.engine.pull(&image, login.credentials) {
+                Ok(messages) => pull_progress::follow(messages, &progress, &self.any_progress_at).await,
+                Err(error) => Err(error),
+            };
+            pulled
+                .map_err(|error| pull_error(&image, error, login.helper_error, lock(&progress).has_begun))?;
+        }
+        let digest = lock(&progress).digest.clone();
         let Some(name) = ImageName::parse(&image) else { return Ok(digest) };
         let exact = digest.as_deref().map_or_else(|| image.clone(), |digest| name.with_digest(digest));
         let Ok(Some(found)) = self.engine.find_image(&exact).await else { return Ok(None) };

@@ -40,6 +40,15 @@ impl Progress {
         (sum(|layer| layer.downloaded), sum(|layer| layer.total), sum(|layer| layer.extracted))
     }
 
+    /// A load from the masters counts as one layer.
+    pub(super) fn begin_load(&mut self, total: u64) {
+        self.layers = BTreeMap::from([(String::new(), Layer { total, ..Layer::default() })]);
+    }
+
+    pub(super) fn add_loaded(&mut self, bytes: u64) {
+        self.layers.values_mut().for_each(|layer| layer.downloaded += bytes);
+    }
+
     /// The engine downloads only a few layers at a time, and sends nothing about those that wait.
     fn is_queued(&self) -> bool {
         !self.layers.is_empty() && !self.layers.values().any(|layer| layer.is_downloading)

@@ -241,10 +241,14 @@ fn add_agent(spec: &RunSpec, requirements: &Requirements) -> Suggestion {
     let any = ports::dynamic_count(&requirements.ports);
     needs.extend((any > 0).then(|| pluralize(any, "host port", "host ports")));
     needs.extend(requirements.capabilities.containers.then(|| "Docker".to_owned()));
+    let processor = requirements.capabilities.architecture.map(|it| format!("the architecture {it}"));
+    needs.extend(processor.clone());
     let constraints = if spec.constraints.is_empty() { "" } else { " that satisfies the constraints" };
     let engine = requirements.capabilities.containers.then(|| "a Docker engine".to_owned());
-    let facts =
-        engine.into_iter().chain(fixed.iter().map(|port| format!("host port {port} among its ports")));
+    let facts = engine
+        .into_iter()
+        .chain(processor)
+        .chain(fixed.iter().map(|port| format!("host port {port} among its ports")));
     let text = format!("Add an agent{constraints} with {}.", needs.join(", "));
     Suggestion {
         text,

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::domain::{
-    AgentId, AppVersion, Operator, ResourceKind, Resources, Scalar, Timestamp, group_role, is_hostname,
+    AgentId, AppVersion, Architecture, Operator, ResourceKind, Resources, Scalar, Timestamp, group_role,
+    is_hostname,
 };
 use crate::scheduler::constraints::ConstraintSet;
 use crate::scheduler::free_capacity::AgentCapacity;
@@ -26,6 +27,11 @@ pub enum UnmetRequirement {
     /// The app runs in a container, and the agent cannot start containers, for this reason.
     CannotStartContainers(String),
     NoProjectNetwork(String),
+    /// The image, which the masters store, is for another processor.
+    Architecture {
+        image: Architecture,
+        agent: Architecture,
+    },
     /// The app runs as a process, and the agent has `--runtime docker`.
     CannotStartProcesses,
     /// The app needs a higher level than that of the agent, which has this version.
@@ -135,6 +141,9 @@ impl<'a> AgentCheck<'a> {
             let why = conditions.runtime_unavailable.clone().unwrap_or_else(|| "no Docker".to_owned());
             unmet.push(UnmetRequirement::CannotStartContainers(why));
         }
+        let architectures =
+            needed.architecture.zip(info.architecture).filter(|(image, agent)| image != agent);
+        unmet.extend(architectures.map(|(image, agent)| UnmetRequirement::Architecture { image, agent }));
         let problem = info.projects.problem.as_ref().filter(|_| needed.project_network);
         unmet.extend(problem.cloned().map(UnmetRequirement::NoProjectNetwork));
         for (position, constraint) in self.constraints.iter().enumerate() {
@@ -206,6 +215,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(_) => "cannotStartTasks",
             Self::CannotStartContainers(_) => "cannotStartContainers",
             Self::NoProjectNetwork(_) => "noProjectNetwork",
+            Self::Architecture { .. } => "architecture",
             Self::CannotStartProcesses => "cannotStartProcesses",
             Self::TooOld { .. } => "tooOld",
             Self::Constraint { .. } => "constraint",
@@ -242,6 +252,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(_) => return "cannot start tasks".to_owned(),
             Self::CannotStartContainers(_) => return "cannot start containers".to_owned(),
             Self::NoProjectNetwork(_) => return "cannot provide the network of a project".to_owned(),
+            Self::Architecture { .. } => "another architecture than the image",
             Self::TooOld { .. } => return format!("{is} too old for this definition"),
             Self::CannotStartProcesses => return "cannot start tasks without an image".to_owned(),
             Self::Constraint { has_own_instance: true, .. } => {
@@ -292,6 +303,7 @@ impl UnmetRequirement {
             Self::CannotStartTasks(why) | Self::CannotStartContainers(why) | Self::NoProjectNetwork(why) => {
                 why.clone()
             }
+            Self::Architecture { image, agent } => format!("{agent}; the image is for {image}"),
             Self::TooOld { version } => format!("version {version}; upgrade the masters, then the agents"),
             Self::CannotStartProcesses => "--runtime docker allows containers only".to_owned(),
             Self::Constraint { violation, .. } => violation.clone(),

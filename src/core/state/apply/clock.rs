@@ -78,6 +78,12 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
         correction.move_start(&mut task.launched_at);
     });
     update_rows(&mut state.drains, |row| correction.move_timer(&mut row.since, &mut row.deadline));
+    update_rows(&mut state.stored_images, |image| {
+        correction.move_start(&mut image.pushed_at);
+    });
+    if let Some((_, at)) = &mut state.agent_removals {
+        correction.move_start(at);
+    }
     // The start of a lock-delay is not stored, so only those move that have certainly started later.
     let latest_end = to.plus(LOCK_DELAY_MAX);
     update_rows(state.kv.lock_delays_mut(), |until| {

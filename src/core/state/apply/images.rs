@@ -1,10 +1,10 @@
-//! Applies commands about the images of app versions.
+//! Applies commands about stored images, and about the images of app versions.
 
 use std::collections::BTreeSet;
 
 use super::{Recorder, tasks};
-use crate::domain::{AgentId, ImageDigests, TaskId};
-use crate::state::ClusterState;
+use crate::domain::{AgentId, Blob, ImageDigests, TaskId};
+use crate::state::{ClusterState, StoredImage};
 
 pub(super) fn pin(
     state: &mut ClusterState,
@@ -21,6 +21,11 @@ pub(super) fn pin(
         let reason = "the tag of its image moved after the first instance of its version had started";
         tasks::stop(state, std::slice::from_ref(task), reason, record);
     }
+}
+
+pub(super) fn store(state: &mut ClusterState, name: &str, config: Blob, layers: &[Blob], record: &Recorder) {
+    let (layers, pushed_at, pushed_by) = (layers.to_vec(), state.now, record.user.clone());
+    state.stored_images.insert(name.to_owned(), StoredImage { config, layers, pushed_at, pushed_by });
 }
 
 /// Deletes the digests of configurations that no stored version has.

@@ -199,6 +199,8 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
             failures::record_evidence(state, agent, task, evidence);
         }
         Command::PinImages { agent, task, digests } => images::pin(state, agent, task, digests, record),
+        Command::StoreImage { name, config, layers } => images::store(state, name, *config, layers, record),
+        Command::RemoveImages { images } => state.remove_images(images),
         Command::ExtendDeadline { app } => rollouts::record_progress(state, app),
         Command::RecordVolumes { agent, volumes } => volumes::record_report(state, agent, volumes, record),
         Command::PurgeVolumes { volumes, stop_tasks } => volumes::purge(state, volumes, *stop_tasks, record),

@@ -9,6 +9,7 @@ mod error_rates;
 mod masters;
 mod notices;
 mod settings;
+mod stored_images;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use self::closed_ports::closed_port_notes;
 pub use self::closed_ports::{ClosedPorts, by_port, closed_port_note, hostname, summarize_hostnames};
 pub use self::error_rates::{AppErrors, RequestErrors, is_upgrade_held, periods_around_upgrade};
 pub use self::masters::KnownMaster;
+pub use self::stored_images::LackingBlobs;
 use super::{AppHealth, app_health};
 use platformd_base::store::View;
 use platformd_core::api_types::brake::BrakeStatus;
@@ -50,6 +52,7 @@ pub struct LeaderFacts {
     pub ingresses: Option<Ingresses>,
     pub request_errors: RequestErrors,
     pub masters: Vec<KnownMaster>,
+    pub lacking_blobs: Vec<LackingBlobs>,
     /// The address of the API and the current time of each master whose clock is known.
     pub clocks: Vec<(String, Timestamp)>,
     pub linked_datacenters: Vec<DatacenterInfo>,
@@ -218,6 +221,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::unreachable_runs(state));
     problems.extend(notices::unused_keys(state, &facts.masters));
     problems.extend(settings::problems(state, facts));
+    problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
     let unreadable = notices::unreadable_secrets(&facts.whole_state, facts.is_keyring_locked);

@@ -8,6 +8,7 @@ mod hosts;
 mod quotas;
 mod route_table;
 mod scopes;
+mod stored_images;
 mod tokens;
 
 use std::sync::Arc;

@@ -1,0 +1,282 @@
+//! Loads an image that the masters store into the engine.
+//!
+//! The agent writes the archive itself, with the manifest last. So the image gets no name but the one that the task has, and
+//! the engine keeps nothing of a load that was cut off or had a damaged layer.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join;
+use futures_util::stream;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::engine::{CallError, Engine};
+use super::pull_progress::{Progress, STALL_TIMEOUT, lock};
+use crate::driver::image_store::ImageSource;
+use platformd_base::env;
+use platformd_base::transport::{Connection, GzipDigest, Purpose};
+use platformd_core::domain::stored_image::CONFIG_BYTES_MAX;
+use platformd_core::domain::{Blob, Digest};
+use platformd_core::protocol::{ImageRequest, ImageResponse};
+
+/// How often all masters are asked. One may not have heard of the task yet, or may still copy the image.
+const ROUNDS_MAX: u32 = 4;
+const ROUND_DELAY: Duration = Duration::from_secs(1);
+/// How many further rounds there are while a master is busy.
+const BUSY_ROUNDS_MAX: u32 = 1_800;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for the engine after the end of the archive.
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(1_800);
+const BLOCK_BYTES: u64 = 512;
+
+enum LoadError {
+    Busy,
+    Missing,
+    Master(String),
+    /// `None` if the engine has stopped reading, and its response tells why.
+    Engine(Option<CallError>),
+}
+
+impl From<io::Error> for LoadError {
+    fn from(error: io::Error) -> Self {
+        Self::Master(error.to_string())
+    }
+}
+
+pub(super) struct Load<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) source: &'a ImageSource,
+    pub(super) image: &'a str,
+    pub(super) progress: &'a Mutex<Progress>,
+}
+
+impl Load<'_> {
+    /// # Errors
+    /// The cause, and what to do.
+    pub(super) async fn run(&self) -> Result<(), String> {
+        let (mut rounds, mut busy_rounds) = (0, 0);
+        loop {
+            let (mut reasons, mut is_busy, mut is_missing) = (Vec::new(), false, false);
+            for master in self.source.masters() {
+                let reason = match self.load_from(&master).await {
+                    Ok(()) => return Ok(()),
+                    Err(LoadError::Engine(error)) => {
+                        let error = error.unwrap_or_else(|| CallError::NoResponse("no progress".to_owned()));
+                        return Err(format!(
+                            "{}; check Docker and its disk",
+                            error.into_driver_error("the engine refused it")
+                        ));
+                    }
+                    Err(LoadError::Master(reason)) => reason,
+                    Err(LoadError::Busy) => {
+                        is_busy = true;
+                        "it is busy".to_owned()
+                    }
+                    Err(LoadError::Missing) => {
+                        is_missing = true;
+                        "it does not have the image".to_owned()
+                    }
+                };
+                reasons.push(format!("master {master}: {reason}"));
+            }
+            *(if is_busy { &mut busy_rounds } else { &mut rounds }) += 1;
+            if rounds == ROUNDS_MAX || busy_rounds == BUSY_ROUNDS_MAX {
+                let advice = if is_missing {
+                    "deploy it again"
+                } else {
+                    "check the agent's connection to the masters"
+                };
+                return Err(format!("{advice} ({})", reasons.join("; ")));
+            }
+            sleep(ROUND_DELAY).await;
+        }
+    }
+
+    /// Leaves out the layers that the engine has. Not every engine accepts that.
+    async fn load_from(&self, master: &str) -> Result<(), LoadError> {
+        let (connection, config, layers) = self.open(master).await?;
+        let digests: Vec<String> = layers.iter().map(|layer| layer.digest.to_string()).collect();
+        let present = self.engine.count_present_layers(self.image, &digests).await;
+        match self.import(connection, config, &layers, present).await {
+            Err(LoadError::Engine(Some(CallError::Refused(_)))) if present > 0 => {
+                self.import(self.open(master).await?.0, config, &layers, 0).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn open(&self, master: &str) -> Result<(Connection, Blob, Vec<Blob>), LoadError> {
+        let ImageSource { agent, identity_token, security, .. } = self.source;
+        let mut connection = security.dial(master, Purpose::AgentImages).await?;
+        let (agent, identity_token, image) = (agent.clone(), identity_token.clone(), self.image.to_owned());
+        match ask(&mut connection, &ImageRequest::Open { agent, identity_token, image }).await? {
+            ImageResponse::Image { config, layers } => Ok((connection, config, layers)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn import(
+        &self,
+        connection: Connection,
+        config: Blob,
+        layers: &[Blob],
+        present: usize,
+    ) -> Result<(), LoadError> {
+        let (sender, mut receiver) = mpsc::channel(2);
+        let importing = self.engine.import(stream::poll_fn(move |context| receiver.poll_recv(context)));
+        let (has_ended, ended) = tokio::sync::oneshot::channel::<()>();
+        let write = async {
+            let mut archive = Archive { connection, sender, progress: self.progress };
+            let written = archive.write(self.image, config, layers, present).await;
+            drop(has_ended);
+            written
+        };
+        let import = async {
+            tokio::select! {
+                imported = importing => imported,
+                () = async { let _is_dropped = ended.await; sleep(UNPACK_TIMEOUT).await } => {
+                    Err(CallError::NoResponse(format!("no response within {UNPACK_TIMEOUT:?}")))
+                }
+            }
+        };
+        match join(write, import).await {
+            (Ok(()), Ok(())) => Ok(()),
+            (Ok(()) | Err(LoadError::Engine(_)), imported) => Err(LoadError::Engine(imported.err())),
+            (Err(error), _) => Err(error),
+        }
+    }
+}
+
+fn unexpected() -> LoadError {
+    LoadError::Master("unexpected response".to_owned())
+}
+
+async fn ask(connection: &mut Connection, request: &ImageRequest) -> Result<ImageResponse, LoadError> {
+    timeout(RESPONSE_TIMEOUT, connection.send(request)).await.map_err(io::Error::from)??;
+    receive(connection).await
+}
+
+async fn receive(connection: &mut Connection) -> Result<ImageResponse, LoadError> {
+    match timeout(RESPONSE_TIMEOUT, connection.receive()).await.map_err(io::Error::from)?? {
+        Some(ImageResponse::Busy) => Err(LoadError::Busy),
+        Some(ImageResponse::Missing) => Err(LoadError::Missing),
+        Some(ImageResponse::Failed(reason)) => Err(LoadError::Master(reason)),
+        Some(response) => Ok(response),
+        None => Err(LoadError::Master("it closed the connection".to_owned())),
+    }
+}
+
+/// A tar archive on its way from a master to the engine.
+struct Archive<'a> {
+    connection: Connection,
+    sender: mpsc::Sender<Bytes>,
+    progress: &'a Mutex<Progress>,
+}
+
+impl Archive<'_> {
+    async fn write(
+        &mut self,
+        image: &str,
+        config: Blob,
+        layers: &[Blob],
+        present: usize,
+    ) -> Result<(), LoadError> {
+        let file = |layer: &Blob| format!("{}.tar.gz", layer.digest.hex());
+        let mut seen = BTreeSet::new();
+        let needed: Vec<&Blob> =
+            layers.iter().skip(present).filter(|layer| seen.insert(layer.digest)).collect();
+        lock(self.progress).begin_load(needed.iter().map(|layer| layer.bytes).sum());
+        let text = self.read_config(config.digest).await?;
+        for layer in needed {
+            self.copy_layer(&file(layer), layer.digest).await?;
+        }
+        let (config, layers) =
+            (format!("{}.json", config.digest.hex()), layers.iter().map(file).collect::<Vec<_>>());
+        let manifest = json!([{ "Config": config, "RepoTags": [image], "Layers": layers }]).to_string();
+        for (name, content) in [(config.as_str(), text), ("manifest.json", manifest.into_bytes())] {
+            let bytes = content.len() as u64;
+            self.send([header(name, bytes)?, content, padding(bytes)].concat()).await?;
+        }
+        self.send(super::archive::finish(Vec::new())).await
+    }
+
+    async fn send(&mut self, data: Vec<u8>) -> Result<(), LoadError> {
+        let sent = timeout(STALL_TIMEOUT, self.sender.send(data.into())).await;
+        sent.ok().and_then(Result::ok).ok_or(LoadError::Engine(None))
+    }
+
+    async fn begin_blob(&mut self, digest: Digest) -> Result<u64, LoadError> {
+        match ask(&mut self.connection, &ImageRequest::Read(digest)).await? {
+            ImageResponse::Blob { bytes } => Ok(bytes),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn next_chunk(&mut self, left: &mut u64) -> Result<Vec<u8>, LoadError> {
+        let ImageResponse::Chunk(data) = receive(&mut self.connection).await? else {
+            return Err(unexpected());
+        };
+        *left = left.checked_sub(data.len() as u64).ok_or_else(unexpected)?;
+        Ok(data)
+    }
+
+    async fn report_damage(&mut self, digest: Digest) -> LoadError {
+        let _checked = ask(&mut self.connection, &ImageRequest::Damaged(digest)).await;
+        LoadError::Master(format!("its copy of {digest} is damaged"))
+    }
+
+    async fn read_config(&mut self, digest: Digest) -> Result<Vec<u8>, LoadError> {
+        let (mut left, mut compressed, mut text) = (self.begin_blob(digest).await?, Vec::new(), Vec::new());
+        while left > 0 {
+            let data = self.next_chunk(&mut left).await?;
+            compressed
+                .extend((compressed.len() < 2 * CONFIG_BYTES_MAX).then_some(data).into_iter().flatten());
+        }
+        let mut content =
+            io::Read::take(flate2::read::MultiGzDecoder::new(compressed.as_slice()), CONFIG_BYTES_MAX as u64);
+        if io::copy(&mut content, &mut text).is_err() || Digest::of(&text) != digest {
+            return Err(self.report_damage(digest).await);
+        }
+        Ok(text)
+    }
+
+    /// With containerd's image store, the engine would keep an image with a damaged layer.
+    async fn copy_layer(&mut self, name: &str, digest: Digest) -> Result<(), LoadError> {
+        let bytes = self.begin_blob(digest).await?;
+        self.send(header(name, bytes)?).await?;
+        let (mut left, mut content) = (bytes, Some(Box::new(GzipDigest::default())));
+        while left > 0 {
+            let data = self.next_chunk(&mut left).await?;
+            lock(self.progress).add_loaded(data.len() as u64);
+            let check = move || (content.and_then(|mut it| it.write_all(&data).ok().map(|()| it)), data);
+            let (checked, data) = env::blocking(check).await;
+            content = checked;
+            self.send(data).await?;
+        }
+        if content.and_then(|content| content.finish()) != Some(digest.0) {
+            return Err(self.report_damage(digest).await);
+        }
+        self.send(padding(bytes)).await
+    }
+}
+
+fn header(name: &str, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(name)?;
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(bytes);
+    header.set_cksum();
+    Ok(header.as_bytes().to_vec())
+}
+
+fn padding(bytes: u64) -> Vec<u8> {
+    vec![0; usize::try_from(bytes.next_multiple_of(BLOCK_BYTES) - bytes).unwrap_or(0)]
+}

@@ -1,0 +1,102 @@
+//! Keeps the blobs of stored images as files on every master.
+//!
+//! Clients upload to the leader, which records an image once a majority of the masters has its blobs. Each master copies
+//! from the others what it lacks, and agents read from any of them.
+
+mod cleanup;
+mod copies;
+mod files;
+mod push;
+mod serve;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::join3;
+use tokio::sync::{Notify, Semaphore};
+
+use self::files::BlobFiles;
+pub use self::files::{Upload, WriteError};
+pub use self::push::{PushError, PushOutcome};
+use crate::service::ClusterService;
+use crate::service::status::LackingBlobs;
+use platformd_base::store::Master;
+use platformd_base::transport::Security;
+use platformd_core::domain::{Digest, Scope};
+
+/// Below the data directory.
+const DIR: &str = "images";
+/// Maximum number of layers that clients upload at a time.
+const UPLOADS_MAX: usize = 8;
+/// Maximum number of images that a master sends to agents at a time.
+const TRANSFERS_MAX: usize = 32;
+
+/// A member of the cluster other than this master.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    pub master: Master,
+    pub is_voter: bool,
+}
+
+pub struct ImageStore {
+    files: Arc<BlobFiles>,
+    service: Arc<ClusterService>,
+    security: Security,
+    /// The address of this master's API.
+    address: String,
+    peers: Box<dyn Fn() -> Vec<Peer> + Send + Sync>,
+    uploads: Arc<Semaphore>,
+    transfers: Semaphore,
+    /// The layers that tokens with a scope have uploaded to this master.
+    sent: Mutex<BTreeSet<(Scope, Digest)>>,
+    /// The blobs for which a push waits, and why those that failed could not be written.
+    wanted: Mutex<BTreeMap<Digest, Option<String>>>,
+    is_wanted: Notify,
+    lacking: Mutex<Vec<LackingBlobs>>,
+    has_stored: Notify,
+}
+
+impl ImageStore {
+    /// Deletes the uploads that an earlier run has left unfinished.
+    pub fn new(
+        data_dir: &Path,
+        address: String,
+        service: Arc<ClusterService>,
+        security: Security,
+        peers: impl Fn() -> Vec<Peer> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            files: Arc::new(BlobFiles::open(data_dir.join(DIR))),
+            service,
+            security,
+            address,
+            peers: Box::new(peers),
+            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
+            transfers: Semaphore::new(TRANSFERS_MAX),
+            sent: Mutex::default(),
+            wanted: Mutex::default(),
+            is_wanted: Notify::new(),
+            lacking: Mutex::default(),
+            has_stored: Notify::new(),
+        }
+    }
+
+    /// Copies and deletes files until the future is dropped.
+    pub async fn run(self: Arc<Self>) {
+        join3(self.copy_blobs(), self.survey_masters(), self.clean_up()).await;
+    }
+
+    /// An entry for each master that has answered the leader's latest query. Empty on other masters.
+    pub fn lacking(&self) -> Vec<LackingBlobs> {
+        lock(&self.lacking).clone()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.service.store().leadership().borrow().is_leader
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
