@@ -344,6 +344,9 @@ pub struct ImportFlags {
 pub struct RunFlags {
     /// Image of the container; without it the command runs as a plain process
     pub image: Option<String>,
+    /// Take the image from your docker or podman, and send it to the cluster
+    #[arg(long, requires = "image")]
+    pub local_image: bool,
     /// Command and its arguments, after '--'; a single argument with several words is a shell command
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
@@ -401,6 +404,9 @@ pub struct UpdateFlags {
     /// New image of the container
     #[arg(long)]
     pub image: Option<String>,
+    /// New image, which is sent to the cluster from your docker or podman
+    #[arg(long, value_name = "IMAGE", conflicts_with = "image")]
+    pub local_image: Option<String>,
     /// New command and its arguments, after '--'; a single argument with several words is a shell command
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,

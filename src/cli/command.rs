@@ -60,6 +60,9 @@ pub enum ClientCommand {
     /// Manage the settings of the cluster: ACME, backups, the audit log, the log sink, trusted networks
     #[command(subcommand)]
     Settings(commands::settings::SettingsCommand),
+    /// Push and list images that the cluster stores without a registry
+    #[command(subcommand, alias = "image")]
+    Images(commands::stored_images::ImagesCommand),
     /// Manage the logins with which agents pull private images
     #[command(subcommand)]
     Registry(commands::registries::RegistryCommand),
@@ -99,6 +102,7 @@ impl ClientCommand {
             Self::Quota(command) => Box::pin(commands::quotas::run(command)),
             Self::Cert(command) => Box::pin(commands::certificates::run(command)),
             Self::Settings(command) => Box::pin(commands::settings::run(command)),
+            Self::Images(command) => Box::pin(commands::stored_images::run(command)),
             Self::Registry(command) => Box::pin(commands::registries::run(command)),
             Self::Token(command) => Box::pin(commands::tokens::run(command)),
             Self::Datacenters(command) => Box::pin(commands::datacenters::run(command)),

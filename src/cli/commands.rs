@@ -33,6 +33,7 @@ pub(super) mod run;
 pub mod secrets;
 pub mod settings;
 pub(super) mod status;
+pub mod stored_images;
 pub mod tokens;
 pub(super) mod top;
 pub(super) mod update;

@@ -20,6 +20,7 @@ pub mod documents;
 mod exit;
 mod follow;
 mod groups;
+mod local_images;
 mod old_masters;
 pub mod output;
 

@@ -29,7 +29,7 @@ const EQUIVALENTS: [(&str, &str); 44] = [
     ("edit", "update APP --image IMAGE"),
     ("upgrade", "update APP --image IMAGE"),
     ("service update", "update APP --image IMAGE"),
-    ("images", "ps -o wide"),
+    ("build", "deploy FILE' or 'platformd images push IMAGE"),
     ("port", "ps' or 'platformd ps APP"),
     ("stats", "top"),
     ("history", "status APP' or 'platformd events APP"),
@@ -58,6 +58,8 @@ const EQUIVALENTS: [(&str, &str); 44] = [
 const LIST_COMMANDS: &[&str] = &[
     "agents",
     "cert",
+    "image",
+    "images",
     "context",
     "datacenters",
     "frameworks",

@@ -273,9 +273,20 @@ pub(crate) async fn upload(
     content_type: &str,
     body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static,
 ) -> Result<ResponseStream, ExitError> {
+    send_body(master, Method::POST, path, content_type, body).await
+}
+
+/// As [`upload`], with any method.
+pub(crate) async fn send_body(
+    master: &MasterClient,
+    method: Method,
+    path: &str,
+    content_type: &str,
+    body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static,
+) -> Result<ResponseStream, ExitError> {
     let mut body = Some(body);
     let send = |connection: MasterConnection| {
-        let request = Request::builder().method(Method::POST).header(header::CONTENT_TYPE, content_type);
+        let request = Request::builder().method(&method).header(header::CONTENT_TYPE, content_type);
         let body = body.take().ok_or_else(|| anyhow::anyhow!("an upload cannot be repeated"));
         async { Ok(ResponseStream::with_status(connection.send(request, path, body?).await?)) }
     };

@@ -47,6 +47,9 @@ pub struct DeployFlags {
     /// Read variables from this file instead of .env; may be repeated
     #[arg(long, value_name = "FILE", help_heading = COMPOSE_HEADING)]
     env_file: Vec<PathBuf>,
+    /// Build nothing; agents pull the 'image' of each service
+    #[arg(long, help_heading = COMPOSE_HEADING)]
+    no_build: bool,
     /// Also upgrade the services whose tag names another image by now
     #[arg(long, help_heading = COMPOSE_HEADING)]
     pull: bool,
@@ -75,9 +78,16 @@ pub(crate) async fn deploy(
         return started.follow(master, follow_flags).await;
     }
     let documents = Documents::of_apps(&flags.files)?;
-    let DeployFlags { files: _, dry_run, prune, name, profile, env_file, pull, with_registry_auth } = flags;
-    if name.is_some() || !profile.is_empty() || !env_file.is_empty() || *pull || *with_registry_auth {
-        let text = "--name, --profile, --env-file, --pull and --with-registry-auth are only for Compose files; remove them";
+    let DeployFlags { files: _, dry_run, prune, name, profile, env_file, no_build, pull, with_registry_auth } =
+        flags;
+    if name.is_some()
+        || !profile.is_empty()
+        || !env_file.is_empty()
+        || *no_build
+        || *pull
+        || *with_registry_auth
+    {
+        let text = "--name, --profile, --env-file, --no-build, --pull and --with-registry-auth are only for Compose files; remove them";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     print_warnings(&documents.warnings)?;

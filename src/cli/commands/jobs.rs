@@ -186,6 +186,9 @@ pub struct TaskFlags {
     /// Image of the container; without it the command runs as a plain process
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
+    /// Image that is sent to the cluster from your docker or podman
+    #[arg(long, value_name = "IMAGE", conflicts_with = "image")]
+    pub local_image: Option<String>,
     /// Network of the container: 'bridge', 'host', or the name of one of Docker [default: host for admins, else bridge]
     #[arg(long, value_name = "NETWORK")]
     pub network: Option<String>,
@@ -227,6 +230,7 @@ pub async fn run(command: JobCommand) -> Result<(), ExitError> {
                 check_run(name, &flags, retry)?;
             }
             let master = master.connect()?;
+            let flags = flags.with_pushed_image(&master).await?;
             if !flags.has_image_or_command() {
                 let missing =
                     || ExitError::new(exit_code::USAGE, "missing command, --image or the name of a job");
@@ -256,7 +260,8 @@ pub async fn run(command: JobCommand) -> Result<(), ExitError> {
             let (enabled, concurrency_policy) =
                 ((enable || disable).then_some(enable), concurrency.map(|it| it.to_uppercase()));
             let schedule = ScheduleChange { cron, timezone, enabled, concurrency_policy };
-            schedule_job(&master.connect()?, &name, &flags, &schedule).await
+            let master = master.connect()?;
+            schedule_job(&master, &name, &flags.with_pushed_image(&master).await?, &schedule).await
         }
         JobCommand::Deploy { master, files } => {
             let master = master.connect()?;

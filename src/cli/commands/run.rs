@@ -12,7 +12,7 @@ use crate::client::json::Json;
 use crate::follow::{ChangeKind, follow};
 use crate::output::screen::Screen;
 use crate::output::{now, print};
-use crate::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, old_masters};
+use crate::{ExitError, FollowFlags, OutputFormat, RunFlags, exit_code, local_images, old_masters};
 use platformd_core::api_types::error::ErrorCode;
 use platformd_core::domain::AppId;
 
@@ -21,8 +21,12 @@ pub(crate) async fn run(
     flags: &RunFlags,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    let (id, definition) = app_from_flags(flags)?;
+    let (id, mut definition) = app_from_flags(flags)?;
     old_masters::check_host_flags(master, &flags.hosts).await?;
+    let image = definition.pointer_mut("/container/docker/image").filter(|_| flags.local_image);
+    if let Some((image, local)) = image.zip(flags.image.as_ref()) {
+        *image = json!(local_images::push(master, local, Some(id.clone())).await?);
+    }
     let response = send_change(master, Method::POST, "/v2/apps", Some(Json::of(&definition))).await?;
     if response.status == StatusCode::CONFLICT && response.code != ErrorCode::HostInUse {
         let text = format!("app {id} exists; change it with 'platformd update {id}', or pass another --name");
@@ -79,6 +83,7 @@ mod tests {
     #[test]
     fn names_app_after_its_image_or_command() {
         let flags = |image: Option<&str>, command: &[&str]| RunFlags {
+            local_image: false,
             image: image.map(str::to_owned),
             command: command.iter().map(|part| (*part).to_owned()).collect(),
             port: vec![PortFlag { service: None, port: 80 }],

@@ -9,7 +9,7 @@ use crate::client::http::MasterClient;
 use crate::client::json::Json;
 use crate::definitions::{definition, replace};
 use crate::follow::follow;
-use crate::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, old_masters};
+use crate::{ExitError, FollowFlags, PortFlag, UpdateFlags, exit_code, local_images, old_masters};
 
 pub(crate) async fn update(
     master: &MasterClient,
@@ -23,9 +23,15 @@ pub(crate) async fn update(
         let text = "nothing to change; pass --image, --port, --host, --private, --env, --env-key, --secret, --cpus, --mem or a command after '--'";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
+    let mut image = flags.image.clone();
+    if let Some(local) = &flags.local_image {
+        // A misspelt app fails before the upload. Its definition is read afterwards, since it may change meanwhile.
+        apps::find(master, &id).await?;
+        image = Some(local_images::push(master, local, Some(id.clone())).await?);
+    }
     let app = apps::find(master, &id).await?;
     let mut definition: Value = definition(master, &id, &app.version).await?.decode(master)?;
-    change(&mut definition, flags)?;
+    change(&mut definition, &UpdateFlags { image, ..flags.clone() })?;
     old_masters::check_host_flags(master, &flags.hosts).await?;
     let locks: Vec<String> = app.deployments.iter().map(|it| it.id.clone()).collect();
     let force = force || is_stuck(master, &locks, std::slice::from_ref(&id)).await;

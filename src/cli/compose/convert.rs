@@ -1,5 +1,6 @@
 //! Makes a group of apps of a project. The result depends only on the [`Inputs`], so the same files give the same request.
 
+mod build;
 mod deployment;
 mod draft;
 mod field;
@@ -20,6 +21,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+pub use self::build::Build;
 use self::draft::Draft;
 use self::field::Field;
 use self::files::{FileError, Tree};
@@ -30,7 +32,9 @@ use super::project::Project;
 use crate::client::http::explain_code;
 use platformd_core::api_types::definitions::DeployRequest;
 use platformd_core::domain::container::parameter::needs_permission;
-use platformd_core::domain::{Access, AccessRole, AppId, RunSpec, Violation, confinement, validate};
+use platformd_core::domain::{
+    Access, AccessRole, AppId, Architecture, RunSpec, Violation, confinement, validate,
+};
 use platformd_wire::app::{decode_app, warnings_about};
 
 const EXTENSION: &str = "x-platformd";
@@ -87,6 +91,8 @@ pub struct Cluster {
     pub has_memory_quota: bool,
     /// The host name of each agent, which is often an address, and the name of its machine.
     pub machines: BTreeMap<String, String>,
+    /// Of the agents that run containers.
+    pub architectures: BTreeSet<Architecture>,
 }
 
 pub struct Inputs<'a> {
@@ -99,6 +105,8 @@ pub struct Inputs<'a> {
     pub logins: &'a BTreeMap<String, Vec<u8>>,
     /// The new digests of the apps whose tags have moved.
     pub moved_tags: &'a BTreeMap<AppId, String>,
+    /// The images of the apps whose [`Converted::builds`] have run. `None` if nothing is to be built.
+    pub built: Option<&'a BTreeMap<AppId, String>>,
     pub read: &'a dyn Fn(&Path) -> Result<Tree, FileError>,
 }
 
@@ -106,6 +114,8 @@ pub struct Inputs<'a> {
 pub struct Converted {
     group: AppId,
     pub services: Vec<Service>,
+    /// Until they have run, their apps have placeholders as images.
+    pub builds: Vec<Build>,
     secrets: BTreeMap<String, Vec<u8>>,
 }
 
@@ -190,8 +200,9 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
     let aliases = networks::aliases(&services, &ids);
     let service_ports = ports::ServicePorts::new(&services, &ids, inputs);
     let mut shared = mounts::SharedMounts::default();
+    let builds = inputs.built.map(|_| build::plan(root, &services, &ids, inputs)).unwrap_or_default();
     let mut converted =
-        Converted { group: inputs.group.clone(), services: Vec::new(), secrets: BTreeMap::new() };
+        Converted { group: inputs.group.clone(), services: Vec::new(), builds, secrets: BTreeMap::new() };
     for (service, id) in services.iter().filter_map(|service| Some((*service, ids.get(service.key)?))) {
         let awaited = |condition: &str| {
             let mut conditions =
@@ -201,7 +212,7 @@ fn convert_project<'a>(root: Field<'a>, inputs: &'a Inputs<'a>) -> Converted {
         check_keys(service);
         let mut app = Draft::new(id.clone(), service, inputs);
         app.add_labels();
-        app.add_image(is_complete);
+        app.add_image(is_complete, converted.builds.iter().any(|build| build.apps.contains(id)));
         app.add_command();
         app.add_environment();
         app.add_options();

@@ -168,11 +168,10 @@ fn deployer_gets_a_stable_port_and_all_problems_at_once() {
         vec![("PLATFORMD_TOKEN", token.lines().find(|it| it.starts_with("pdt_")).unwrap().to_owned())];
     shop.run("deploy . --name blog", 2, &["your token covers only /shop"]);
 
-    let bad =
-        "    cap_add: [SYS_ADMIN]\n    enviroment: {}\n  db:\n    build: .\n    volumes: ['/srv:/srv']\n";
+    let bad = "    cap_add: [SYS_ADMIN]\n    enviroment: {}\n  db:\n    build: {contxt: .}\n    volumes: ['/srv:/srv']\n";
     shop.write("compose.yaml", &(web(80) + bad));
     let expected =
-        [":7: cap_add: reaches the host", ":8: enviroment: unknown key", ":10: build", ":11: volumes"];
+        [":7: cap_add: reaches the host", ":8: enviroment: unknown key", ":10: contxt", ":11: volumes"];
     let refused = shop.run("deploy .", 2, &expected);
     assert_eq!(refused.lines().filter(|line| line.starts_with("error: ")).count(), 4, "{refused}");
     shop.write("compose.yaml", &(web(80) + "    labels: {HAPROXY_0_BACKEND_HEAD: x}\n"));

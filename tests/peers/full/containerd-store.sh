@@ -7,20 +7,9 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
 source tests/peers/common.bash
+# shellcheck source=tests/peers/full/engine.bash
+source tests/peers/full/engine.bash
 not_run() { echo "NOT RUN: containerd's image store: $1" >&2; exit 77; }
-
-unpack_engine() {
-    local mirror package options
-    # shellcheck disable=SC2016 # The placeholder is apt's.
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | head -n 1)
-    mkdir -p "$dir/apt/lists/partial" "$dir/apt/packages"
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >"$dir/apt/sources.list"
-    options=(-qq -o "Dir::Etc::SourceList=$dir/apt/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$dir/apt/lists"
-        -o "Dir::Cache=$dir/apt" -o APT::Sandbox::User=root)
-    apt-get "${options[@]}" update || return
-    (cd "$dir/apt/packages" && apt-get "${options[@]}" download docker.io containerd runc tini libc6 libseccomp2) || return
-    for package in "$dir"/apt/packages/*.deb; do dpkg -x "$package" "$ENGINE_PACKAGES"; done
-}
 
 # The script starts again as process 1 of its namespaces, so that nothing outlives it.
 if [ $$ != 1 ]; then

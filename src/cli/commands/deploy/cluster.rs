@@ -15,7 +15,7 @@ use platformd_core::api_types::endpoints::EndpointList;
 use platformd_core::api_types::error::Reference;
 use platformd_core::api_types::quotas::QuotaList;
 use platformd_core::api_types::volumes::VolumeList;
-use platformd_core::domain::{Access, AppId, RunSpec, VolumeStatus};
+use platformd_core::domain::{Access, AppId, Architecture, RunSpec, VolumeStatus};
 use platformd_wire::app::decode_app;
 
 pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster, ExitError> {
@@ -42,6 +42,9 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
     let mounted = apps.values().flat_map(RunSpec::project_volumes).map(|(name, _)| name.to_owned());
     let directories = mounted.chain(stored.flat_map(|volume| volume.directories)).collect();
     let AgentList { agents, .. } = get(master, "/v1/agents").await?;
+    let engines = agents.iter().filter(|agent| agent.has_docker);
+    let architectures =
+        engines.filter_map(|agent| Architecture::parse(agent.architecture.as_ref()?)).collect();
     let machines = agents.into_iter().filter_map(|it| Some((it.hostname, it.machine?))).collect();
     Ok(Cluster {
         access: Access { role, scope },
@@ -51,6 +54,7 @@ pub(super) async fn read(master: &MasterClient, group: &AppId) -> Result<Cluster
         directories,
         has_memory_quota,
         machines,
+        architectures,
     })
 }
 

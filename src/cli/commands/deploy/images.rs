@@ -13,6 +13,7 @@ use crate::{ExitError, exit_code};
 use platformd_core::api_types::images::ImageList;
 use platformd_core::domain::container::parameter::DockerParameter;
 use platformd_core::domain::image::ImageDetails;
+use platformd_core::domain::stored_image::is_in_cluster_registry;
 use platformd_core::domain::{AppId, ImageName, RunSpec};
 
 const CONCURRENT_REQUESTS: usize = 8;
@@ -26,10 +27,11 @@ pub(super) async fn moved_tags(
     let ImageList { images, .. } = get(master, "/v1/images").await?;
     let mut moved = BTreeMap::new();
     for Service { id, spec, .. } in &converted.services {
-        // A new name is pulled anyway, and a digest does not move.
+        // A new name is pulled anyway. Neither a digest nor the name of a stored image moves.
         let image = spec
             .as_ref()
             .and_then(RunSpec::image)
+            .filter(|it| !is_in_cluster_registry(it))
             .filter(|it| cluster.apps.get(id).and_then(RunSpec::image) == Some(it));
         let Some(image) = image.filter(|it| ImageName::parse(it).is_some_and(|name| name.digest.is_none()))
         else {

@@ -18,6 +18,7 @@ use crate::{ExitError, exit_code};
 use platformd_base::env::text;
 use platformd_core::domain::ImageName;
 use platformd_core::domain::image::DEFAULT_REGISTRY;
+use platformd_core::domain::stored_image::CLUSTER_REGISTRY;
 
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
@@ -64,7 +65,8 @@ pub(super) async fn read(converted: &Converted) -> Result<BTreeMap<String, Vec<u
         Json::parse(text::read(&path, CONFIG_BYTES_MAX).map_err(unreadable)?.as_bytes()).decode_or_default();
     let images =
         converted.services.iter().filter_map(|service| ImageName::parse(service.spec.as_ref()?.image()?));
-    let registries: BTreeSet<&str> = images.map(|image| image.registry()).collect();
+    let registries: BTreeSet<&str> =
+        images.map(|image| image.registry()).filter(|it| *it != CLUSTER_REGISTRY).collect();
     let mut logins = BTreeMap::new();
     for registry in &registries {
         let server = if *registry == DEFAULT_REGISTRY { DEFAULT_SERVER } else { registry };
@@ -79,7 +81,7 @@ pub(super) async fn read(converted: &Converted) -> Result<BTreeMap<String, Vec<u
             logins.insert((*registry).to_owned(), config.to_string().into_bytes());
         }
     }
-    if logins.is_empty() {
+    if logins.is_empty() && !registries.is_empty() {
         let text = format!("has no login to {}; run 'docker login'", Vec::from_iter(registries).join(" or "));
         return Err(invalid(&path.display().to_string(), &text));
     }

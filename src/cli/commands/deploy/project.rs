@@ -18,7 +18,7 @@ use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
 use crate::output::print;
 use crate::output::screen::confirm_despite_pipe;
-use crate::{ExitError, FollowFlags, exit_code};
+use crate::{ExitError, FollowFlags, exit_code, local_images};
 use platformd_base::env::text;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
 use platformd_core::api_types::error::{ErrorBody, ErrorCode};
@@ -97,12 +97,15 @@ impl LoadedProject {
         cluster: &Cluster,
         logins: &BTreeMap<String, Vec<u8>>,
         moved_tags: &BTreeMap<AppId, String>,
+        built: &BTreeMap<AppId, String>,
     ) -> (Converted, Problems) {
         let Self { project, group, flags, .. } = self;
         let mut problems = Problems::default();
         (problems.errors, problems.warnings) = (self.errors.clone(), self.warnings.clone());
         let read = |path: &Path| read_tree(path, &project.directory);
-        let inputs = Inputs { project, group, cluster, prune: flags.prune, logins, moved_tags, read: &read };
+        let built = Some(built).filter(|_| !flags.no_build);
+        let inputs =
+            Inputs { project, group, cluster, prune: flags.prune, logins, moved_tags, built, read: &read };
         (convert(&inputs, &mut problems), problems)
     }
 
@@ -111,7 +114,7 @@ impl LoadedProject {
         if self.errors.is_empty() {
             return Ok(());
         }
-        report(&self.convert(&Cluster::default(), &BTreeMap::new(), &BTreeMap::new()).1)
+        report(&self.convert(&Cluster::default(), &BTreeMap::new(), &BTreeMap::new(), &BTreeMap::new()).1)
     }
 
     /// Starts the deployment. `None` after a dry run. `api_ports` are ports that no app can get.
@@ -125,24 +128,29 @@ impl LoadedProject {
         api_ports: BTreeSet<u16>,
     ) -> Result<Option<StartedProject>, ExitError> {
         let (flags, mut logins, mut moved_tags) = (&self.flags, BTreeMap::new(), BTreeMap::new());
-        let cluster = match cluster::read(master, &self.group).await {
+        let mut cluster = match cluster::read(master, &self.group).await {
             Ok(cluster) => Cluster { api_ports, ..cluster },
             Err(error) => return self.check_files().and(Err(error)),
         };
-        let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags);
+        let (mut converted, problems) = self.convert(&cluster, &logins, &moved_tags, &BTreeMap::new());
         report(&problems)?;
+        self.check_omitted(master, &converted, &cluster, force)?;
         if flags.with_registry_auth {
             logins = logins::read(&converted).await?;
         }
         if flags.pull {
             moved_tags = images::moved_tags(master, &converted, &cluster).await?;
         }
-        if flags.with_registry_auth || flags.pull {
-            let (again, problems) = self.convert(&cluster, &logins, &moved_tags);
+        let built = local_images::build(master, &converted.builds, flags.dry_run).await?;
+        if !built.is_empty() {
+            // The apps may have changed during the builds.
+            cluster = Cluster { api_ports: cluster.api_ports, ..cluster::read(master, &self.group).await? };
+        }
+        if flags.with_registry_auth || flags.pull || !built.is_empty() {
+            let (again, problems) = self.convert(&cluster, &logins, &moved_tags, &built);
             problems.check()?;
             converted = again;
         }
-        self.check_omitted(master, &converted, &cluster, force)?;
         let request = DeployRequest { dry_run: flags.dry_run, prune: flags.prune, ..converted.request() };
         let response = submit(master, request, force).await?;
         if response.status == StatusCode::NOT_FOUND {

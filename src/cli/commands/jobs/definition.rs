@@ -14,7 +14,7 @@ use crate::client::json::Json;
 use crate::client::metronome::Schedule;
 use crate::documents::{Documents, Scope, print_warnings};
 use crate::output::print;
-use crate::{ExitError, exit_code};
+use crate::{ExitError, exit_code, local_images};
 use platformd_core::domain::Timestamp;
 
 /// Id of the schedules that `job schedule` creates.
@@ -32,7 +32,15 @@ pub(super) struct ScheduleChange {
 
 impl TaskFlags {
     pub(super) fn has_image_or_command(&self) -> bool {
-        self.image.is_some() || !self.command.is_empty()
+        self.image.is_some() || self.local_image.is_some() || !self.command.is_empty()
+    }
+
+    /// Sends the local image, if there is one, and names it in `image`.
+    pub(super) async fn with_pushed_image(mut self, master: &MasterClient) -> Result<Self, ExitError> {
+        if let Some(local) = self.local_image.take() {
+            self.image = Some(local_images::push(master, &local, None).await?);
+        }
+        Ok(self)
     }
 
     /// The definition of a new job.

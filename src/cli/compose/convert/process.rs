@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::draft::Draft;
 use super::field::Field;
-use platformd_core::domain::{ImageName, secret_name};
+use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, secret_name};
 
 /// Has the digest for which `--pull` has last upgraded the app. Its change makes a new version.
 const PULLED_LABEL: &str = "compose.pulled";
@@ -50,21 +50,27 @@ const FLAGS: [(&str, &str); 3] =
     [("oom_kill_disable", "oom-kill-disable"), ("read_only", "read-only"), ("stdin_open", "interactive")];
 
 impl<'a> Draft<'a> {
-    pub(super) fn add_image(&mut self, is_complete: bool) {
+    pub(super) fn add_image(&mut self, is_complete: bool, is_built: bool) {
         let (image, build) = (self.service.get("image"), self.service.get("build"));
         let name = image.text();
         match &name {
+            None if is_built => {}
             None if build.node.is_some() => {
-                build.error(
-                    "images are not built yet; build it, push it to a registry, and name it in 'image'",
-                );
+                build.error("--no-build needs an 'image'; name one, or omit the flag");
             }
             None if !is_complete => {}
-            None => self.service.error("has no image; name one in 'image'"),
+            None => self.service.error("has no image; name one in 'image', or add 'build'"),
             Some(name) if ImageName::parse(name).is_none_or(|it| it.tag == Some("")) => {
                 image.error("expected [REGISTRY/]NAME[:TAG][@DIGEST]; check the variables in it");
             }
-            Some(_) => build.warn_if_set("is not built; agents pull 'image', so push it first"),
+            Some(_) => {}
+        }
+        if is_built {
+            let placeholder = StoredImageName::new(&self.id, Architecture::Amd64, Digest([0; 32]));
+            let placeholder =
+                placeholder.map_err(|error| self.service.error(error)).map(|name| name.to_string());
+            let name = self.inputs.built.and_then(|built| built.get(&self.id)).cloned().or(placeholder.ok());
+            return self.set("/container/docker/image", name.unwrap_or_default(), build.or(image));
         }
         // The placeholder lets the rest of the definition be checked.
         let name = name.unwrap_or_else(|| "missing".to_owned());

@@ -14,6 +14,7 @@ struct Shop {
     prune: bool,
     logins: BTreeMap<String, Vec<u8>>,
     moved_tags: BTreeMap<AppId, String>,
+    built: Option<BTreeMap<AppId, String>>,
 }
 
 fn id(path: &str) -> AppId {
@@ -23,7 +24,14 @@ fn id(path: &str) -> AppId {
 impl Shop {
     fn new() -> Self {
         let (dir, cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
-        Self { dir, cluster, prune: false, logins: BTreeMap::new(), moved_tags: BTreeMap::new() }
+        Self {
+            dir,
+            cluster,
+            prune: false,
+            logins: BTreeMap::new(),
+            moved_tags: BTreeMap::new(),
+            built: Some(BTreeMap::new()),
+        }
     }
 
     fn of_deployer() -> Self {
@@ -46,8 +54,16 @@ impl Shop {
         let project = &project.unwrap_or_else(|| panic!("{problems:?}"));
         let Self { cluster, prune, logins, moved_tags, .. } = self;
         let read = |path: &Path| read_tree(path, &project.directory);
-        let inputs =
-            Inputs { project, group: &id("/shop"), cluster, prune: *prune, logins, moved_tags, read: &read };
+        let inputs = Inputs {
+            project,
+            group: &id("/shop"),
+            cluster,
+            prune: *prune,
+            logins,
+            moved_tags,
+            built: self.built.as_ref(),
+            read: &read,
+        };
         (convert(&inputs, &mut problems), problems)
     }
 
@@ -103,6 +119,7 @@ impl Deployed {
     }
 }
 
+mod builds;
 mod data;
 mod ports;
 
@@ -211,7 +228,7 @@ fn converts_resources_placement_and_options() {
 fn names_all_problems_with_their_lines() {
     let text = "services:
   web:
-    build: .
+    build: {contxt: .}
     restrat: always
     dns: 1.1.1.1
     network_mode: service:db
@@ -230,7 +247,7 @@ networks:
   lan: {driver: macvlan}
 ";
     let expected = [
-        (3, "build: images are not built"),
+        (3, "did you mean 'context'?"),
         (4, "did you mean 'restart'?"),
         (5, "would not resolve"),
         (6, "use a pod"),

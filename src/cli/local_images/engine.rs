@@ -1,0 +1,102 @@
+//! Runs the caller's `docker` or `podman`.
+
+use std::fs::File;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::archive::temporary_file;
+use crate::compose::convert::Build;
+use crate::{ExitError, exit_code};
+use platformd_base::env::random_uuid;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Engine {
+    Docker,
+    Podman,
+}
+
+impl Engine {
+    pub(super) fn find() -> Result<Self, ExitError> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_installed =
+            |it: &Self| std::env::split_paths(&path).any(|dir| dir.join(it.program()).is_file());
+        [Self::Docker, Self::Podman].into_iter().find(is_installed).ok_or_else(|| {
+            ExitError::new(
+                exit_code::FAILED,
+                "local images need the program docker or podman; install one of them",
+            )
+        })
+    }
+
+    fn program(self) -> &'static str {
+        match self {
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        }
+    }
+
+    /// Its output goes to the standard error, so that ours stays usable in scripts.
+    fn command(self) -> Command {
+        let mut command = Command::new(self.program());
+        command.stdin(Stdio::null()).stdout(io::stderr()).kill_on_drop(true);
+        command
+    }
+
+    fn check(self, status: io::Result<ExitStatus>, failure: String) -> Result<(), ExitError> {
+        match status {
+            Ok(status) if status.success() => Ok(()),
+            Ok(_) => Err(ExitError::new(exit_code::FAILED, failure)),
+            Err(error) => {
+                Err(ExitError::new(exit_code::FAILED, format!("cannot run {}: {error}", self.program())))
+            }
+        }
+    }
+
+    /// Returns the archive of the image.
+    pub(super) async fn save(self, image: &str) -> Result<File, ExitError> {
+        let file = temporary_file()?;
+        let saving =
+            async { self.command().args(["save", "--", image]).stdout(file.try_clone()?).status().await };
+        let program = self.program();
+        let failure = format!(
+            "cannot read the image {image} from {program}, which says why above; '{program} images' lists yours"
+        );
+        self.check(saving.await, failure).map(|()| file)
+    }
+
+    /// Returns the archive of the new image.
+    pub(super) async fn build(self, build: &Build) -> Result<File, ExitError> {
+        // Another build may move the other tags, and a builder that keeps its result to itself would leave them outdated.
+        let own_tag = format!("platformd-build:{}", random_uuid().simple());
+        let mut command = self.command();
+        command.arg("build").args(&build.recipe.options).envs(&build.recipe.variables);
+        command.args(build.tags.iter().chain([&own_tag]).map(|tag| format!("--tag={tag}")));
+        // An attestation makes an index of the image. Podman's own format has no HEALTHCHECK.
+        command
+            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
+            .args((self == Self::Podman).then_some("--format=docker"));
+        if build.recipe.dockerfile_text.is_some() {
+            command.arg("--file=-").stdin(Stdio::piped());
+        }
+        let building = async {
+            let mut child = command.args(["--", &build.recipe.context]).spawn()?;
+            if let Some((mut input, text)) = child.stdin.take().zip(build.recipe.dockerfile_text.as_ref()) {
+                let _status_tells_more = input.write_all(text.as_bytes()).await;
+            }
+            child.wait().await
+        };
+        let Build { place, service, .. } = build;
+        let failure = format!(
+            "{place}: the build of {service} failed, as {} says above; no app was changed",
+            self.program()
+        );
+        self.check(building.await, failure)?;
+        let saved = self.save(&own_tag).await;
+        let _best_effort =
+            self.command().args(["rmi", &own_tag]).stdout(Stdio::null()).stderr(Stdio::null()).status().await;
+        saved
+    }
+}
