@@ -223,8 +223,12 @@ fn service(setup: &Setup<'_>, service_port: u16, mode: TrafficMode, names: &[Str
         port: *port,
         weight: 1,
     });
-    let hosts =
-        names.iter().map(|host| HostRoute { host: host.clone(), path: String::new(), redirects: false });
+    let hosts = names.iter().map(|host| HostRoute {
+        host: host.clone(),
+        path: String::new(),
+        redirects: false,
+        target: None,
+    });
     let exposure = Exposure { hosts: hosts.collect(), is_withheld: !names.is_empty(), ..Exposure::default() };
     ServiceRoutes {
         service_port,

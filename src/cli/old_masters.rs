@@ -32,7 +32,7 @@ const POLLED: &str = "polled";
 /// Such a leader would store the labels of ports and ignore them, which leaves a private port open.
 pub(super) async fn check_host_flags(master: &MasterClient, flags: &HostFlags) -> Result<(), ExitError> {
     if flags.adds_labels() && get_optional::<IgnoredAny>(master, "/v1/apps").await?.is_none() {
-        return Err(needs_upgrade(master, "--host and --private"));
+        return Err(needs_upgrade(master, "--host, --private and the other flags of ports"));
     }
     Ok(())
 }

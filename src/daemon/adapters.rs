@@ -256,7 +256,11 @@ impl api::AvailabilitySource for AvailabilitySource {
     }
 
     fn ingresses(&self, state: &ClusterState) -> Ingresses {
-        Ingresses { reports: self.proxies.ingresses(state), app_hosts: self.proxies.app_hosts() }
+        Ingresses {
+            reports: self.proxies.ingresses(state),
+            app_hosts: self.proxies.app_hosts(),
+            password_problems: self.proxies.password_problems(),
+        }
     }
 
     fn pulls(&self) -> Vec<crate::domain::PullProgress> {

@@ -115,9 +115,14 @@ fn read(CertificateFiles { chain, key }: &CertificateFiles) -> Contents {
 
 fn parse(files: &CertificateFiles, contents: &Contents) -> Result<ServerCertificate, String> {
     let (chain, key) = contents.as_ref().map_err(String::clone)?;
-    ServerCertificate::from_pem(chain, key).map_err(|error| {
+    let certificate = ServerCertificate::from_pem(chain, key).map_err(|error| {
         format!("--tls-cert {} and --tls-key {}: {error}", files.chain.display(), files.key.display())
-    })
+    })?;
+    let checked = crate::transport::CheckedChain::parse(chain, key, SystemClock.now_millis() / 1_000);
+    if let Some(problem) = checked.map_or_else(|error| Some(error.to_string()), |checked| checked.warning) {
+        tracing::warn!(file = %files.chain.display(), problem, "clients may refuse the chain of --tls-cert");
+    }
+    Ok(certificate)
 }
 
 fn expiry(certificate: &ServerCertificate) -> Timestamp {

@@ -81,6 +81,7 @@ pub(super) fn request(uri: &str) -> Result<impl Read + use<>, String> {
         .build();
     let config = ureq::Agent::config_builder()
         .tls_config(tls)
+        .proxy(platformd_base::transport::outbound_proxy(uri.to_ascii_lowercase().starts_with("https:")))
         .redirect_auth_headers(RedirectAuthHeaders::SameHost)
         .timeout_resolve(Some(STALL_TIMEOUT))
         .timeout_connect(Some(CONNECT_TIMEOUT))

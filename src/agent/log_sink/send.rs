@@ -16,7 +16,7 @@ use super::buffer::{Buffer, LogLine};
 use super::encode;
 use super::target::{Kind, LogTarget};
 use platformd_base::env::net::TcpStream;
-use platformd_base::transport::send_http;
+use platformd_base::transport::{connect_outbound, send_http};
 
 /// Pause between batches, unless lines for a full batch are waiting.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
@@ -203,7 +203,11 @@ fn shorten(text: &str) -> String {
 }
 
 async fn connect(target: &LogTarget) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-    let stream = TcpStream::connect(target.address.as_str()).await?;
+    let stream = if target.uses_proxy {
+        connect_outbound(&target.address, target.tls.is_some()).await?
+    } else {
+        TcpStream::connect(target.address.as_str()).await?
+    };
     let Some(tls) = &target.tls else { return Ok(Either::Left(stream)) };
     let stream = tls.connector.connect(target.host(), stream).await.map_err(|error| {
         io::Error::other(format!("TLS handshake failed: {error}; check the port and ca-file of log-sink"))

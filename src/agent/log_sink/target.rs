@@ -15,6 +15,7 @@ pub struct LogTarget {
     /// Value of the `Authorization` header.
     pub(super) authorization: Option<String>,
     pub(super) tls: Option<Tls>,
+    pub(super) uses_proxy: bool,
 }
 
 #[derive(Clone)]
@@ -45,8 +46,9 @@ impl LogTarget {
     /// # Errors
     /// If the URL is invalid, or the certificates cannot be read. The message says what is expected.
     pub fn parse(url: &str) -> Result<Self, &'static str> {
-        let LogSinkUrl { kind, address, authorization, has_tls, ca_file } = LogSinkUrl::parse(url)?;
-        Ok(Self { kind, address, authorization, tls: has_tls.then(|| tls(ca_file)).transpose()? })
+        let LogSinkUrl { kind, address, authorization, has_tls, ca_file, uses_proxy } =
+            LogSinkUrl::parse(url)?;
+        Ok(Self { kind, address, authorization, uses_proxy, tls: has_tls.then(|| tls(ca_file)).transpose()? })
     }
 
     /// Without the brackets of an IPv6 address.

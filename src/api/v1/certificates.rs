@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
 use platformd_base::env::blocking;
-use platformd_base::transport::PemCertificate;
+use platformd_base::transport::CheckedChain;
 use platformd_core::api_types::certificates::{
     CertificateList, CertificateReasonKind, CertificateRequest, CertificateResult, CertificateSourceKind,
     HostCertificateInfo, OwnCertificateInfo,
@@ -87,6 +87,8 @@ fn host_info(status: &HostStatus<'_>) -> HostCertificateInfo {
         needs_attention: status.needs_attention(),
         reason,
         message: status.note(),
+        is_ordering: status.order.is_some_and(|order| order.error.is_none()),
+        order_error: status.order.and_then(|order| order.error.clone()),
     }
 }
 
@@ -103,8 +105,10 @@ pub(super) async fn add(
             "Expected a JSON object with two PEM texts, 'chain' and 'key'.",
         )
     })?;
-    let pem = blocking(move || PemCertificate::parse(&request.chain, &request.key)).await;
-    let pem = pem.map_err(|error| ServiceError::Invalid(format!("Cannot use the certificate: {error}.")))?;
+    let now = context.now().as_millis() / 1_000;
+    let checked = blocking(move || CheckedChain::parse(&request.chain, &request.key, now)).await;
+    let CheckedChain { certificate: pem, warning } =
+        checked.map_err(|error| ServiceError::Invalid(format!("Cannot use the certificate: {error}.")))?;
     let [not_before, not_after] = [pem.not_before, pem.not_after].map(Timestamp::from_seconds);
     let (key, names) = (Plaintext::new(pem.key.into_bytes()), pem.names);
     let new = NewCertificate { chain: pem.chain, key, names: names.clone(), not_before, not_after };
@@ -114,6 +118,7 @@ pub(super) async fn add(
         .take(NOTED_MAX)
         .map(|name| format!("only the replaced certificate had the name {name}"))
         .collect();
+    warnings.extend(warning);
     if !context.service.keyring().has_keys() {
         warnings.push(
             "the key is stored in the clear; start the masters with --cluster-secret-file to encrypt it"
@@ -122,6 +127,25 @@ pub(super) async fn add(
     }
     let status = if replaced.is_some() { StatusCode::OK } else { StatusCode::CREATED };
     Ok((status, Json(CertificateResult { certificate: own_info(name, names, not_after), warnings })))
+}
+
+/// `POST /v1/certificates/HOST/renew`
+pub(super) async fn renew(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    Path(host): Path<String>,
+) -> Result<(StatusCode, Json<HostCertificateInfo>), ApiError> {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    caller.note_object(host.as_str());
+    let ingresses = context.ingresses(&context.store().snapshot()).unwrap_or_default();
+    let has_http = ingresses.reports.iter().any(|(_, report)| report.http.is_some());
+    let apps = context.service.renew_certificate(&caller, &host, has_http).await?;
+    let state = context.store().snapshot();
+    let statuses = host_statuses(&state, &apps, context.now());
+    let status = statuses.iter().find(|status| status.host == host);
+    let status = status
+        .ok_or_else(|| ServiceError::NotFound(format!("No app has the host name '{host}' any more.")))?;
+    Ok((StatusCode::ACCEPTED, Json(host_info(status))))
 }
 
 /// `DELETE /v1/certificates/NAME`

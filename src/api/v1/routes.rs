@@ -104,6 +104,8 @@ pub(crate) fn all() -> Vec<Route> {
             .or(201, "Created", "CertificateResult"),
         route("DELETE /v1/certificates/{name}", Admin, certificates::delete, "Delete an added certificate")
             .ok("CertificateResult"),
+        route("POST /v1/certificates/{name}/renew", Admin, certificates::renew, "Order a certificate now")
+            .responds(202, "HostCertificate"),
         route("GET /v1/definitions", View, definitions::show, "Show a definition without its defaults")
             .scoped(Filtered)
             .query("app stale")

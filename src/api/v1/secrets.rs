@@ -64,11 +64,16 @@ fn describe(state: &ClusterState, caller: &Caller, is_locked: bool) -> Vec<Secre
             apps: Vec::new(),
             apps_with_earlier_value: Vec::new(),
             apps_with_volumes: Vec::new(),
+            protected_apps: Vec::new(),
             jobs: Vec::new(),
             users_omitted: users.len().saturating_sub(USERS_MAX),
         };
         for user in users.into_iter().take(USERS_MAX) {
             match user {
+                SecretUser::App(app) if state.current(app).is_some_and(|it| !it.spec.has_secret(name)) => {
+                    info.protected_apps.push(app.to_string());
+                    info.apps.push(app.to_string());
+                }
                 SecretUser::App(app) => {
                     let is_earlier =
                         state.current(app).is_some_and(|it| state.keeps_earlier_secret(it, name));
@@ -160,6 +165,7 @@ async fn set(
 /// Nobody can read the value later to find these.
 fn value_warning(value: &[u8]) -> Option<&'static str> {
     match value {
+        _ if platformd_core::domain::parse_password_file(value).is_ok() => None,
         [0xef, 0xbb, 0xbf, ..] => Some(
             "the value starts with a byte order mark, which tasks get, too; save it as UTF-8 without one",
         ),

@@ -1,35 +1,24 @@
 //! The client of an ACME server (RFC 8555), for one name per order and challenges of the type HTTP-01.
 
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+mod http;
+
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
-use hyper::header::{HOST, RETRY_AFTER};
-use hyper::{Request, Uri};
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient, Identifier,
-    NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use tokio::time::sleep;
 
+use self::http::Http;
 use super::certificate::signing_request;
-use super::{HandshakeProblem, HttpsConnector, PemCertificate, send_http};
-use crate::env::net::TcpStream;
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The largest response is a chain of a few KiB.
-const RESPONSE_BYTES_MAX: usize = 64 << 10;
+use super::{HttpsConnector, PemCertificate, pem};
 
 /// Tokens have 43 characters.
 const TOKEN_BYTES_MAX: usize = 256;
 
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 86_400);
-
-/// The wait after a rate limit for which the server names none.
-const RATE_LIMIT_WAIT: Duration = Duration::from_secs(3_600);
+/// Once a certificate may exist, a request that fails for a passing reason is repeated after each of these pauses.
+const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
 /// For the validation, and again for the certificate.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
@@ -41,13 +30,44 @@ pub struct AcmeError {
     pub message: String,
     /// Zero unless the server asks for a wait.
     pub retry_after: Duration,
+    pub kind: AcmeErrorKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AcmeErrorKind {
+    /// The same request may succeed later.
+    Passing,
+    /// The same, and the wait applies to all names.
+    ServerBusy,
     /// The server does not know the account, so a new one is needed.
-    pub is_account_unknown: bool,
+    AccountUnknown,
+    /// In answer to a new order, this means that the account was deactivated.
+    Unauthorized,
+    /// The order cannot succeed any more.
+    Refused,
+}
+
+impl AcmeErrorKind {
+    pub fn is_passing(self) -> bool {
+        matches!(self, Self::Passing | Self::ServerBusy)
+    }
+}
+
+/// What the server says about the renewal of a certificate. Source: RFC 9773, section 4.2.
+pub struct RenewalAdvice {
+    /// Start and end, in seconds since the Unix epoch.
+    pub window: (i64, i64),
+    /// When to ask again.
+    pub retry_after: Duration,
 }
 
 impl AcmeError {
     pub fn new(message: impl ToString) -> Self {
-        Self { message: message.to_string(), retry_after: Duration::ZERO, is_account_unknown: false }
+        Self { message: message.to_string(), retry_after: Duration::ZERO, kind: AcmeErrorKind::Passing }
+    }
+
+    fn of_kind(kind: AcmeErrorKind, message: impl ToString) -> Self {
+        Self { kind, ..Self::new(message) }
     }
 }
 
@@ -80,30 +100,96 @@ impl AcmeClient {
             NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
         let builder = Account::builder_with_http(Box::new(http.clone()));
         let created = builder.create(&account, self.directory.clone(), None).await;
-        serde_json::to_vec(&created.map_err(|error| http.describe(error))?.1).map_err(AcmeError::new)
+        serde_json::to_vec(&created.map_err(|error| http.describe(error, None))?.1).map_err(AcmeError::new)
     }
 
-    /// Creates an order. The server validates nothing yet.
-    pub async fn order(&self, credentials: &[u8], host: &str) -> Result<AcmeOrder, AcmeError> {
-        let http = self.http();
-        let credentials = serde_json::from_slice(credentials).map_err(|_| AcmeError {
-            is_account_unknown: true,
-            ..AcmeError::new("the stored account is damaged")
-        })?;
+    /// Creates an order. The server validates nothing yet. `replaced` is the chain that this server has issued for the name.
+    pub async fn order(
+        &self,
+        credentials: &[u8],
+        host: &str,
+        replaced: Option<&str>,
+    ) -> Result<AcmeOrder, AcmeError> {
+        let (account, http) = self.account(credentials).await?;
+        let names = [Identifier::Dns(host.to_owned())];
+        let mut order = None;
+        if let Some(id) = replaced.and_then(identifier) {
+            // The server may lack renewal information, or know another replacement or another account for the certificate.
+            let created = account.new_order(&NewOrder::new(&names).replaces(id)).await;
+            match created.map_err(|error| http.describe(error, Some(host))) {
+                Err(error) if !error.retry_after.is_zero() => return Err(error),
+                created => order = created.ok(),
+            }
+        }
         let created = async {
-            let account =
-                Account::builder_with_http(Box::new(http.clone())).from_credentials(credentials).await?;
-            let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+            let mut order = match order {
+                Some(order) => order,
+                None => account.new_order(&NewOrder::new(&names)).await?,
+            };
             let challenge = pending_challenge(&mut order, false).await?;
             Ok((order, challenge))
         };
-        let (order, challenge) = created.await.map_err(|error| http.describe(error))?;
+        let (order, challenge) = created.await.map_err(|error| http.describe(error, Some(host)))?;
         Ok(AcmeOrder { challenge, host: host.to_owned(), order, http })
     }
 
-    fn http(&self) -> Http {
-        Http { connector: self.connector.clone(), retry_after: Arc::default() }
+    /// Fetches the certificate of an [`IssuingOrder`] of an earlier attempt.
+    pub async fn resume(
+        &self,
+        credentials: &[u8],
+        host: &str,
+        url: &str,
+        key: &str,
+    ) -> Result<PemCertificate, AcmeError> {
+        let (account, http) = self.account(credentials).await?;
+        let order = account.order(url.to_owned()).await.map_err(|error| http.describe(error, Some(host)))?;
+        let order = AcmeOrder { challenge: None, host: host.to_owned(), order, http };
+        IssuingOrder { key: key.to_owned(), signing_request: None, order }.complete().await
     }
+
+    /// One result for each chain. `None` if the server has no advice for it.
+    pub async fn renewal_advice(
+        &self,
+        credentials: &[u8],
+        chains: &[&str],
+    ) -> Result<Vec<Option<RenewalAdvice>>, AcmeError> {
+        let (account, http) = self.account(credentials).await?;
+        let mut all = Vec::new();
+        for chain in chains {
+            let info = match identifier(chain) {
+                Some(id) => account.renewal_info(&id).await.map_err(|error| http.describe(error, None)),
+                None => Err(AcmeError::new("the certificate does not name the key of its issuer")),
+            };
+            if info.as_ref().is_err_and(|error| error.kind == AcmeErrorKind::ServerBusy) {
+                return info.map(|_| all);
+            }
+            let advice = info.ok().map(|(info, retry_after)| {
+                let window = info.suggested_window;
+                RenewalAdvice {
+                    window: (window.start.unix_timestamp(), window.end.unix_timestamp()),
+                    retry_after,
+                }
+            });
+            all.push(advice.filter(|it| it.window.0 < it.window.1));
+        }
+        Ok(all)
+    }
+
+    async fn account(&self, credentials: &[u8]) -> Result<(Account, Http), AcmeError> {
+        let damaged = |_| AcmeError::of_kind(AcmeErrorKind::AccountUnknown, "the stored account is damaged");
+        let (credentials, http) = (serde_json::from_slice(credentials).map_err(damaged)?, self.http());
+        let account = Account::builder_with_http(Box::new(http.clone())).from_credentials(credentials).await;
+        Ok((account.map_err(|error| http.describe(error, None))?, http))
+    }
+
+    fn http(&self) -> Http {
+        Http::new(self.connector.clone())
+    }
+}
+
+fn identifier(chain: &str) -> Option<CertificateIdentifier<'static>> {
+    let chain = pem::chain(chain).ok()?;
+    CertificateIdentifier::try_from(chain.first()?).ok().map(CertificateIdentifier::into_owned)
 }
 
 pub struct AcmeOrder {
@@ -115,18 +201,69 @@ pub struct AcmeOrder {
 }
 
 impl AcmeOrder {
-    /// Lets the server validate the challenge, and gets a certificate with a new key.
-    pub async fn complete(mut self) -> Result<PemCertificate, AcmeError> {
+    /// Lets the server validate the challenge, and creates the key. The server issues nothing yet.
+    pub async fn validate(mut self) -> Result<IssuingOrder, AcmeError> {
+        validate(&mut self.order).await.map_err(|error| self.http.describe(error, Some(&self.host)))?;
         let (request, key) = signing_request(&self.host).map_err(AcmeError::new)?;
-        let chain = finish(&mut self.order, &request).await.map_err(|error| self.http.describe(error))?;
-        let unusable =
-            |why: &str| AcmeError::new(format!("the ACME server sent an unusable certificate: {why}"));
+        Ok(IssuingOrder { key, signing_request: Some(request), order: self })
+    }
+}
+
+/// With its URL and its key, [`AcmeClient::resume`] can finish it.
+pub struct IssuingOrder {
+    /// PEM.
+    pub key: String,
+    /// `None` if the order was resumed.
+    signing_request: Option<Vec<u8>>,
+    order: AcmeOrder,
+}
+
+impl IssuingOrder {
+    pub fn url(&self) -> &str {
+        self.order.order.url()
+    }
+
+    /// Asks for the certificate, and downloads it.
+    pub async fn complete(mut self) -> Result<PemCertificate, AcmeError> {
+        let mut pauses = PAUSES.into_iter();
+        let chain = loop {
+            let error = match self.download().await {
+                Ok(Some(chain)) => break chain,
+                Ok(None) => {
+                    return Err(AcmeError::of_kind(AcmeErrorKind::Refused, "the order has no certificate"));
+                }
+                Err(error) => self.order.http.describe(error, Some(&self.order.host)),
+            };
+            match pauses.next().filter(|pause| error.kind.is_passing() && error.retry_after <= *pause) {
+                Some(pause) => sleep(pause).await,
+                None => return Err(error),
+            }
+        };
+        let unusable = |why: &str| {
+            AcmeError::of_kind(
+                AcmeErrorKind::Refused,
+                format!("the ACME server sent an unusable certificate: {why}"),
+            )
+        };
         let certificate =
-            PemCertificate::parse(&chain, &key).map_err(|error| unusable(&error.to_string()))?;
-        if !certificate.names.contains(&self.host) || certificate.not_after <= certificate.not_before {
+            PemCertificate::parse(&chain, &self.key).map_err(|error| unusable(&error.to_string()))?;
+        if !certificate.names.contains(&self.order.host) || certificate.not_after <= certificate.not_before {
             return Err(unusable("it has another name, or no lifetime"));
         }
         Ok(certificate)
+    }
+
+    /// Asks for the state first, since an earlier request may have arrived although its response has not.
+    async fn download(&mut self) -> Result<Option<String>, Error> {
+        let order = &mut self.order.order;
+        let state = order.refresh().await?;
+        match (state.status, state.error.clone(), &self.signing_request) {
+            (OrderStatus::Ready, _, Some(request)) => order.finalize_csr(request).await?,
+            (OrderStatus::Processing | OrderStatus::Valid, ..) => {}
+            (_, Some(problem), _) => return Err(Error::Api(problem)),
+            _ => return Ok(None),
+        }
+        order.poll_certificate(&POLLING).await.map(Some)
     }
 }
 
@@ -146,8 +283,7 @@ async fn pending_challenge(order: &mut Order, is_served: bool) -> Result<Option<
     Ok(Some((challenge.token.clone(), challenge.key_authorization().as_str().to_owned())))
 }
 
-/// Returns the chain.
-async fn finish(order: &mut Order, signing_request: &[u8]) -> Result<String, Error> {
+async fn validate(order: &mut Order) -> Result<(), Error> {
     pending_challenge(order, true).await?;
     if order.poll_ready(&POLLING).await? == OrderStatus::Invalid {
         let mut authorizations = order.authorizations();
@@ -156,84 +292,5 @@ async fn finish(order: &mut Order, signing_request: &[u8]) -> Result<String, Err
         let problem = authorization.refresh().await?.challenges.iter().find_map(|it| it.error.clone());
         return Err(problem.map_or(Error::Str("the reason for a failed validation"), Error::Api));
     }
-    order.finalize_csr(signing_request).await?;
-    order.poll_certificate(&POLLING).await
-}
-
-#[derive(Clone)]
-struct Http {
-    connector: HttpsConnector,
-    /// The seconds in `Retry-After` of the last response, if that was an error.
-    retry_after: Arc<AtomicU64>,
-}
-
-impl Http {
-    async fn send(&self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, String> {
-        let uri = request.uri().clone();
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("https"));
-        let authority = authority.ok_or("expected a URL that starts with https://")?;
-        let host = authority.host().trim_matches(['[', ']']);
-        request.headers_mut().insert(HOST, authority.as_str().parse().map_err(|_| "invalid host")?);
-        *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
-        let stream =
-            TcpStream::connect(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443))).await;
-        let stream = self.connector.connect(host, stream.map_err(|error| error.to_string())?).await;
-        let stream = stream.map_err(|error| match HandshakeProblem::of(&error) {
-            Some(HandshakeProblem::UnknownAuthority) => {
-                format!("{error}; set acme-ca-file to its CA")
-            }
-            _ => error.to_string(),
-        })?;
-        let response = send_http(stream, request, std::future::pending()).await;
-        let (parts, body) = response.map_err(|error| error.to_string())?.into_parts();
-        let wait = parts.headers.get(RETRY_AFTER).filter(|_| parts.status.as_u16() >= 400);
-        self.retry_after
-            .store(wait.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0), Ordering::Relaxed);
-        let body =
-            Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
-        Ok(BytesResponse { parts, body: Box::new(body.to_bytes()) })
-    }
-
-    fn describe(&self, error: Error) -> AcmeError {
-        let retry_after = Duration::from_secs(self.retry_after.load(Ordering::Relaxed)).min(RETRY_AFTER_MAX);
-        let problem = match error {
-            Error::Api(problem) => problem,
-            Error::Json(error) => {
-                let message =
-                    format!("the response is not that of an ACME server ({error}); check acme-directory");
-                return AcmeError { retry_after, ..AcmeError::new(message) };
-            }
-            other => return AcmeError { retry_after, ..AcmeError::new(other) },
-        };
-        // Source of the types: RFC 8555, 6.7.
-        let kind = problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or("unknown");
-        AcmeError {
-            message: format!(
-                "the ACME server refused ({kind}): {}",
-                problem.detail.as_deref().unwrap_or("no details")
-            ),
-            retry_after: if kind == "rateLimited" && retry_after.is_zero() {
-                RATE_LIMIT_WAIT
-            } else {
-                retry_after
-            },
-            is_account_unknown: kind == "accountDoesNotExist",
-        }
-    }
-}
-
-impl HttpClient for Http {
-    fn request(
-        &self,
-        request: Request<BodyWrapper<Bytes>>,
-    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let (http, server) =
-            (self.clone(), request.uri().authority().map(ToString::to_string).unwrap_or_default());
-        Box::pin(async move {
-            let sent = tokio::time::timeout(REQUEST_TIMEOUT, http.send(request)).await;
-            let sent =
-                sent.unwrap_or_else(|_| Err(format!("no response in {} s", REQUEST_TIMEOUT.as_secs())));
-            sent.map_err(|why| Error::Other(format!("cannot reach the ACME server {server}: {why}").into()))
-        })
-    }
+    Ok(())
 }

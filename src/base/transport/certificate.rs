@@ -40,6 +40,18 @@ pub enum CertificateError {
          chain put the server's certificate first"
     )]
     Mismatch,
+    #[error(
+        "the key does not belong to any certificate of the chain; use the key that the certificate was requested with"
+    )]
+    ForeignKey,
+    #[error(
+        "the chain has other certificates, but not that of the issuer '{0}'; use the chain that came with the certificate"
+    )]
+    WrongIssuer(String),
+    #[error(
+        "the certificate of the issuer '{0}' has expired or is not valid yet; get the current chain from the authority"
+    )]
+    ExpiredIssuer(String),
     #[error("cannot create a certificate: {0}")]
     Create(#[from] rcgen::Error),
 }

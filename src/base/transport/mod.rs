@@ -6,9 +6,11 @@
 mod acme;
 mod agent_key;
 mod certificate;
+mod chain;
 mod gzip_digest;
 mod http;
 mod https;
+mod outbound;
 mod pem;
 mod pem_certificate;
 mod secret;
@@ -28,12 +30,14 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-pub use acme::{AcmeClient, AcmeError, AcmeOrder};
+pub use acme::{AcmeClient, AcmeError, AcmeErrorKind, AcmeOrder, IssuingOrder, RenewalAdvice};
 pub use agent_key::{AgentKeyFile, MasterList, random_text};
 pub use certificate::{Authority, CertificateError, Fingerprint, ServerCertificate};
+pub use chain::CheckedChain;
 pub use gzip_digest::GzipDigest;
 pub use http::send_http;
 pub use https::{CA_FILE_BYTES_MAX, HandshakeProblem, HttpsAcceptor, HttpsConnector, presented_certificates};
+pub use outbound::{connect_outbound, outbound_proxy};
 pub use pem::{PemError, decode_pem_file, read_pem_file};
 pub use pem_certificate::PemCertificate;
 pub use secret::{AgentSecret, ClusterSecret, PublicKey, SecretError};

@@ -1,6 +1,7 @@
 //! TLS for many host names on one port: the name that the client asks for chooses the certificate.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 use std::{fmt, io};
 
 use rustls::ServerConfig;
@@ -9,9 +10,16 @@ use rustls::server::{Acceptor, ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Io, ServerCertificate, crypto_provider};
+use super::{Authority, Io, ServerCertificate, crypto_provider};
 
 const HTTP2: &[u8] = b"h2";
+
+/// For load balancers that name no host, and verify nothing. That of an app would tell its name to anyone who connects.
+static NAMELESS: LazyLock<Option<ServerCertificate>> = LazyLock::new(|| {
+    let authority = Authority::create("platformd ingress").ok()?;
+    // From 1970 on and for good, whatever the clock says.
+    authority.issue(&["ingress.invalid".to_owned()], Duration::ZERO, Duration::MAX).ok()
+});
 
 pub struct SniAcceptor(TlsAcceptor);
 
@@ -24,7 +32,7 @@ pub struct AcceptedStream {
 }
 
 impl SniAcceptor {
-    /// A handshake fails if the client names no host, or if `find` has no certificate for it.
+    /// A handshake fails if `find` has no certificate for the host that the client names.
     pub fn new(find: impl Fn(&str) -> Option<ServerCertificate> + Send + Sync + 'static) -> io::Result<Self> {
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
@@ -87,6 +95,6 @@ impl<F> fmt::Debug for Resolver<F> {
 
 impl<F: Fn(&str) -> Option<ServerCertificate> + Send + Sync> ResolvesServerCert for Resolver<F> {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0(hello.server_name()?)?.key)
+        Some(hello.server_name().map_or_else(|| NAMELESS.clone(), &self.0)?.key)
     }
 }

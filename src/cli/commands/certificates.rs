@@ -1,8 +1,10 @@
 //! `platformd cert`: the certificates of host names.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hyper::Method;
+use tokio::time::{Instant, sleep};
 
 use crate::client::http::{MasterClient, encode_segment, get, send_request};
 use crate::client::json::Json;
@@ -26,6 +28,10 @@ const FILE_BYTES_MAX: u64 = 128 << 10;
 /// Maximum number of reasons below the table.
 const NOTES_MAX: usize = 20;
 
+/// An order waits 90 s for the proxies, and two minutes each for the validation and the certificate.
+const RENEWAL_TIME_MAX: Duration = Duration::from_secs(360);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 const HOST_COLUMNS: &[Column<HostCertificateInfo>] = &[
     column("HOST", Width::Full, |row, _| row.host.clone()),
     column("CERTIFICATE", Width::Shrinks, |row, _| source(row)),
@@ -48,7 +54,7 @@ pub enum CertCommand {
     Add {
         #[command(flatten)]
         master: MasterAddress,
-        /// File with the chain (PEM), the server's certificate first
+        /// File with the certificate and those of its issuers (PEM)
         #[arg(value_name = "FILE")]
         chain: PathBuf,
         /// File with the private key (PEM) [default: the file of the chain]
@@ -63,6 +69,13 @@ pub enum CertCommand {
         /// Output format
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
+    },
+    /// Order a certificate for a host name by ACME now, and print the outcome
+    Renew {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// Host name of an app, such as shop.example.com
+        host: String,
     },
     /// Delete a certificate of your own; its hosts get theirs by ACME or from the cluster's authority
     #[command(alias = "rm")]
@@ -86,6 +99,7 @@ pub async fn run(command: CertCommand) -> Result<(), ExitError> {
             add(&master.connect()?, &CertificateRequest { chain: read(&chain)?, key }).await
         }
         CertCommand::List { master, output } => list(&master.connect()?, output).await,
+        CertCommand::Renew { master, host } => renew(&master.connect()?, &host).await,
         CertCommand::Delete { master, name } => {
             let path = format!("{PATH}/{}", encode_segment(&name));
             let CertificateResult { certificate, .. } =
@@ -107,6 +121,35 @@ async fn add(master: &MasterClient, files: &CertificateRequest) -> Result<(), Ex
     print(&format!("added a certificate for {names}; it expires at {}\n", certificate.expires_at))?;
     warnings.iter().for_each(|warning| print_note(warning));
     Ok(())
+}
+
+async fn renew(master: &MasterClient, host: &str) -> Result<(), ExitError> {
+    let path = format!("{PATH}/{}/renew", encode_segment(host));
+    let mut info: HostCertificateInfo = send_request(master, Method::POST, &path, None).await?;
+    let (host, deadline) = (escape_line(&info.host), Instant::now() + RENEWAL_TIME_MAX);
+    let path = format!("{PATH}?app={}", info.apps.first().map_or("", String::as_str));
+    let failed = |text: String| ExitError::new(exit_code::FAILED, text);
+    print_note(&format!("ordering a certificate for {host}"));
+    while info.is_ordering {
+        if Instant::now() >= deadline {
+            return Err(failed(format!(
+                "the order for {host} has not ended, and goes on; 'platformd cert list' shows it"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+        let list: CertificateList = get(master, &path).await?;
+        let found = list.hosts.into_iter().find(|it| it.host == info.host);
+        info = found.ok_or_else(|| failed(format!("the app no longer has the host name {host}")))?;
+    }
+    match (info.order_error, info.source, info.expires_at) {
+        (None, Some(CertificateSourceKind::Acme), Some(expiry)) => {
+            print(&format!("obtained a certificate for {host}; it expires at {expiry}\n"))
+        }
+        (error, ..) => {
+            let why = error.or(info.message).unwrap_or_else(|| "it was cancelled".to_owned());
+            Err(failed(format!("the order for {host} failed: {}", escape_line(&why))))
+        }
+    }
 }
 
 async fn list(master: &MasterClient, format: OutputFormat) -> Result<(), ExitError> {

@@ -17,11 +17,13 @@ pub(crate) async fn host_lines(master: &MasterClient, app: Option<&AppId>) -> Ve
     let more = hosts.len().saturating_sub(LINES_MAX);
     let lines = hosts.into_iter().take(LINES_MAX).map(|host| {
         let (app, name) = (host.app, host.url.unwrap_or(host.host + &host.path));
-        escape_line(&match host.problem {
-            Some(problem) => format!("{app}: {name} {}", problem.message),
-            None => format!(
-                "{app} is served at {name}{}",
-                host.https_url.map(|url| format!(" and {url}")).unwrap_or_default()
+        escape_line(&match (host.problem, host.redirects_to) {
+            (Some(problem), _) => format!("{app}: {name} {}", problem.message),
+            (None, Some(target)) => format!("{app}: {name} redirects to {target}"),
+            (None, None) => format!(
+                "{app} is served at {name}{}{}",
+                host.https_url.map(|url| format!(" and {url}")).unwrap_or_default(),
+                if host.is_protected { " (protected)" } else { "" }
             ),
         })
     });

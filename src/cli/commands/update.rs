@@ -20,7 +20,7 @@ pub(crate) async fn update(
 ) -> Result<(), ExitError> {
     let id = parse_name(name)?;
     if *flags == UpdateFlags::default() {
-        let text = "nothing to change; pass --image, --port, --host, --private, --env, --env-key, --secret, --cpus, --mem or a command after '--'";
+        let text = "nothing to change; pass --image, --port, --host, --private, --env, --env-key, --secret, --cpus, --mem, another flag of --help, or a command after '--'";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
     let mut image = flags.image.clone();

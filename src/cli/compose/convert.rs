@@ -5,6 +5,7 @@ mod deployment;
 mod draft;
 mod field;
 pub mod files;
+mod front_door;
 mod mounts;
 mod networks;
 mod ports;
@@ -298,6 +299,7 @@ impl Draft<'_> {
         for field in self.service.get(EXTENSION).entries() {
             match field.key {
                 "host" | "port" | "overlap" => {}
+                key if front_door::KEYS.contains(&key) => {}
                 "id" => field.error("cannot be set; rename the service"),
                 _ => self.merge("", field),
             }

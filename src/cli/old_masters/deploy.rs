@@ -26,7 +26,9 @@ pub(crate) async fn deploy(
     let definitions = definitions
         .map_err(|error| documents.refusal(exit_code::USAGE, &error.body(), Scope::DEFINITIONS))?;
     let has_new_labels = |(_, edit): &(AppId, Edit)| match edit {
-        Edit::Redefine { spec, .. } | Edit::Put(spec) => spec.has_private_port() || spec.has_ingress_labels(),
+        Edit::Redefine { spec, .. } | Edit::Put(spec) => {
+            spec.has_private_port() || spec.has_ingress_labels() || spec.has_front_door_labels()
+        }
         _ => false,
     };
     if definitions.apps.iter().any(has_new_labels) {

@@ -34,6 +34,12 @@ pub struct HostCertificateInfo {
     pub reason: Option<CertificateReasonKind>,
     /// Explains `reason`.
     pub message: Option<String>,
+    /// An order was asked for or has begun, and has no outcome yet.
+    #[serde(default)]
+    pub is_ordering: bool,
+    /// Why the last attempt to order one has failed.
+    #[serde(default)]
+    pub order_error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]

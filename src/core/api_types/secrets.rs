@@ -23,6 +23,9 @@ pub struct SecretInfo {
     /// Those of `apps` that have persistent volumes, in which an earlier value may be stored.
     #[serde(default)]
     pub apps_with_volumes: Vec<String>,
+    /// Those of `apps` that only check passwords with it. A change does not restart them.
+    #[serde(default)]
+    pub protected_apps: Vec<String>,
     pub jobs: Vec<String>,
     /// Apps and jobs that use the secret and are not listed.
     pub users_omitted: usize,

@@ -46,7 +46,8 @@ impl RunSpec {
             .flat_map(|docker| &docker.parameters)
             .map(|(key, _)| super::container::parameter::level(key));
         let levels = levels.chain((!self.secret_revisions.is_empty()).then_some(Level::ACCESS));
-        let levels = levels.chain(self.has_private_port().then_some(Level::INGRESS));
+        let has_private_host_port = self.ports().any(|port| self.is_private_host_port(port.index));
+        let levels = levels.chain(has_private_host_port.then_some(Level::INGRESS));
         let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
         let levels = levels.chain(self.stored_images().map(|_| Level::V0_3));
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);

@@ -117,6 +117,10 @@ fn check_references(scope: &Scope, spec: &RunSpec, found: &mut Vec<Violation>) {
         let message = format!("must be an image that was pushed below {CLUSTER_REGISTRY}{scope}");
         found.push(Violation::new("/container/docker/image", message));
     }
+    for (index, _) in spec.password_secrets().filter(|(_, name)| !is_covered(name)) {
+        let path = format!("/labels/PLATFORMD_{index}_BASIC_AUTH");
+        found.push(Violation::new(path, format!("must start with {scope}/")));
+    }
     let variables = spec.env_keys.iter().map(|(name, source)| (format!("/env/{name}/kv"), &source.key));
     let files = spec.file_keys().map(|(at, file)| (format!("/container/volumes({at})/kv"), &file.key));
     for (path, _) in variables.chain(files).filter(|(_, key)| !scope.covers_key(key)) {

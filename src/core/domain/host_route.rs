@@ -26,6 +26,9 @@ pub struct HostRoute {
     /// Plain HTTP is redirected to HTTPS, whatever certificate the host has.
     #[serde(default)]
     pub redirects: bool,
+    /// The host name to which requests are redirected, instead of being forwarded. From level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
 }
 
 /// Each message follows the quoted text.
@@ -63,7 +66,7 @@ impl HostRoute {
             return Err(HostError::Scheme);
         }
         let (host, path) = text.find('/').and_then(|at| text.split_at_checked(at)).unwrap_or((text, ""));
-        Ok(Self { host: parse_host(host)?, path: parse_path(path)?, redirects: false })
+        Ok(Self { host: parse_host(host)?, path: parse_path(path)?, redirects: false, target: None })
     }
 
     /// Whether both get the same requests.
@@ -101,7 +104,7 @@ fn parse_host(text: &str) -> Result<String, HostError> {
     }
 }
 
-fn parse_path(text: &str) -> Result<String, HostError> {
+pub(super) fn parse_path(text: &str) -> Result<String, HostError> {
     let path = text.strip_suffix('/').unwrap_or(text);
     let is_segment = |segment: &str| {
         !matches!(segment, "" | "." | "..")
@@ -125,11 +128,13 @@ pub struct PortHost {
     pub route: HostRoute,
     /// From marathon-lb's labels, which several apps may share.
     pub is_virtual_host: bool,
+    /// A cluster of a lower level does not have the route.
+    pub level: Level,
 }
 
 impl RunSpec {
-    /// The routes of `PLATFORMD_{n}_HOST` and `HAPROXY_{n}_VHOST`, each once. Omits what is not valid, which definitions of
-    /// earlier releases may have.
+    /// The routes of `PLATFORMD_{n}_HOST`, `HAPROXY_{n}_VHOST` and `PLATFORMD_{n}_REDIRECT_FROM`, each once. Omits what is
+    /// not valid, which definitions of earlier releases may have.
     pub fn port_hosts(&self) -> Vec<PortHost> {
         if !self.has_labels(OWN_PREFIX) && !self.has_labels(LB_PREFIX) {
             return Vec::new();
@@ -141,7 +146,25 @@ impl RunSpec {
             let own = entries(self.port_label(OWN_PREFIX, port_index, "HOST").unwrap_or_default());
             let own = own.filter_map(|entry| HostRoute::parse(entry).ok()).map(|route| (route, false));
             let all = own.chain(self.virtual_hosts(port_index).map(|route| (route, true)));
-            all.map(move |(route, is_virtual_host)| PortHost { port_index, route, is_virtual_host })
+            let level = self.served_from(port_index);
+            let all =
+                all.map(|(route, is_virtual_host)| PortHost { port_index, route, is_virtual_host, level });
+            let mut all: Vec<PortHost> = all.take(HOST_ROUTES_MAX).collect();
+            if let Some(names) = self.port_label(OWN_PREFIX, port_index, "REDIRECT_FROM")
+                && let Some(target) =
+                    all.iter().map(|it| &it.route.host).find(|it| !it.starts_with('*')).cloned()
+            {
+                all.extend(entries(names).filter_map(|name| parse_host(name).ok()).map(|host| {
+                    let route = HostRoute {
+                        host,
+                        path: String::new(),
+                        redirects: false,
+                        target: Some(target.clone()),
+                    };
+                    PortHost { port_index, route, is_virtual_host: false, level: Level::V0_3 }
+                }));
+            }
+            all
         });
         let mut seen = BTreeSet::new();
         hosts.take(HOST_ROUTES_MAX).filter(|host| seen.insert(host.route.to_string())).collect()
@@ -173,7 +196,12 @@ impl RunSpec {
         let redirects = label("REDIRECT_TO_HTTPS").is_some_and(super::routed_port::is_true_in_marathon_lb);
         let hosts = entries(hosts.unwrap_or_default()).filter_map(|host| parse_host(host).ok());
         hosts.flat_map(move |host| {
-            paths.clone().into_iter().map(move |path| HostRoute { host: host.clone(), path, redirects })
+            paths.clone().into_iter().map(move |path| HostRoute {
+                host: host.clone(),
+                path,
+                redirects,
+                target: None,
+            })
         })
     }
 }

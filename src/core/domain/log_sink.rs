@@ -15,6 +15,8 @@ pub struct LogSinkUrl {
     pub has_tls: bool,
     /// A file on each agent. `None` trusts the certificates of the system.
     pub ca_file: Option<String>,
+    /// Whether `https_proxy` and `no_proxy` of each agent apply.
+    pub uses_proxy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +54,12 @@ impl LogSinkUrl {
         let (rest, options) = rest.split_once('?').unwrap_or((rest, ""));
         let mut options: Vec<&str> = options.split('&').filter(|option| !option.is_empty()).collect();
         let ca_file = options.iter().find_map(|option| option.strip_prefix("ca-file="));
-        options.retain(|option| !option.starts_with("ca-file="));
+        let uses_proxy = options.contains(&"proxy=env");
+        options.retain(|option| !option.starts_with("ca-file=") && *option != "proxy=env");
         let option = match options[..] {
             [] => None,
             [option] => Some(option),
-            _ => return Err("too many options; expected at most one besides ca-file=FILE"),
+            _ => return Err("too many options; expected at most one besides ca-file=FILE and proxy=env"),
         };
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (kind, has_tls) = match scheme.split_once('+') {
@@ -82,7 +85,7 @@ impl LogSinkUrl {
             return Err("ca-file needs TLS; add +tls to the scheme, as in loki+tls://HOST:PORT");
         }
         let ca_file = ca_file.map(|file| percent_decode_str(file).decode_utf8_lossy().into_owned());
-        Ok(Self { kind, address: address.to_owned(), authorization, has_tls, ca_file })
+        Ok(Self { kind, address: address.to_owned(), authorization, has_tls, ca_file, uses_proxy })
     }
 
     /// A valid `url` with asterisks for its user and password.

@@ -44,7 +44,8 @@ impl RunSpec {
         let is_assigned = |port: &Port<'_>| {
             port.host_port.is_some_and(|it| demands.get(it.index) == Some(&PortDemand::Any))
         };
-        let guarded = self.ports().filter(|port| is_assigned(port) && !self.is_marked_open(port));
+        let is_open = |port: &Port<'_>| self.is_marked_open(port) && !self.is_protected_port(port.index);
+        let guarded = self.ports().filter(|port| is_assigned(port) && !is_open(port));
         guarded.filter_map(|port| port.bound(host_ports)).collect()
     }
 

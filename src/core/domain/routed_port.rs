@@ -14,7 +14,7 @@ pub(super) const LB_PREFIX: &str = "HAPROXY_";
 /// same for one port.
 const MARATHON_LB_LABEL: &str = "HAPROXY_GROUP";
 
-/// Labels with which marathon-lb keeps clients out. The proxies cannot, so they do not serve such a port.
+/// Labels with which marathon-lb keeps clients out. The proxies do not serve such a port, unless they can do the same.
 const LB_RESTRICTIONS: [&str; 3] =
     ["AUTH", "HTTP_BACKEND_NETWORK_ALLOWED_ACL", "TCP_BACKEND_NETWORK_ALLOWED_ACL"];
 
@@ -76,7 +76,7 @@ impl RunSpec {
         for port in self.ports() {
             let Port { index, service_port, host_port: Some(host_port), .. } = port else { continue };
             let mode = if level >= Level::INGRESS {
-                self.traffic_mode(&port)
+                self.traffic_mode(&port).filter(|_| level >= self.served_from(index))
             } else {
                 self.initial_traffic_mode(&port)
             };
@@ -86,6 +86,11 @@ impl RunSpec {
             }
         }
         routed
+    }
+
+    /// The level from which the port at `index` has its [`Self::traffic_mode`].
+    pub(super) fn served_from(&self, index: usize) -> Level {
+        if self.marathon_lb_user(index).is_some() { Level::V0_3 } else { Level::INGRESS }
     }
 
     /// Whether proxies forward datagrams beside the connections of `port`. They do so only for projects.
@@ -143,6 +148,11 @@ impl RunSpec {
         self.port_label(OWN_PREFIX, index, "PRIVATE").is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
+    /// Whether the host port at `index` is closed to other machines, so that they cannot get around the proxies.
+    pub fn is_private_host_port(&self, index: usize) -> bool {
+        self.is_private_port(index) || self.is_protected_port(index)
+    }
+
     pub fn has_private_port(&self) -> bool {
         self.has_labels(OWN_PREFIX) && self.ports().any(|port| self.is_private_port(port.index))
     }
@@ -161,11 +171,13 @@ impl RunSpec {
             .or_else(|| self.labels.get(MARATHON_LB_LABEL).map(String::as_str))
     }
 
-    /// The name of a label with which marathon-lb keeps clients from the port at `index`.
+    /// The name of a label with which marathon-lb keeps clients from the port at `index`, and which proxies cannot follow.
     pub fn marathon_lb_restriction(&self, index: usize) -> Option<String> {
         let label = |name| self.port_label(LB_PREFIX, index, name);
         let disabled = label("ENABLED").filter(|value| !is_true_in_marathon_lb(value)).map(|_| "ENABLED");
-        let name = disabled.or_else(|| LB_RESTRICTIONS.into_iter().find(|name| label(name).is_some()))?;
+        let is_followed = |name: &str| name == "AUTH" && self.marathon_lb_user(index).is_some();
+        let mut restrictions = LB_RESTRICTIONS.into_iter().filter(|name| !is_followed(name));
+        let name = disabled.or_else(|| restrictions.find(|name| label(name).is_some()))?;
         Some(format!("{LB_PREFIX}{index}_{name}"))
     }
 

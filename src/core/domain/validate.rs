@@ -3,6 +3,7 @@
 //! The rules are Marathon's, the size limits are platformd's. Features that are not
 //! supported yet are rejected, never ignored (docs/reference/marathon.md).
 
+mod front_door;
 mod inputs;
 mod parameters;
 mod pod;

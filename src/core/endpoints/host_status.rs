@@ -1,9 +1,12 @@
 //! Under which URL each host name of an app answers, or why it does not.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::{AppHosts, RoutingTable, ServiceRoutes, claims};
-use crate::domain::{AgentId, AppId, HostRoute, is_in_ingress_group};
+use crate::domain::{AgentId, AppId, HostRoute, Level, is_in_ingress_group};
 use crate::protocol::IngressReport;
 use crate::state::ClusterState;
 
@@ -27,6 +30,12 @@ pub struct HostStatus {
     /// Set if `url` has plain HTTP, and an agent serves HTTPS, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub https_url: Option<String>,
+    /// The host name to which requests are redirected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirects_to: Option<String>,
+    /// Whether some or all paths need a password or an allowed address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_protected: bool,
     pub problem: Option<HostProblem>,
 }
 
@@ -45,6 +54,10 @@ pub enum HostProblemCode {
     PortConflict,
     NoInstance,
     Shared,
+    /// The secret with the passwords is missing or cannot be used.
+    PasswordsUnusable,
+    /// An agent is too old for the protection or the redirect.
+    AgentOutdated,
     /// The brake of a restored cluster is on, so the state does not say what the proxies serve.
     Braked,
     /// Of a later release.
@@ -57,6 +70,8 @@ pub enum HostProblemCode {
 pub struct Ingresses {
     pub reports: Vec<(AgentId, IngressReport)>,
     pub app_hosts: AppHosts,
+    /// Why the passwords in a secret cannot be used, by its name.
+    pub password_problems: Arc<BTreeMap<String, String>>,
 }
 
 impl Ingresses {
@@ -96,6 +111,9 @@ impl Ingresses {
                     message: format!("may lead to {other}, which has it, too; remove it from one app"),
                 });
                 let (url, https_url) = self.urls(groups, route);
+                let is_forwarded = route.target.is_none();
+                let problem =
+                    problem.clone().filter(|it| is_forwarded || it.code != HostProblemCode::NoInstance);
                 found.push(HostStatus {
                     host: route.host.clone(),
                     path: route.path.clone(),
@@ -104,11 +122,40 @@ impl Ingresses {
                     is_from_label: state.apps_with_route(route).any(|it| it == app),
                     url,
                     https_url,
-                    problem: problem.clone().or(shared),
+                    redirects_to: route.target.clone(),
+                    is_protected: is_forwarded && service.exposure.protection.is_some(),
+                    problem: problem.or_else(|| self.front_door_problem(state, &service, route)).or(shared),
                 });
             }
         }
         found
+    }
+
+    /// Follows the name of a host or a port.
+    pub fn password_problem(&self, secret: &str) -> Option<String> {
+        let problem = self.password_problems.get(secret)?;
+        Some(format!("answers with 503, since secret {secret} has no usable passwords: {problem}"))
+    }
+
+    fn front_door_problem(
+        &self,
+        state: &ClusterState,
+        service: &ServiceRoutes,
+        route: &HostRoute,
+    ) -> Option<HostProblem> {
+        let protection = service.exposure.protection.as_ref();
+        let secret = protection.and_then(|it| it.secret()).filter(|_| route.target.is_none());
+        if let Some(message) = secret.and_then(|secret| self.password_problem(secret)) {
+            return Some(HostProblem { code: HostProblemCode::PasswordsUnusable, message });
+        }
+        let agents =
+            self.reports_for(service.exposure.group.as_deref()).filter_map(|(id, _)| state.agents.get(id));
+        let mut agents = agents.filter(|_| protection.is_some() || route.target.is_some());
+        let name = &agents.find(|row| row.info.level < Level::V0_3)?.info.hostname;
+        let message = format!(
+            "does not answer on {name}, whose agent is too old to protect or redirect it; upgrade it"
+        );
+        Some(HostProblem { code: HostProblemCode::AgentOutdated, message })
     }
 
     fn port_problem(

@@ -24,7 +24,8 @@ impl AppHosts {
         }
         let ports = spec.routed_ports(state.level());
         let port = |index| ports.iter().copied().find(|port| port.index == index);
-        let labelled = hosts.into_iter().filter_map(|host| Some((port(host.port_index)?, host.route)));
+        let hosts = hosts.into_iter().filter(|host| host.level <= state.level());
+        let labelled = hosts.filter_map(|host| Some((port(host.port_index)?, host.route)));
         let localhost = || {
             let (port, route) = spec.localhost_route(&version.app, state.level())?;
             let is_free = state.apps_with_route(&route).next().is_none();

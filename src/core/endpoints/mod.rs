@@ -6,6 +6,7 @@
 
 mod catalog;
 mod catalog_app;
+mod front_door;
 mod host_status;
 mod hosts;
 mod instance_changes;
@@ -125,7 +126,8 @@ impl RoutingTable {
 
     fn set(&mut self, port: u16, app: &AppId, claim: Option<Claim>) {
         let mut claims = self.ports.get(&port).map(|claims| Vec::clone(claims)).unwrap_or_default();
-        let private = |claims: &[Claim]| usize::from(claims.iter().any(|it| it.routes.exposure.is_private));
+        let is_private = |it: &Exposure| it.is_private || it.protection.is_some();
+        let private = |claims: &[Claim]| usize::from(claims.iter().any(|it| is_private(&it.routes.exposure)));
         self.private_ports -= private(&claims);
         claims.retain(|other| other.routes.app != *app);
         claims.extend(claim);
@@ -145,6 +147,7 @@ impl RoutingTable {
         }
     }
 
+    /// Also true for a protected port, whose host ports are private.
     pub fn has_private_ports(&self) -> bool {
         self.private_ports > 0
     }
@@ -240,6 +243,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
             group: spec.marathon_lb_group(port.index).map(str::to_owned),
             ..Exposure::default()
         };
+        let exposure = front_door::with_labels(exposure, state, spec, port);
         let (service_port, mode) = (port.service_port, port.mode);
         let routes = ServiceRoutes { service_port, app: app.clone(), mode, endpoints: Vec::new(), exposure };
         Claim { is_former, is_stopped: spec.instances == 0, created, routes }
@@ -293,6 +297,7 @@ fn claims(state: &ClusterState, app: &AppId, hosts: AppHosts) -> BTreeMap<u16, C
         routes.endpoints.push(backup);
     }
     add_hosts(state, app, hosts, ports_by_version.into_keys(), &mut claims);
+    front_door::keep_protection(state, app, claims.values_mut().map(|claim| &mut claim.routes));
     moving_routes::mark(state, app, claims.values_mut().map(|claim| &mut claim.routes));
     claims
 }

@@ -108,7 +108,7 @@ fn rank(state: &ClusterState, row: &InstanceRow, task: &TaskRow) -> Option<Rank>
 }
 
 fn private_ports(state: &ClusterState, spec: &RunSpec, task: &TaskRow) -> Vec<u16> {
-    let private = spec.ports().filter(|port| spec.is_private_port(port.index));
+    let private = spec.ports().filter(|port| spec.is_private_host_port(port.index));
     let guarded = state.guards_ports().then(|| spec.guarded_host_ports(&task.ports));
     private.filter_map(|port| port.bound(&task.ports)).chain(guarded.into_iter().flatten()).collect()
 }

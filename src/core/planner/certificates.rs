@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::domain::{AppId, Timestamp};
+use crate::domain::{AppId, Timestamp, fingerprint};
 use crate::state::ClusterState;
 use crate::state::certificates::{OrderRow, OwnNames, StoredCertificate};
 
@@ -61,14 +61,31 @@ pub enum Unorderable {
     NotPublic,
 }
 
-pub fn why_unorderable(host: &str) -> Option<Unorderable> {
-    let is_public = |domain: &str| {
-        domain.starts_with(|first: char| first.is_ascii_alphabetic()) && !PRIVATE_DOMAINS.contains(&domain)
-    };
-    if !host.rsplit_once('.').is_some_and(|(_, domain)| is_public(domain)) {
+/// Only Let's Encrypt is known to refuse private names. Other servers are often there for just these.
+pub fn why_unorderable(host: &str, directory: Option<&str>) -> Option<Unorderable> {
+    let server = directory.map(|url| url.split('/').nth(2).unwrap_or_default());
+    let is_private_server = server.is_some_and(|server| !server.ends_with(".letsencrypt.org"));
+    let domain = host.rsplit('.').next().unwrap_or_default();
+    let is_public = host.contains('.') && !PRIVATE_DOMAINS.contains(&domain);
+    let is_name = domain.starts_with(|first: char| first.is_ascii_alphabetic()) && domain != "localhost";
+    if !is_name || !is_public && !is_private_server {
         return Some(Unorderable::NotPublic);
     }
     host.starts_with('*').then_some(Unorderable::Wildcard)
+}
+
+/// A time in the window that the authority suggests (RFC 9773), the same for every leader. It is neither so early that one
+/// order follows the other, nor so late that the certificate needs attention.
+pub fn advised_renewal_time(
+    certificate: &StoredCertificate,
+    (start, end): (Timestamp, Timestamp),
+) -> Timestamp {
+    let lifetime = certificate.lifetime();
+    let share = u32::try_from(fingerprint(&certificate.chain) % 1_000).unwrap_or_default();
+    let chosen = start.plus(end.since(start) / 1_000 * share);
+    chosen
+        .min(certificate.not_after.minus(lifetime / 5))
+        .max(certificate.stored_at.plus(HOUR.min(lifetime / 100)))
 }
 
 /// When a third of the lifetime is left. A certificate is kept for a third of its lifetime in any case, so that a clock
@@ -115,15 +132,27 @@ pub struct CertificatePlanner {
     own_names: OwnNames,
     /// The number of apps that have each host name.
     users: BTreeMap<String, usize>,
+    /// By host name: [`StoredCertificate::stored_at`], and when the authority wants that certificate renewed.
+    advised: BTreeMap<String, (Timestamp, Timestamp)>,
+    /// Host names with new advice.
+    newly_advised: BTreeSet<String>,
     steps: BTreeMap<String, Step>,
     queue: BTreeSet<(Step, String)>,
 }
 
 impl CertificatePlanner {
+    /// Takes effect with the next update.
+    pub fn advise(&mut self, host: &str, certificate: &StoredCertificate, window: (Timestamp, Timestamp)) {
+        self.advised
+            .insert(host.to_owned(), (certificate.stored_at, advised_renewal_time(certificate, window)));
+        self.newly_advised.insert(host.to_owned());
+    }
+
     pub fn update(&mut self, state: &ClusterState, now: Timestamp, can_encrypt: bool) {
         let earlier = std::mem::replace(&mut self.state, state.clone());
         let (stored, before) = (&state.certificates, &earlier.certificates);
         let mut changed = self.update_users(&earlier, state);
+        changed.append(&mut self.newly_advised);
         changed.extend(stored.issued.keys_changed_since(&before.issued));
         changed.extend(stored.orders.keys_changed_since(&before.orders));
         let waiting = self.queue.range((Step::WaitUntil(Timestamp::from_millis(i64::MIN)), String::new())..);
@@ -140,6 +169,9 @@ impl CertificatePlanner {
         }
         (self.now, self.can_encrypt) = (now, can_encrypt);
         for host in changed {
+            if !stored.issued.contains(&host) {
+                self.advised.remove(&host);
+            }
             if let Some(step) = self.steps.remove(&host) {
                 self.queue.remove(&(step, host.clone()));
             }
@@ -208,8 +240,8 @@ impl CertificatePlanner {
         };
         let certificate = &row.certificate;
         let is_ordered = stored.directory.is_some()
-            && why_unorderable(host).is_none()
-            && self.own_names.find(host).is_none();
+            && why_unorderable(host, stored.directory.as_deref()).is_none()
+            && self.own_names.find_valid(host).is_none();
         let issue = match &row.directory {
             None if certificate.not_before > now => Some(Step::Issue),
             None => Some(at(renewal_time(certificate, now), Step::Issue)),
@@ -218,10 +250,15 @@ impl CertificatePlanner {
             Some(_) => Some(at(certificate.not_after, Step::Issue)),
         };
         let order = is_ordered.then(|| {
-            let due = if row.directory == stored.directory { renewal_time(certificate, now) } else { now };
-            let retry_at = order.filter(|order| order.updated_at <= now).map_or(now, |order| order.retry_at);
+            let advised = self.advised.get(host).filter(|(stored_at, _)| *stored_at == certificate.stored_at);
+            // An order that was asked for, or has begun, is repeated until it succeeds.
+            let due = match order.filter(|order| order.updated_at <= now) {
+                Some(order) => order.retry_at,
+                None if row.directory != stored.directory => now,
+                None => advised.map_or_else(|| renewal_time(certificate, now), |(_, at)| *at),
+            };
             let attempts = order.map_or(0, |order| order.attempts);
-            at(due.max(retry_at), Step::Order { is_first: row.directory.is_none(), attempts })
+            at(due, Step::Order { is_first: row.directory.is_none(), attempts })
         });
         issue.into_iter().chain(order).min()
     }

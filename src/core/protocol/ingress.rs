@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 pub use crate::domain::HostRoute;
+use crate::domain::Protection;
 
 /// Who reaches the instances behind a service port, and under which names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,15 @@ pub struct Exposure {
     /// Datagrams are forwarded, too, although the mode is not UDP.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_udp: bool,
+    /// Applies to the service port and to all `hosts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Box<Protection>>,
+    /// A cookie keeps each client with one instance.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_sticky: bool,
+    /// Requests for `hosts` are never redirected to HTTPS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_plain_http: bool,
 }
 
 /// A port that a project publishes, although platformd usually listens on it.

@@ -4,7 +4,9 @@
 //! [`RoutesApplied`]. An instance that left the table may be stopped when every proxy has applied the change and
 //! has no open request to the instance.
 
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Exposure, Fence, IngressChanges, IngressReport};
 pub use crate::domain::TrafficMode;
@@ -27,7 +29,8 @@ pub struct Routes {
 }
 
 /// The instances behind one service port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "EncodedRoutes<'static>")]
 pub struct ServiceRoutes {
     /// The proxies of all hosts listen on this port.
     pub service_port: u16,
@@ -35,11 +38,63 @@ pub struct ServiceRoutes {
     pub mode: TrafficMode,
     /// Sorted by instance id, backups last. Without endpoints the port accepts connections and answers 503 or closes them.
     pub endpoints: Vec<Endpoint>,
-    #[serde(default, skip_serializing_if = "is_default")]
     pub exposure: Exposure,
 }
 
+/// The instances of a protected port have a field of their own. So a program that would ignore the protection finds none
+/// and answers 503, also if it reads the stored routes or takes over from a newer proxy after a downgrade.
+#[derive(Serialize, Deserialize)]
+struct EncodedRoutes<'a> {
+    service_port: u16,
+    app: Cow<'a, AppId>,
+    mode: TrafficMode,
+    endpoints: Cow<'a, [Endpoint]>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    exposure: Cow<'a, Exposure>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    protected_endpoints: Cow<'a, [Endpoint]>,
+}
+
+impl Serialize for ServiceRoutes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (all, none) = (Cow::Borrowed(self.endpoints.as_slice()), Cow::default());
+        let (endpoints, protected_endpoints) =
+            if self.exposure.protection.is_some() { (none, all) } else { (all, none) };
+        let (app, exposure) = (Cow::Borrowed(&self.app), Cow::Borrowed(&self.exposure));
+        EncodedRoutes {
+            service_port: self.service_port,
+            app,
+            mode: self.mode,
+            endpoints,
+            exposure,
+            protected_endpoints,
+        }
+        .serialize(serializer)
+    }
+}
+
+impl From<EncodedRoutes<'_>> for ServiceRoutes {
+    fn from(encoded: EncodedRoutes<'_>) -> Self {
+        let EncodedRoutes { service_port, app, mode, endpoints, exposure, protected_endpoints } = encoded;
+        let endpoints =
+            if exposure.protection.is_some() { protected_endpoints } else { endpoints }.into_owned();
+        Self { service_port, app: app.into_owned(), mode, endpoints, exposure: exposure.into_owned() }
+    }
+}
+
 impl ServiceRoutes {
+    /// Leaves what a proxy below level 6 may get. A protected port keeps its host names without any instance, so that its
+    /// requests go to no less exact route.
+    pub fn remove_front_door(&mut self) {
+        let exposure = &mut self.exposure;
+        if exposure.protection.take().is_some() {
+            self.endpoints.clear();
+        }
+        exposure.hosts.retain(|route| route.target.is_none());
+        exposure.former_hosts.retain(|route| route.target.is_none());
+        (exposure.is_sticky, exposure.keeps_plain_http) = (false, false);
+    }
+
     /// What a proxy below level 4 may get. `None` if it would serve the port wrongly.
     pub fn without_ingress(self) -> Option<Self> {
         let mode = match self.mode {

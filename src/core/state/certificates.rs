@@ -80,6 +80,19 @@ pub struct OrderRow {
     /// Why the last attempt that ended has failed.
     pub error: Option<String>,
     pub challenge: Option<Challenge>,
+    /// From level 6 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuing: Option<Issuing>,
+}
+
+/// An order whose certificate may exist, and then counts against the authority's limits. The next attempt fetches it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issuing {
+    pub url: String,
+    /// PEM, sealed under the name [`Certificates::KEY_NAME`].
+    pub key: Sealed,
+    /// [`OrderRow::attempts`] when it was created.
+    pub attempt: u32,
 }
 
 /// Of the type HTTP-01. Neither field is secret.
@@ -172,7 +185,7 @@ impl ClusterState {
         let Some(current) = self.current(app) else { return BTreeSet::new() };
         let (spec, scope) = (&current.spec, &self.certificates.scope);
         let is_served = |groups: &str| scope.groups.iter().any(|group| is_in_ingress_group(groups, group));
-        let hosts = spec.port_hosts().into_iter();
+        let hosts = spec.port_hosts().into_iter().filter(|host| self.has_routes_of(host.level));
         let hosts = hosts.filter(|host| spec.marathon_lb_group(host.port_index).is_none_or(is_served));
         let localhost = scope.has_localhost.then(|| spec.localhost_route(app, self.level())).flatten();
         hosts
@@ -187,6 +200,12 @@ impl ClusterState {
         let key = |state: &Self| state.data_key().map(|key| key.id);
         key(self) != key(earlier)
             || !self.certificates.own.changes_since(&earlier.certificates.own).is_empty()
+            || self.next_own_expiry() != earlier.next_own_expiry()
+    }
+
+    /// When the next certificate of a user expires, after the time of this state.
+    pub fn next_own_expiry(&self) -> Option<Timestamp> {
+        self.certificates.own.values().map(|row| row.certificate.not_after).filter(|at| *at > self.now).min()
     }
 
     pub(super) fn change_certificates(&mut self, changes: &[CertificateChange]) -> Result<(), Refusal> {
@@ -227,24 +246,46 @@ fn set<V: Clone>(table: &mut Table<String, V>, key: &str, row: Option<&V>) {
 
 /// For each name in certificates of users, the key in [`Certificates::own`] of the one that expires last.
 #[derive(Clone, Debug, Default)]
-pub struct OwnNames(BTreeMap<String, String>);
+pub struct OwnNames {
+    valid: BTreeMap<String, String>,
+    expired: BTreeMap<String, String>,
+}
 
 impl OwnNames {
-    /// Omits certificates whose keys are lost.
+    /// Omits certificates whose keys are lost. The time of the state decides which have expired.
     pub fn of(state: &ClusterState) -> Self {
         let own = state.certificates.own.iter();
         let mut own: Vec<_> = own.filter(|(_, row)| !state.has_lost_key_of(&row.certificate.key)).collect();
         own.sort_by_key(|(_, row)| row.certificate.not_after);
-        let mut names = BTreeMap::new();
+        let mut all = Self::default();
         for (id, row) in own {
+            let names = if row.certificate.not_after > state.now { &mut all.valid } else { &mut all.expired };
             names.extend(row.names.iter().map(|name| (name.clone(), id.clone())));
         }
-        Self(names)
+        all
     }
 
-    /// The certificate for a host name or wildcard. An exact name takes precedence over a wildcard.
-    pub fn find(&self, host: &str) -> Option<&str> {
-        let by_wildcard = || self.0.get(&format!("*.{}", host.split_once('.')?.1));
-        self.0.get(host).or_else(by_wildcard).map(String::as_str)
+    pub fn has_expired(&self) -> bool {
+        !self.expired.is_empty()
     }
+
+    /// The valid certificate for a host name or wildcard. An exact name takes precedence over a wildcard.
+    pub fn find_valid(&self, host: &str) -> Option<&str> {
+        find(&self.valid, host)
+    }
+
+    /// The certificate that is served. An expired one yields to a valid one of ACME, too, but not to one of the cluster's
+    /// authority, which clients do not accept either.
+    pub fn find(&self, state: &ClusterState, host: &str) -> Option<&str> {
+        let has_ordered = || {
+            let issued = state.certificates.issued.get(host);
+            issued.is_some_and(|row| row.directory.is_some() && row.certificate.not_after > state.now)
+        };
+        self.find_valid(host).or_else(|| find(&self.expired, host).filter(|_| !has_ordered()))
+    }
+}
+
+fn find<'a>(names: &'a BTreeMap<String, String>, host: &str) -> Option<&'a str> {
+    let by_wildcard = || names.get(&format!("*.{}", host.split_once('.')?.1));
+    names.get(host).or_else(by_wildcard).map(String::as_str)
 }

@@ -14,9 +14,15 @@ fn key(route: &HostRoute) -> Key {
     (domain.to_owned(), label.to_owned(), route.path.clone())
 }
 
-/// Each app with [`PortHost::is_virtual_host`].
+/// An app with [`PortHost::is_virtual_host`] and [`PortHost::level`].
+type User = (AppId, bool, Level);
+
+fn user(app: &AppId, host: &PortHost) -> User {
+    (app.clone(), host.is_virtual_host, host.level)
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct HostIndex(Index<Key, (AppId, bool)>);
+pub(super) struct HostIndex(Index<Key, User>);
 
 impl HostIndex {
     /// Reads every app.
@@ -24,7 +30,7 @@ impl HostIndex {
         let apps = state.apps.values().filter_map(|row| Some((&row.id, state.current(&row.id)?)));
         let pairs = apps.flat_map(|(app, current)| {
             let hosts = current.spec.port_hosts().into_iter();
-            hosts.map(|host| (key(&host.route), (app.clone(), host.is_virtual_host)))
+            hosts.map(|host| (key(&host.route), user(app, &host)))
         });
         Self(Index::of(pairs.collect()))
     }
@@ -32,9 +38,8 @@ impl HostIndex {
     /// Replaces the hosts of one app.
     pub(super) fn replace(&mut self, app: &AppId, old: &[PortHost], new: &[PortHost]) {
         if old != new {
-            old.iter()
-                .for_each(|host| self.0.remove(&key(&host.route), &(app.clone(), host.is_virtual_host)));
-            new.iter().for_each(|host| self.0.insert(&key(&host.route), (app.clone(), host.is_virtual_host)));
+            old.iter().for_each(|host| self.0.remove(&key(&host.route), &user(app, host)));
+            new.iter().for_each(|host| self.0.insert(&key(&host.route), user(app, host)));
         }
     }
 }
@@ -50,7 +55,7 @@ pub struct HostConflict {
 impl ClusterState {
     /// Apps with exactly this host and path, in id order.
     pub fn apps_with_route(&self, route: &HostRoute) -> impl Iterator<Item = &AppId> {
-        self.hosts.0.get(&key(route)).iter().map(|(app, _)| app)
+        self.hosts.0.get(&key(route)).iter().map(|(app, ..)| app)
     }
 
     /// Apps that have the host of `route` with any path, a wildcard that covers it, or a name that it covers.
@@ -61,7 +66,7 @@ impl ClusterState {
             let rows = self.hosts.0.range_from(&start);
             let rows =
                 rows.take_while(|(key, _)| key.0 == domain && label.is_none_or(|label| key.1 == label));
-            rows.flat_map(|(_, apps)| apps).map(|(app, _)| app).collect::<Vec<_>>()
+            rows.flat_map(|(_, apps)| apps).map(|(app, ..)| app).collect::<Vec<_>>()
         };
         if label == "*" {
             with_label(None)
@@ -79,9 +84,17 @@ impl ClusterState {
     pub fn added_hosts(&self, change: &AppChange) -> Vec<PortHost> {
         let mut hosts = change.content.as_ref().map(|it| it.spec.port_hosts()).unwrap_or_default();
         hosts.retain(|host| {
-            !self.hosts.0.contains(&key(&host.route), &(change.app.clone(), host.is_virtual_host))
+            let is_own = |(app, is_virtual, level): &User| {
+                *app == change.app && *is_virtual == host.is_virtual_host && self.has_routes_of(*level)
+            };
+            self.has_routes_of(host.level) && !self.hosts.0.get(&key(&host.route)).iter().any(is_own)
         });
         hosts
+    }
+
+    /// Routes of a later level do not count, so that `apply` decides as in earlier releases.
+    pub(super) fn has_routes_of(&self, level: Level) -> bool {
+        level <= self.level.max(Level::INGRESS)
     }
 
     /// The first route that `changes` add although another app has it afterwards. As in marathon-lb, apps may share a
@@ -99,13 +112,15 @@ impl ClusterState {
         let changed: BTreeSet<&AppId> = changes.iter().map(|change| &change.app).collect();
         let mut requested: BTreeMap<Key, Vec<(&AppId, bool)>> = BTreeMap::new();
         for change in changes {
-            for host in change.content.iter().flat_map(|it| it.spec.port_hosts()) {
+            let hosts = change.content.iter().flat_map(|it| it.spec.port_hosts());
+            for host in hosts.filter(|host| self.has_routes_of(host.level)) {
                 requested.entry(key(&host.route)).or_default().push((&change.app, host.is_virtual_host));
             }
         }
         added.into_iter().find_map(|(app, host)| {
             let key = key(&host.route);
-            let stored = self.hosts.0.get(&key).iter().map(|(app, is_virtual)| (app, *is_virtual));
+            let stored = self.hosts.0.get(&key).iter().filter(|(.., level)| self.has_routes_of(*level));
+            let stored = stored.map(|(app, is_virtual, _)| (app, *is_virtual));
             let stored = stored.filter(|(other, _)| !changed.contains(other));
             let mut users = stored.chain(requested.get(&key).into_iter().flatten().copied());
             let (used_by, _) =

@@ -2,6 +2,7 @@
 
 mod keys;
 mod order;
+mod renewal_info;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::order::Orderer;
+use self::renewal_info::RenewalInfo;
 use super::authority::KeyError;
 use super::leader_store::instant_of;
 use super::{Controller, ControllerError, LeaderStore};
@@ -46,6 +48,7 @@ pub(super) struct HostCertificates {
     /// `None` without `acme-email`, or without certificates to trust.
     orderer: Option<Arc<Orderer>>,
     planner: CertificatePlanner,
+    renewal_info: RenewalInfo,
     /// By host name.
     orders: BTreeMap<String, AbortOnDropHandle<()>>,
     /// The error of the last pass, so that it is logged once.
@@ -68,6 +71,7 @@ impl HostCertificates {
             acme,
             orderer,
             planner,
+            renewal_info: RenewalInfo::default(),
             orders,
             logged,
         }
@@ -88,6 +92,7 @@ impl HostCertificates {
                 Arc::new(Orderer::new(Arc::new(client), store, self.keyring.clone(), proxies))
             });
         self.orders.clear();
+        self.renewal_info = RenewalInfo::default();
         // Otherwise this master may just have become the leader.
         let has_changed = std::mem::replace(&mut self.acme, acme).is_some();
         let orders = view.certificates.orders.iter().filter(|_| has_changed);
@@ -118,6 +123,12 @@ impl HostCertificates {
         if scope != view.certificates.scope {
             return record(&self.store, vec![CertificateChange::SetScope(scope)]).await.map(|_| None);
         }
+        // The time of the state decides which certificate is served, and only an entry advances it.
+        let own_expiry = view.next_own_expiry();
+        if own_expiry.is_some_and(|at| at <= now) {
+            return record(&self.store, Vec::new()).await.map(|_| None);
+        }
+        self.renewal_info.collect(&mut self.planner, now);
         self.planner.update(&view, now, self.keyring.can_encrypt(&view));
         match self.local_changes(&view, now).await {
             Ok(changes) if changes.is_empty() => self.logged = None,
@@ -132,8 +143,14 @@ impl HostCertificates {
             }
         }
         let next_order = self.start_orders(&view, now).await?;
-        let recheck = (!self.orders.is_empty()).then(|| now.plus(RECHECK_INTERVAL));
-        let next = [next_order, recheck, self.planner.next_check()].into_iter().flatten().min();
+        let next_question =
+            self.orderer.as_ref().and_then(|orderer| self.renewal_info.ask(orderer, &view, now));
+        let is_busy = !self.orders.is_empty() || self.renewal_info.is_running();
+        let recheck = is_busy.then(|| now.plus(RECHECK_INTERVAL));
+        let next = [next_order, next_question, own_expiry, recheck, self.planner.next_check()]
+            .into_iter()
+            .flatten()
+            .min();
         Ok(next.map(|at| instant_of(at, now)))
     }
 
@@ -151,18 +168,23 @@ impl HostCertificates {
     }
 
     /// Records each attempt before it starts, so that it also counts if this master fails. Returns the time of the next
-    /// order, if the rate of orders delays it.
+    /// order, if the rate of orders or the server delays it.
     async fn start_orders(
         &mut self,
         view: &View,
         now: Timestamp,
     ) -> Result<Option<Timestamp>, ControllerError> {
         let Some(orderer) = self.orderer.clone() else { return Ok(None) };
+        let pause = Some(orderer.paused_until()).filter(|until| *until > now);
+        // 'cert renew' clears the error.
+        let is_requested =
+            |host: &str| view.certificates.orders.get(host).is_some_and(|row| row.error.is_none());
         let due = self.planner.due_orders().filter(|host| !self.orders.contains_key(*host));
+        let due = due.filter(|host| pause.is_none() || is_requested(host));
         let due: Vec<String> =
             due.take(ORDERS_MAX.saturating_sub(self.orders.len())).map(str::to_owned).collect();
         if due.is_empty() || self.keyring.is_locked(view) || !self.proxies.can_serve_challenges(view) {
-            return Ok(None);
+            return Ok(pause);
         }
         let mut until = view.certificates.orders_paced_until;
         for host in due {
@@ -184,7 +206,7 @@ impl HostCertificates {
             let task = env::spawn(Arc::clone(&orderer).run(host.clone(), row));
             self.orders.insert(host, AbortOnDropHandle::new(task));
         }
-        Ok(None)
+        Ok(pause)
     }
 }
 

@@ -40,13 +40,13 @@ impl ServedCertificates {
         let (stored, before) = (&view.certificates, &earlier.certificates);
         let mut hosts = stored.issued.keys_changed_since(&before.issued);
         let mut is_changed = false;
-        if view.have_own_names_changed(&earlier) {
+        if view.have_own_names_changed(&earlier) || self.own_names.has_expired() && !hosts.is_empty() {
             self.own_names = Arc::new(OwnNames::of(view));
             hosts.extend(stored.issued.iter().map(|(host, _)| host.clone()));
             for (id, _) in stored.own.iter().chain(before.own.iter()) {
                 let served = stored.own.get(id).map(|row| {
                     let names =
-                        row.names.iter().filter(|name| self.own_names.find(name) == Some(id.as_str()));
+                        row.names.iter().filter(|name| self.own_names.find(view, name) == Some(id.as_str()));
                     let certificate = Arc::clone(&row.certificate);
                     Served { names: names.cloned().collect(), certificate, redirects: true }
                 });
@@ -55,7 +55,7 @@ impl ServedCertificates {
             }
         }
         for host in hosts {
-            let row = stored.issued.get(&host).filter(|_| self.own_names.find(&host).is_none());
+            let row = stored.issued.get(&host).filter(|_| self.own_names.find(view, &host).is_none());
             let served = row.map(|row| Served {
                 names: vec![host.clone()],
                 certificate: Arc::clone(&row.certificate),

@@ -17,7 +17,7 @@ pub(super) fn launch_of(state: &ClusterState, row: &InstanceRow, task: &TaskRow)
         return super::frameworks::launch_of(state, row, task, spec);
     }
     let private =
-        spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_port(port.index));
+        spec.ports().filter(|port| port.container_port.is_some() && spec.is_private_host_port(port.index));
     let private_ports = private.filter_map(|port| port.bound(&task.ports)).collect();
     let guarded_ports = spec.guarded_host_ports(&task.ports);
     let launch = TaskLaunch { private_ports, guarded_ports, ..launch(state, row, task, spec, &task.ports)? };

@@ -14,6 +14,7 @@ mod handover;
 mod images;
 mod launch;
 mod measurements;
+mod passwords;
 mod pod;
 mod projects;
 mod proxies;
@@ -152,7 +153,7 @@ impl Dispatcher {
         let recorder_task = self.recorder_task.lock().unwrap_or_else(PoisonError::into_inner).take();
         let watcher = Arc::clone(self).watch_changes(shutdown.clone());
         let store = || Arc::clone(&self.store);
-        let hosts = (Arc::clone(&self.masters), self.proxies.app_hosts());
+        let hosts = (Arc::clone(&self.masters), self.proxies.app_hosts(), Arc::clone(&self.proxies));
         let publisher =
             routes::publish(store(), Arc::clone(&self.routes), hosts, self.keyring.clone(), shutdown.clone());
         let (masters, changed_at) = (Arc::clone(&self.masters), Arc::clone(&self.catalog_changed_at));

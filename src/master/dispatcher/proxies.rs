@@ -3,7 +3,7 @@
 //! Kept in the leader's memory. A new leader waits for the report of every agent that has a proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::watch;
 
@@ -40,6 +40,7 @@ struct Reports {
     agents: Table<AgentId, AgentRow>,
     /// Each `--ingress-group` that was ever reported.
     groups: BTreeSet<String>,
+    password_problems: Arc<BTreeMap<String, String>>,
 }
 
 #[derive(Default)]
@@ -131,6 +132,15 @@ impl Proxies {
                 && view.agents.get(*agent).is_some_and(|row| row.has_reachable_proxy())
         });
         with_ingress.map(|(agent, proxy)| (agent.clone(), proxy.ingress.clone())).collect()
+    }
+
+    /// Why the proxies get no passwords from a secret, by its name.
+    pub fn password_problems(&self) -> Arc<BTreeMap<String, String>> {
+        Arc::clone(&self.lock().password_problems)
+    }
+
+    pub(super) fn set_password_problems(&self, problems: Arc<BTreeMap<String, String>>) {
+        self.lock().password_problems = problems;
     }
 
     /// The host names that the proxies serve for an app.

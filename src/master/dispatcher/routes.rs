@@ -11,21 +11,23 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::MasterAddresses;
 use super::certificates::{SentCertificates, ServedCertificates};
 use super::handover::Handover;
+use super::passwords::{self, PasswordFiles, ServedPasswords};
 use super::projects::ServedProjects;
+use super::{MasterAddresses, Proxies};
 use crate::keyring::Keyring;
 use platformd_base::store::{Leadership, StateStore, View};
 use platformd_core::domain::{AppId, Level, Setting};
 use platformd_core::endpoints::{AppHosts, RouteChanges, RoutingTable, cluster_hosts};
-use platformd_core::protocol::{Fence, Routes};
+use platformd_core::protocol::{Fence, Routes, ServiceRoutes};
 
 /// Changes of the state within this time are sent together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Keeps messages far below the maximum frame size: an endpoint or a host name takes about 200 bytes.
+/// Keeps messages far below the maximum frame size: an endpoint or a host name takes about [`ENDPOINT_BYTES`].
 const ENDPOINTS_PER_MESSAGE_MAX: usize = 50_000;
+const ENDPOINT_BYTES: usize = 200;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PublishedRoutes {
@@ -38,6 +40,7 @@ pub(super) struct PublishedRoutes {
     cluster_hosts: ClusterHosts,
     certificates: ServedCertificates,
     projects: ServedProjects,
+    passwords: PasswordFiles,
     pub(super) handover: Handover,
 }
 
@@ -79,7 +82,7 @@ impl ClusterHosts {
 pub(super) async fn publish(
     store: Arc<dyn StateStore>,
     published: Arc<watch::Sender<PublishedRoutes>>,
-    (masters, app_hosts): (MasterAddresses, AppHosts),
+    (masters, app_hosts, proxies): (MasterAddresses, AppHosts, Arc<Proxies>),
     keyring: Keyring,
     shutdown: CancellationToken,
 ) {
@@ -89,6 +92,7 @@ pub(super) async fn publish(
     let mut hosts = ClusterHosts::default();
     let mut certificates = ServedCertificates::default();
     let mut projects = ServedProjects::default();
+    let mut passwords = ServedPasswords::default();
     loop {
         applied.borrow_and_update();
         let term =
@@ -98,6 +102,8 @@ pub(super) async fn publish(
         let current = if view.has_proxies() { View::clone(&view) } else { View::default() };
         let is_changed = table.update(&previous, &current) | handover.update(&view, Instant::now());
         let is_changed = is_changed | projects.update(&previous, &current, &keyring);
+        let is_changed = is_changed | passwords.update(&current, &table, &keyring);
+        proxies.set_password_problems(Arc::clone(&passwords.problems));
         let has_private_ports = table.has_private_ports() || !projects.is_empty();
         let is_changed =
             is_changed | hosts.update(&view, has_private_ports, &masters) | certificates.update(&current);
@@ -114,6 +120,7 @@ pub(super) async fn publish(
                 cluster_hosts: hosts.clone(),
                 certificates: certificates.clone(),
                 projects: projects.clone(),
+                passwords: Arc::clone(&passwords.files),
                 handover,
             };
             must_notify
@@ -159,6 +166,7 @@ pub(super) struct SentRoutes {
     /// With whether assigned ports are guarded.
     cluster_hosts: Option<(Arc<Vec<String>>, bool)>,
     projects: Option<ServedProjects>,
+    passwords: PasswordFiles,
     pub(super) certificates: SentCertificates,
 }
 
@@ -177,6 +185,7 @@ impl SentRoutes {
             level,
             cluster_hosts: None,
             projects: None,
+            passwords: Arc::default(),
             certificates: SentCertificates::new(keyring),
         }
     }
@@ -196,6 +205,16 @@ impl SentRoutes {
         if sends_all {
             changes.services = published.table.services().cloned().collect();
         }
+        let files = std::mem::replace(&mut self.passwords, Arc::clone(&published.passwords));
+        if !sends_all && !Arc::ptr_eq(&files, &self.passwords) {
+            let has_new_file = |routes: &ServiceRoutes| {
+                passwords::secret(routes).is_some_and(|name| files.get(name) != self.passwords.get(name))
+            };
+            changes.services.retain(|routes| !has_new_file(routes));
+            changes
+                .services
+                .extend(published.table.services().filter(|routes| has_new_file(routes)).cloned());
+        }
         // Changes leave the other routes of a proxy as they are, while a full table replaces them.
         changes.services.retain(|routes| !waiting.contains(&routes.app));
         if self.level < Level::V0_3 {
@@ -203,6 +222,7 @@ impl SentRoutes {
             let isolated =
                 changes.services.extract_if(.., |it| it.exposure.is_private && it.exposure.is_of_project);
             changes.removed.extend(isolated.map(|routes| routes.service_port));
+            changes.services.iter_mut().for_each(ServiceRoutes::remove_front_door);
         }
         if self.level < Level::INGRESS {
             for routes in std::mem::take(&mut changes.services) {
@@ -217,7 +237,7 @@ impl SentRoutes {
         if is_full {
             changes.removed.clear();
         }
-        let mut messages = messages(&fence, is_full, changes);
+        let mut messages = messages(&fence, is_full, changes, &self.passwords);
         self.certificates.add_to(&mut messages, &published.certificates);
         if let Some(first) = messages.first_mut().filter(|_| self.level >= Level::V0_3) {
             first.ingress.projects = published.projects.changes_since(self.projects.as_ref());
@@ -237,7 +257,7 @@ impl SentRoutes {
 }
 
 /// Splits changes into messages. Returns at least one, so that the proxy learns the index of the fence.
-fn messages(fence: &Fence, is_full: bool, changes: RouteChanges) -> Vec<Routes> {
+fn messages(fence: &Fence, is_full: bool, changes: RouteChanges, files: &PasswordFiles) -> Vec<Routes> {
     let mut messages = vec![Routes {
         fence: fence.clone(),
         full: is_full,
@@ -246,8 +266,9 @@ fn messages(fence: &Fence, is_full: bool, changes: RouteChanges) -> Vec<Routes> 
         ingress: Default::default(),
     }];
     let mut endpoints = 0;
-    for routes in changes.services {
-        let count = routes.endpoints.len() + routes.exposure.hosts.len();
+    for mut routes in changes.services {
+        let file_bytes = passwords::add_file(&mut routes, files);
+        let count = routes.endpoints.len() + routes.exposure.hosts.len() + file_bytes / ENDPOINT_BYTES;
         endpoints += count;
         if endpoints > ENDPOINTS_PER_MESSAGE_MAX {
             endpoints = count;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{Caller, ClusterService, ServiceError};
 use crate::keyring::Plaintext;
-use platformd_core::domain::{AppId, Level, Object, Permission, Timestamp};
+use platformd_core::domain::{AppId, HostRoute, Level, Object, Permission, Timestamp};
 use platformd_core::planner::certificates::{Unorderable, why_unorderable};
 use platformd_core::state::certificates::{
-    CertificateChange, Certificates, OwnCertificate, OwnNames, StoredCertificate,
+    CertificateChange, Certificates, OrderRow, OwnCertificate, OwnNames, StoredCertificate,
 };
 use platformd_core::state::{ClusterState, Command};
 
@@ -88,6 +88,51 @@ impl ClusterService {
         Ok(row)
     }
 
+    /// Makes the leader order a certificate for `host` without any wait. Returns the apps that have the name.
+    /// `has_http` says whether an agent can answer the challenge.
+    pub async fn renew_certificate(
+        &self,
+        caller: &Caller,
+        host: &str,
+        has_http: bool,
+    ) -> Result<Vec<AppId>, ServiceError> {
+        caller.authorize(Permission::Admin, Object::Cluster)?;
+        let state = self.store.consistent_snapshot().await?;
+        let apps = HostRoute::parse(host).map(|route| state.apps_sharing_host(&route)).unwrap_or_default();
+        let apps: Vec<AppId> =
+            apps.into_iter().filter(|app| state.certificate_hosts(app).contains(host)).cloned().collect();
+        if apps.is_empty() {
+            return Err(ServiceError::NotFound(format!(
+                "No app has the host name '{host}'. 'platformd cert list' shows the names."
+            )));
+        }
+        let obstacle =
+            match (order_status(&state.certificates, host), OwnNames::of(&state).find_valid(host)) {
+                (_, Some(name)) => {
+                    Some(format!("it has your certificate {name}; {}", CertificateReason::NotReplaced))
+                }
+                (
+                    reason @ (CertificateReason::NotPublic
+                    | CertificateReason::Wildcard
+                    | CertificateReason::AcmeOff),
+                    _,
+                ) => Some(reason.to_string()),
+                _ => (!has_http)
+                    .then(|| "no reachable agent listens on --ingress-http; set it on one".to_owned()),
+            };
+        if let Some(obstacle) = obstacle {
+            return Err(ServiceError::Conflict(format!(
+                "Cannot order a certificate for {host}: {obstacle}."
+            )));
+        }
+        let now = Timestamp::from_millis(self.clock.now_millis());
+        let earlier = state.certificates.orders.get(host).map(|row| OrderRow::clone(row)).unwrap_or_default();
+        let row = Some(OrderRow { updated_at: now, retry_at: now, error: None, ..earlier });
+        let changes = vec![CertificateChange::SetOrder { host: host.to_owned(), row }];
+        self.propose(caller, vec![Command::ChangeCertificates { changes }]).await?;
+        Ok(apps)
+    }
+
     async fn set_own(
         &self,
         caller: &Caller,
@@ -159,6 +204,7 @@ pub struct HostStatus<'a> {
     /// Also true after the expiry.
     pub expires_soon: bool,
     pub reason: Option<CertificateReason<'a>>,
+    pub order: Option<&'a OrderRow>,
     now: Timestamp,
 }
 
@@ -207,7 +253,8 @@ pub fn host_statuses<'a, 'b>(
     }
     let (stored, own_names) = (&state.certificates, OwnNames::of(state));
     let status = |(host, apps): (String, Vec<AppId>)| {
-        let own = own_names.find(&host).and_then(|name| stored.own.key(name).zip(stored.own.get(name)));
+        let own =
+            own_names.find(state, &host).and_then(|name| stored.own.key(name).zip(stored.own.get(name)));
         let own = own.map(|(name, row)| (CertificateSource::Own(name), &*row.certificate));
         let issued = stored.issued.get(&host).map(|row| {
             let source =
@@ -223,7 +270,8 @@ pub fn host_statuses<'a, 'b>(
             Some(CertificateSource::Acme) if !expires_soon && !stored.orders.contains(&host) => None,
             Some(CertificateSource::Acme | CertificateSource::Cluster) => Some(order_status(stored, &host)),
         };
-        HostStatus { host, apps, served, expires_soon, reason, now }
+        let order = stored.orders.get(&host).map(|row| &**row);
+        HostStatus { host, apps, served, expires_soon, reason, order, now }
     };
     hosts.into_iter().map(status).collect()
 }
@@ -237,7 +285,7 @@ fn notice(source: CertificateSource<'_>, certificate: &StoredCertificate) -> Dur
 }
 
 fn order_status<'a>(stored: &'a Certificates, host: &str) -> CertificateReason<'a> {
-    match (why_unorderable(host), stored.orders.get(host)) {
+    match (why_unorderable(host, stored.directory.as_deref()), stored.orders.get(host)) {
         (Some(Unorderable::NotPublic), _) => CertificateReason::NotPublic,
         (Some(Unorderable::Wildcard), _) => CertificateReason::Wildcard,
         _ if stored.directory.is_none() => CertificateReason::AcmeOff,

@@ -231,6 +231,9 @@ pub(super) fn plan(
     check_paths(state, &targets, &edits.groups)?;
     super::project_addresses::check(state, &planned.changes)?;
     super::hosts::check(access, state, &planned.changes)?;
+    if let Some((app, violation)) = super::passwords::missing_secret(state, &planned.changes) {
+        return Err(invalid(app, vec![violation], edits));
+    }
     planned.plan = planner::plan_deployment(state, &targets, &edits.groups).map_err(|error| {
         let marathon_error = Violation::new("/", "Dependency graph has cyclic dependencies.");
         // The apps that depend on a cycle may be in other scopes.

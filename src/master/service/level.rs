@@ -21,6 +21,7 @@ pub(super) fn check(
 fn level(spec: &RunSpec) -> Level {
     let patterns = spec.patterns().filter_map(|text| Some(Pattern::parse(text).ok()?.level()));
     let labels = spec.has_ingress_labels().then_some(Level::INGRESS);
+    let labels = labels.into_iter().chain(spec.has_front_door_labels().then_some(Level::V0_3));
     let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
     let judging = judging.into_iter().chain(spec.upgrade.options.min_requests().map(|_| Level::V0_3));
     patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)

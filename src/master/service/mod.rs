@@ -23,6 +23,7 @@ mod joins;
 mod key_status;
 mod kv;
 mod level;
+mod passwords;
 mod project_addresses;
 mod projects;
 mod quotas;

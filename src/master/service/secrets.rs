@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use super::passwords::{self, has_passwords_in};
 use super::{Caller, ClusterService, Definitions, ServiceError};
 use crate::keyring::{Plaintext, RecoveryKey};
 use platformd_base::store::View;
@@ -72,7 +73,9 @@ fn definitions(state: &ClusterState) -> impl Iterator<Item = (SecretUser<'_>, &R
 pub fn secret_users(state: &ClusterState) -> BTreeMap<String, Vec<SecretUser<'_>>> {
     let mut users: BTreeMap<String, Vec<SecretUser>> = BTreeMap::new();
     for (user, spec) in definitions(state) {
-        spec.secret_names().into_iter().for_each(|name| users.entry(name).or_default().push(user));
+        let mut names = spec.secret_names();
+        names.extend(spec.password_secrets().map(|(_, name)| name));
+        names.into_iter().for_each(|name| users.entry(name).or_default().push(user));
     }
     users
 }
@@ -169,6 +172,9 @@ impl ClusterService {
             names.push(name);
         }
         let state = self.state_with_secrets().await?;
+        for (name, (_, value)) in names.iter().zip(secrets) {
+            passwords::check_value(&state, name, value.expose())?;
+        }
         let new = names.iter().filter(|name| !state.secrets.contains(*name)).count();
         if new > 0 && state.secrets.len() + new > SECRETS_MAX {
             let message = format!("The cluster has {SECRETS_MAX} secrets, which is the limit. Delete some.");
@@ -215,7 +221,7 @@ impl ClusterService {
         if let Some(users) = (!force).then(|| describe_users(&state, caller, &name)).flatten() {
             return Err(ServiceError::Conflict(format!(
                 "Secret '{name}' is used by {users}. Remove it there first, or use force: apps then keep its last \
-                 value, and new runs of jobs need a file on their agent."
+                 value, ports with its passwords admit nobody, and new runs of jobs need a file on their agent."
             )));
         }
         self.record(caller, vec![Command::ChangeSecret { name: name.clone(), change: SecretChange::Delete }])
@@ -264,8 +270,10 @@ fn authorized_name(caller: &Caller, name: &str) -> Result<String, ServiceError> 
 
 /// `None` if there are none. Users outside the caller's scope are only counted.
 fn describe_users(state: &ClusterState, caller: &Caller, name: &str) -> Option<String> {
-    let users: Vec<SecretUser> =
-        definitions(state).filter(|(_, spec)| spec.has_secret(name)).map(|(user, _)| user).collect();
+    let users: Vec<SecretUser> = definitions(state)
+        .filter(|(_, spec)| spec.has_secret(name) || has_passwords_in(spec, name))
+        .map(|(user, _)| user)
+        .collect();
     let visible = users.iter().filter(|user| user.is_visible_to(caller));
     let mut names: Vec<String> = visible.take(NAMED_USERS_MAX).map(ToString::to_string).collect();
     let others = users.len() - names.len();

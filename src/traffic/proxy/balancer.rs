@@ -60,6 +60,11 @@ impl Balancer {
         best.map(|(_, upstream)| upstream)
     }
 
+    /// The instance of a session, while it gets a share of the requests and can be reached.
+    pub fn find(&self, key: u64) -> Option<&Arc<Upstream>> {
+        self.groups.iter().flat_map(|group| &group.upstreams).find(|it| it.key == key && !it.is_avoided())
+    }
+
     fn choose_group(&self) -> Option<&Group> {
         if let [group] = self.groups.as_slice() {
             return Some(group);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -231,6 +232,18 @@ impl ClientConnection {
             Destination::Port { port, .. } => port.admits(self.accepted.address, &self.accepted.shared),
             Destination::Ingress(_) => true,
         }
+    }
+
+    /// The address of the client of a request that has its forwarding headers. Service ports know no trusted proxies.
+    pub fn origin(&self, headers: &HeaderMap) -> Option<IpAddr> {
+        match &self.destination {
+            Destination::Ingress(connection) if connection.is_trusted => connection.forwarded_client(headers),
+            Destination::Ingress(_) | Destination::Port { .. } => Some(self.accepted.address),
+        }
+    }
+
+    pub fn is_https(&self, headers: &HeaderMap) -> bool {
+        matches!(&self.destination, Destination::Ingress(connection) if connection.is_https(headers))
     }
 
     pub fn open_requests(&self) -> u32 {

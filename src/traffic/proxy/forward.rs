@@ -58,6 +58,7 @@ pub async fn forward(
     client: &ClientConnection,
     tally: &mut Tally,
     is_grpc: bool,
+    mut session: Option<u64>,
     request: Request<Option<Upload>>,
 ) -> Result<Exchange, Failure> {
     let mut tried: Vec<Arc<Upstream>> = Vec::new();
@@ -67,9 +68,11 @@ pub async fn forward(
     let mut failure = Failure::NoInstance;
     let (mut request, mut repeat) = Repeat::of(request, is_grpc);
     let worker = client.accepted.worker;
-    let mut has_waited = false;
+    let (mut has_waited, first_choice) = (false, session);
     while tried.len() < ATTEMPTS_MAX {
-        let chosen = tally.service.begin_request(&tried).or_else(|| last_resort.take()?.begin());
+        let resumed = session.take().and_then(|key| tally.service.resume(key));
+        let chosen =
+            resumed.or_else(|| tally.service.begin_request(&tried)).or_else(|| last_resort.take()?.begin());
         let Some(upstream) = chosen else {
             let is_unsent = matches!(failure, Failure::NoInstance | Failure::Connect(_));
             if !is_unsent || !Box::pin(tally.service.wait_for_instance(tally.started_at)).await {
@@ -85,6 +88,7 @@ pub async fn forward(
             now = Instant::now();
         }
         let idle = if is_grpc { None } else { upstream.take_idle(worker, now) };
+        let was_idle = idle.is_some();
         let mut sender = match idle {
             Some(sender) => Sender::Http1(sender),
             // Boxed, because this large future would otherwise be copied with every request.
@@ -121,6 +125,8 @@ pub async fn forward(
         }
         let Some(next) = unsent.or_else(|| repeat.after(&failure)) else { break };
         request = next;
+        // A connection that was closed while it was idle does not end a session.
+        session = Some(upstream.key).filter(|key| was_idle && first_choice == Some(*key));
         tried.push(Arc::clone(&upstream));
         last_resort = matches!(failure, Failure::Closed | Failure::Refused).then(|| Arc::clone(&upstream));
     }

@@ -1,11 +1,15 @@
 //! Headers that a proxy removes or adds.
 
-use hyper::HeaderMap;
+use std::net::{IpAddr, SocketAddr};
+
 use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, StatusCode};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const FORWARDED_SSL: HeaderName = HeaderName::from_static("x-forwarded-ssl");
 const HTTP: HeaderValue = HeaderValue::from_static("http");
 const HTTPS: HeaderValue = HeaderValue::from_static("https");
 
@@ -107,9 +111,63 @@ fn is_forwarding(name: &str) -> bool {
     }
 }
 
-/// Whether the first proxy in front was reached over HTTPS.
-pub fn is_forwarded_https(headers: &HeaderMap) -> bool {
-    tokens(headers, FORWARDED_PROTO).next().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"))
+/// Whether the first proxy in front was reached over HTTPS. `None` if it does not say.
+pub fn is_forwarded_https(headers: &HeaderMap) -> Option<bool> {
+    // Source: RFC 7239, section 5.4.
+    let standard = || {
+        let mut pairs = tokens(headers, header::FORWARDED).next()?.split(|byte| *byte == b';');
+        let scheme = pairs.find_map(|pair| {
+            let (name, value) = pair.trim_ascii().split_at_checked("proto=".len())?;
+            name.eq_ignore_ascii_case(b"proto=").then_some(value)
+        })?;
+        scheme.split(|byte| *byte == b'"').find(|part| !part.is_empty())
+    };
+    let value = tokens(headers, FORWARDED_PROTO)
+        .next()
+        .or_else(standard)
+        .or_else(|| tokens(headers, FORWARDED_SSL).next())?;
+    // Traefik names the scheme of a WebSocket.
+    Some([b"https".as_slice(), b"wss", b"on"].iter().any(|word| value.eq_ignore_ascii_case(word)))
+}
+
+/// The port at which the first proxy in front was reached.
+pub fn forwarded_port(headers: &HeaderMap) -> Option<u16> {
+    str::from_utf8(tokens(headers, FORWARDED_PORT).next()?).ok()?.parse().ok()
+}
+
+/// The last address in `X-Forwarded-For` that is no trusted proxy; a client may have invented those before it. `None` if
+/// that entry is not an address.
+pub fn forwarded_client(headers: &HeaderMap, is_trusted: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    let mut client = None;
+    for entry in tokens(headers, FORWARDED_FOR).collect::<Vec<_>>().into_iter().rev() {
+        let entry = str::from_utf8(entry).ok()?;
+        let address =
+            entry.parse::<IpAddr>().or_else(|_| entry.parse::<SocketAddr>().map(|it| it.ip())).ok()?;
+        client = Some(address.to_canonical());
+        if !is_trusted(address.to_canonical()) {
+            break;
+        }
+    }
+    client
+}
+
+/// Leaves at most one number in a response, and none with status 204. Clients of HTTP/2 refuse what those of HTTP/1
+/// tolerate. Source: RFC 9110, section 8.6.
+pub fn mend_content_length(headers: &mut HeaderMap, status: StatusCode) {
+    let is_number = |value: &[u8]| !value.is_empty() && value.iter().all(u8::is_ascii_digit);
+    let mut values = headers.get_all(header::CONTENT_LENGTH).iter();
+    let Some(first) = values.next() else { return };
+    let has_length = status != StatusCode::NO_CONTENT;
+    if has_length && values.next().is_none() && is_number(first.as_bytes()) {
+        return;
+    }
+    // If the response has a body, hyper has refused numbers that differ.
+    let length =
+        tokens(headers, header::CONTENT_LENGTH).next().filter(|length| has_length && is_number(length));
+    match length.and_then(|length| HeaderValue::from_bytes(length).ok()) {
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length),
+        None => headers.remove(header::CONTENT_LENGTH),
+    };
 }
 
 /// HTTP/2 may have a header for each cookie, but HTTP/1 has only one. Source: RFC 9113, section 8.2.3.
@@ -126,12 +184,12 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 /// Adds the client's address to `X-Forwarded-For`. Sets `X-Forwarded-Proto` and `X-Forwarded-Host` unless a proxy in
 /// front has set them.
-pub fn add_forwarded(headers: &mut HeaderMap, client: &HeaderValue, is_tls: bool) {
+pub fn add_forwarded(headers: &mut HeaderMap, client: &HeaderValue, is_https: bool) {
     match headers.entry(FORWARDED_FOR) {
         header::Entry::Vacant(entry) => drop(entry.insert(client.clone())),
         header::Entry::Occupied(mut entry) => drop(entry.insert(append(entry.iter(), client))),
     }
-    headers.entry(FORWARDED_PROTO).or_insert(if is_tls { HTTPS } else { HTTP });
+    headers.entry(FORWARDED_PROTO).or_insert(if is_https { HTTPS } else { HTTP });
     if let Some(host) = headers.get(header::HOST).cloned() {
         headers.entry(FORWARDED_HOST).or_insert(host);
     }

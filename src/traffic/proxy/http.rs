@@ -14,6 +14,7 @@ use super::failure::Failure;
 use super::forward::{Exchange, forward};
 use super::outcome::Tally;
 use super::response_body::{Content, Reply, ResponseBody};
+use super::sticky::Session;
 use super::upload::Upload;
 use super::upstream::OpenRequest;
 use super::{grpc, headers, tunnel};
@@ -50,6 +51,19 @@ pub async fn respond(
                 (routed, is_grpc)
             }
         };
+        let (guard, is_sticky) = {
+            let routes = service.routes();
+            (routes.guard.clone(), routes.is_sticky)
+        };
+        if let Some(guard) = guard {
+            let (uri, address) = (request.uri().clone(), client.origin(request.headers()));
+            // Boxed, so that requests to other ports do not carry this future.
+            if let Err(reply) = Box::pin(guard.admit(uri.path(), request.headers_mut(), address)).await {
+                break 'result Err(reply);
+            }
+        }
+        let session = is_sticky
+            .then(|| Session::of(request.headers(), service.port, client.is_https(request.headers())));
         let is_call = is_grpc && grpc::is_call(request.headers());
         if is_call {
             client.has_calls.store(true, Ordering::Relaxed);
@@ -59,8 +73,12 @@ pub async fn respond(
         }
         let mut tally = Tally::begin(service);
         let request = request.map(|body| Upload::of(body, client));
-        let exchange = forward(client, &mut tally, is_grpc, request).await;
-        let response = exchange.and_then(|exchange| {
+        let exchange =
+            forward(client, &mut tally, is_grpc, session.as_ref().and_then(|it| it.instance), request).await;
+        let response = exchange.and_then(|mut exchange| {
+            session
+                .iter()
+                .for_each(|session| session.keep(&exchange.upstream, exchange.response.headers_mut()));
             tally.service.response_times.record(tally.started_at.elapsed());
             pass_on(exchange, upgrade, client)
         });
@@ -128,14 +146,11 @@ fn prepare(request: &mut Request<Incoming>, client: &ClientConnection) -> Result
         // Without this header, hyper sends a GET request without its body.
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    let mut is_tls = false;
-    if let Destination::Ingress(connection) = &client.destination {
-        is_tls = connection.is_tls;
-        if !connection.is_trusted {
-            headers::remove_forwarded(request.headers_mut());
-        }
+    if matches!(&client.destination, Destination::Ingress(connection) if !connection.is_trusted) {
+        headers::remove_forwarded(request.headers_mut());
     }
-    headers::add_forwarded(request.headers_mut(), &client.address, is_tls);
+    let is_https = client.is_https(request.headers());
+    headers::add_forwarded(request.headers_mut(), &client.address, is_https);
     let Some(protocol) = protocol else { return Ok(None) };
     headers::set_upgrade(request.headers_mut(), protocol);
     Ok(Some(hyper::upgrade::on(request)))
@@ -150,6 +165,8 @@ fn pass_on(
     let Exchange { mut response, sender, upstream } = exchange;
     let protocol =
         headers::remove_hop_by_hop(response.headers_mut()).map_err(|_| Failure::UnsupportedCoding)?;
+    let status = response.status();
+    headers::mend_content_length(response.headers_mut(), status);
     // The instance's HTTP version does not apply to the client's connection.
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -55,6 +55,7 @@ impl IngressTable {
                 Some(IngressPort { address: address?, is_tls, listeners: None, error: None, holder: None })
             });
         let ingress = Arc::new(Ingress::new(settings.trusted_proxies, connections_max)?);
+        ingress.http_port.store(settings.http.map_or(0, |address| address.port()), Ordering::Relaxed);
         ingress.https_port.store(settings.https.map_or(0, |address| address.port()), Ordering::Relaxed);
         Ok(Self {
             ingress,
@@ -112,9 +113,8 @@ impl IngressTable {
             let frontend = Frontend::Ingress { ingress: Arc::clone(&self.ingress), is_tls: port.is_tls };
             match workers.listen(port.address, &frontend) {
                 Ok(listeners) => {
-                    if port.is_tls {
-                        self.ingress.https_port.store(listeners.address.port(), Ordering::Relaxed);
-                    }
+                    let number = if port.is_tls { &self.ingress.https_port } else { &self.ingress.http_port };
+                    number.store(listeners.address.port(), Ordering::Relaxed);
                     tracing::info!(address = %listeners.address, tls = port.is_tls, "started to serve host names");
                     (port.listeners, port.error) = (Some(listeners), None);
                 }

@@ -45,6 +45,10 @@ impl PortFrontend {
         self.network.is_none_or(|network| network.contains(client))
             && self.service.admits(client, &shared.private_clients)
     }
+
+    pub fn admits_datagrams(&self, client: IpAddr, shared: &Shared) -> bool {
+        self.admits(client, shared) && self.service.admits_unread(client)
+    }
 }
 
 /// The sockets of one address, and the tasks that read them.
@@ -126,6 +130,7 @@ impl Listener {
                     env::spawn(client::serve_http1(stream, accepted, destination))
                 }
                 TrafficMode::Grpc => env::spawn(serve_grpc(stream, accepted, port)),
+                TrafficMode::Tcp if !port.service.admits_unread(address) => return,
                 TrafficMode::Tcp => env::spawn(async move {
                     tunnel::forward_connection(stream, &port.service).await;
                     drop(accepted);

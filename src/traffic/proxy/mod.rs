@@ -7,8 +7,8 @@
 //! from it (`handover`). The process is also the name server of containers (`name_server`), and connects
 //! those of a project with each other (`projects`).
 //!
-//! A request passes `listener`, `client` (its connection), `http` (its headers), on the ingress `router` (its app), and
-//! `forward` (its instance).
+//! A request passes `listener`, `client` (its connection), `http` (its headers), on the ingress `router` (its app), on a
+//! protected port `guard` (its client), and `forward` (its instance).
 
 mod activity;
 mod balancer;
@@ -18,6 +18,7 @@ mod control;
 mod failure;
 mod forward;
 mod grpc;
+mod guard;
 mod handover;
 mod headers;
 mod http;
@@ -27,6 +28,8 @@ mod instance_stream;
 mod listener;
 mod name_server;
 mod outcome;
+mod passwords;
+mod path_spellings;
 mod peer;
 mod port_sockets;
 mod preface;
@@ -39,6 +42,7 @@ mod router;
 mod service;
 mod slots;
 mod statistics;
+mod sticky;
 mod table;
 mod tcp_info;
 mod tunnel;

@@ -12,6 +12,9 @@ use platformd_base::transport::{AcceptedStream, Io, NamedHost};
 /// Source: RFC 9113, section 3.4. No request of HTTP/1 starts like this.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 const VERSION_1_PREFIX: &[u8] = b"PROXY ";
+/// In the first byte of the extension for TLS. Source: HAProxy's description of the PROXY protocol, 2.2.6.
+const CLIENT_HAS_TLS: u8 = 1;
+pub const HTTPS_PORT: u16 = 443;
 const READ_BYTES: usize = 512;
 /// Longest header of the PROXY protocol, with its extensions.
 const HEADER_BYTES_MAX: usize = 4 << 10;
@@ -28,7 +31,11 @@ pub enum ProxyHeader {
     Absent,
     /// The header names no client, as in health checks.
     Anonymous,
-    Client(IpAddr),
+    /// With whether the client has used TLS, which the sender may have ended.
+    Client {
+        address: IpAddr,
+        has_tls: bool,
+    },
 }
 
 impl Preface {
@@ -38,33 +45,42 @@ impl Preface {
 
     /// Consumes a header of version 1 or 2, if there is one. The caller limits the time.
     pub async fn read_proxy_header(&mut self) -> io::Result<ProxyHeader> {
-        let (length, client) = if self.starts_with(v2::PROTOCOL_PREFIX).await? {
+        let (length, client, has_tls) = if self.starts_with(v2::PROTOCOL_PREFIX).await? {
             while v2::Header::try_from(self.received.as_slice()).is_incomplete() {
                 self.read_more().await?;
             }
             let header = v2::Header::try_from(self.received.as_slice()).map_err(io::Error::other)?;
             let client = match (header.command, header.addresses) {
-                (v2::Command::Proxy, v2::Addresses::IPv4(it)) => Some(IpAddr::from(it.source_address)),
-                (v2::Command::Proxy, v2::Addresses::IPv6(it)) => Some(it.source_address.into()),
+                (v2::Command::Proxy, v2::Addresses::IPv4(it)) => {
+                    Some((IpAddr::from(it.source_address), it.destination_port))
+                }
+                (v2::Command::Proxy, v2::Addresses::IPv6(it)) => {
+                    Some((it.source_address.into(), it.destination_port))
+                }
                 _ => None,
             };
-            (header.header.len(), client)
+            let extension = header.tlvs().map_while(Result::ok).find(|it| it.kind == u8::from(v2::Type::SSL));
+            let has_tls = extension.and_then(|it| Some(it.value.first()? & CLIENT_HAS_TLS != 0));
+            (header.header.len(), client, has_tls)
         } else if self.starts_with(VERSION_1_PREFIX).await? {
             while !self.received.contains(&b'\n') {
                 self.read_more().await?;
             }
             let header = v1::Header::try_from(self.received.as_slice()).map_err(io::Error::other)?;
             let client = match header.addresses {
-                v1::Addresses::Tcp4(it) => Some(IpAddr::from(it.source_address)),
-                v1::Addresses::Tcp6(it) => Some(it.source_address.into()),
+                v1::Addresses::Tcp4(it) => Some((IpAddr::from(it.source_address), it.destination_port)),
+                v1::Addresses::Tcp6(it) => Some((it.source_address.into(), it.destination_port)),
                 v1::Addresses::Unknown => None,
             };
-            (header.header.len(), client)
+            (header.header.len(), client, None)
         } else {
             return Ok(ProxyHeader::Absent);
         };
         self.received.drain(..length.min(self.received.len()));
-        Ok(client.map_or(ProxyHeader::Anonymous, |client| ProxyHeader::Client(client.to_canonical())))
+        Ok(client.map_or(ProxyHeader::Anonymous, |(address, port)| ProxyHeader::Client {
+            address: address.to_canonical(),
+            has_tls: has_tls.unwrap_or(port == HTTPS_PORT),
+        }))
     }
 
     /// Finds out which version of HTTP a client speaks without TLS. The caller limits the time.

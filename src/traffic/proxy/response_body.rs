@@ -21,9 +21,11 @@ pub enum Reply {
     Error(StatusCode, String),
     /// No instance has responded to a call of gRPC, for this reason.
     FailedCall(String),
-    Redirect(HeaderValue),
-    /// The key authorization of an ACME challenge.
-    Challenge(String),
+    /// With a note for whoever reads the body.
+    Redirect(HeaderValue, &'static str),
+    /// With status 200.
+    Text(String),
+    PasswordNeeded,
 }
 
 impl Reply {
@@ -37,10 +39,15 @@ impl Reply {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         let (status, text) = match self {
             Self::Error(status, text) => (status, text),
-            Self::Challenge(text) => (StatusCode::OK, text),
-            Self::Redirect(location) => {
+            Self::Text(text) => (StatusCode::OK, text),
+            Self::PasswordNeeded => {
+                let challenge = HeaderValue::from_static("Basic realm=\"Protected\", charset=\"UTF-8\"");
+                headers.insert(header::WWW_AUTHENTICATE, challenge);
+                (StatusCode::UNAUTHORIZED, "a user and a password are needed\n".to_owned())
+            }
+            Self::Redirect(location, note) => {
                 headers.insert(header::LOCATION, location);
-                (StatusCode::PERMANENT_REDIRECT, String::new())
+                (StatusCode::PERMANENT_REDIRECT, note.to_owned())
             }
             Self::FailedCall(reason) => {
                 headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(grpc::CONTENT_TYPE));

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::certificates::Certificate;
+use super::path_spellings::may_be_below;
 use super::service::Service;
 use platformd_base::transport::ServerCertificate;
 use platformd_core::protocol::{AcmeChallenge, Exposure, HostRoute, SharedPort, TrafficMode};
@@ -35,6 +36,7 @@ pub struct Names {
 struct PathRoute {
     path: String,
     redirects: bool,
+    target: Option<Arc<str>>,
     /// See [`Exposure::former_hosts`].
     is_former: bool,
     service: Arc<Service>,
@@ -44,6 +46,19 @@ pub struct Match {
     pub service: Arc<Service>,
     /// Whether the route asks for HTTPS, whatever certificate the host has.
     pub redirects: bool,
+    /// See [`HostRoute::target`].
+    pub target: Option<Arc<str>>,
+}
+
+impl PathRoute {
+    /// A protected route also gets the other spellings of its path, since a less exact one may lead to the same program.
+    fn matches(&self, path: &str) -> bool {
+        is_below(path, &self.path) || self.protects(path) && may_be_below(path, &self.path)
+    }
+
+    fn protects(&self, path: &str) -> bool {
+        self.service.routes().guard.as_ref().is_some_and(|guard| guard.covers(path))
+    }
 }
 
 impl Router {
@@ -65,13 +80,19 @@ impl Router {
 impl Names {
     /// `host` is a result of [`host_name`].
     pub fn route(&self, host: &str, path: &str) -> Option<Match> {
-        let matching = || self.routes_of(host).filter(|route| is_below(path, &route.path));
+        let matching = || self.routes_of(host).filter(|route| route.matches(path));
         let is_awaited = |route: &PathRoute| route.service.routes().is_awaited;
         let mut route = matching().find(|route| !route.is_former)?;
         if is_awaited(route) {
-            route = matching().find(|route| !is_awaited(route)).unwrap_or(route);
+            let is_protected = route.protects(path);
+            let earlier = matching().find(|route| !is_awaited(route));
+            route = earlier.filter(|earlier| !is_protected || earlier.protects(path)).unwrap_or(route);
         }
-        Some(Match { service: Arc::clone(&route.service), redirects: route.redirects })
+        Some(Match {
+            service: Arc::clone(&route.service),
+            redirects: route.redirects,
+            target: route.target.clone(),
+        })
     }
 
     pub fn default_route(&self, port: SharedPort) -> Option<Arc<Service>> {
@@ -103,10 +124,17 @@ impl Names {
         self.defaults.extend(exposure.shared.map(|port| (port, Arc::clone(service))));
         let current = exposure.hosts.iter().map(|route| (route, false));
         let all = current.chain(exposure.former_hosts.iter().map(|route| (route, true)));
-        for (HostRoute { host, path, redirects }, is_former) in all {
+        for (HostRoute { host, path, redirects, target }, is_former) in all {
             let routes = self.routes.entry(key(host).to_owned()).or_default();
             let path = path.trim_end_matches('/').to_owned();
-            routes.push(PathRoute { path, redirects: *redirects, is_former, service: Arc::clone(service) });
+            let target = target.as_deref().map(Arc::from);
+            routes.push(PathRoute {
+                path,
+                redirects: *redirects,
+                target,
+                is_former,
+                service: Arc::clone(service),
+            });
             // The port decides between equal routes, so that all proxies choose the same.
             routes.sort_by_key(|route| (std::cmp::Reverse(route.path.len()), route.service.port));
         }

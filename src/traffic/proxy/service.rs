@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::ArcSwap;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::balancer::Balancer;
+use super::guard::Guard;
 use super::private::PrivateClients;
 use super::statistics::{RequestCounts, ResponseTimes};
 use super::upstream::{OpenRequest, Upstream};
@@ -41,6 +42,9 @@ pub struct ActiveRoutes {
     pub waits: bool,
     /// Whether its host names yield to other routes, because it has had no instance yet.
     pub is_awaited: bool,
+    pub guard: Option<Arc<Guard>>,
+    pub is_sticky: bool,
+    pub keeps_plain_http: bool,
     pub balancer: Balancer,
 }
 
@@ -50,7 +54,7 @@ impl Service {
         Self { port, routes, closed, counts, response_times: ResponseTimes::default() }
     }
 
-    pub fn routes(&self) -> Guard<Arc<ActiveRoutes>> {
+    pub fn routes(&self) -> arc_swap::Guard<Arc<ActiveRoutes>> {
         self.routes.load()
     }
 
@@ -65,6 +69,11 @@ impl Service {
             || private_clients.contains(client, routes.is_of_project.then(|| routes.app.parent()))
     }
 
+    /// Whether a client may send datagrams, or use a connection whose requests the proxy does not read.
+    pub fn admits_unread(&self, client: IpAddr) -> bool {
+        self.routes().guard.as_ref().is_none_or(|guard| guard.admits_unread(client))
+    }
+
     /// Call it when no instance has accepted a client that came at `started_at`. Returns whether to try again.
     pub async fn wait_for_instance(&self, started_at: Instant) -> bool {
         let waits = self.routes().waits;
@@ -73,6 +82,11 @@ impl Service {
 
     pub fn publish(&self, routes: ActiveRoutes) {
         self.routes.store(Arc::new(routes));
+    }
+
+    /// Counts a request to the instance of a session, unless that has left.
+    pub fn resume(&self, key: u64) -> Option<OpenRequest> {
+        self.routes().balancer.find(key)?.begin()
     }
 
     /// Chooses an instance that is not in `tried`, and counts a request to it.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 use super::balancer::Balancer;
+use super::guard::Guard;
 use super::handover::{Inheritance, ProxyState, SharedSocket};
 use super::ingress_table::IngressTable;
 use super::listener::{Listeners, bind_error};
@@ -227,7 +228,9 @@ impl RoutingTable {
             weighted.push((weight, Arc::clone(&upstream)));
             upstreams.insert(task, upstream);
         }
-        let active = active_routes(&routes, Balancer::new(weighted));
+        // An unchanged guard keeps the passwords that it has checked.
+        let guard = previous.as_ref().and_then(|port| port.service.routes().guard.clone());
+        let active = active_routes(&routes, Balancer::new(weighted), guard);
         let mut port = match previous {
             Some(mut previous) => {
                 previous.service.publish(active);
@@ -255,7 +258,7 @@ impl RoutingTable {
         let Some(mut port) = self.ports.remove(&port) else { return };
         port.service.closed.cancel();
         port.close_listeners().await;
-        port.service.publish(active_routes(&port.routes, Balancer::default()));
+        port.service.publish(active_routes(&port.routes, Balancer::default(), None));
         self.earlier_durations.add(&port.service.response_times.histogram());
         self.drain(port.upstreams);
     }
@@ -432,8 +435,16 @@ impl RoutingTable {
     }
 }
 
-fn active_routes(routes: &ServiceRoutes, balancer: Balancer) -> ActiveRoutes {
+fn active_routes(routes: &ServiceRoutes, balancer: Balancer, guard: Option<Arc<Guard>>) -> ActiveRoutes {
+    let guard = routes.exposure.protection.as_deref().map(|protection| {
+        guard
+            .filter(|it| it.source == *protection)
+            .unwrap_or_else(|| Arc::new(Guard::new(protection.clone())))
+    });
     ActiveRoutes {
+        guard,
+        is_sticky: routes.exposure.is_sticky,
+        keeps_plain_http: routes.exposure.keeps_plain_http,
         app: routes.app.clone(),
         mode: routes.mode,
         is_private: routes.exposure.is_private,

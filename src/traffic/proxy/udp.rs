@@ -122,7 +122,7 @@ impl Relay {
             Some(flow) => avoid(&mut self.avoided, &flow.upstream),
             None => {}
         }
-        if !self.port.admits(client.client.ip(), &self.shared) {
+        if !self.port.admits_datagrams(client.client.ip(), &self.shared) {
             return;
         }
         match self.open(client).await {
@@ -181,7 +181,7 @@ impl Relay {
             } else {
                 flow.active_at().elapsed() < IDLE_TIME_MAX
             };
-            is_active && self.port.admits(client.client.ip(), &self.shared)
+            is_active && self.port.admits_datagrams(client.client.ip(), &self.shared)
         });
     }
 }

@@ -18,6 +18,7 @@ use super::lock;
 use super::statistics::Attempts;
 use super::upload::RequestBody;
 use platformd_base::env;
+use platformd_core::domain::fingerprint;
 use platformd_core::protocol::Endpoint;
 
 pub type RequestSender = SendRequest<RequestBody>;
@@ -34,6 +35,8 @@ const DNS_CACHE_TIME: Duration = Duration::from_secs(30);
 pub struct Upstream {
     pub service_port: u16,
     pub endpoint: Endpoint,
+    /// Names the instance in cookies.
+    pub key: u64,
     pub attempts: Attempts,
     /// Number of open requests, or of connections in TCP mode.
     open: AtomicUsize,
@@ -65,6 +68,7 @@ impl Upstream {
     pub fn new(service_port: u16, endpoint: Endpoint, workers: usize, drained: Arc<Notify>) -> Self {
         Self {
             service_port,
+            key: fingerprint(endpoint.task.as_str()),
             endpoint,
             attempts: Attempts::default(),
             open: AtomicUsize::new(0),

@@ -49,6 +49,10 @@ async fn issues_and_renews_certificate_and_says_why_it_is_not_trusted() {
     let first = host(&leader, |host| host["source"] == "cluster").await;
     assert_eq!((&first["reason"], &first["needsAttention"]), (&json!("acmeOff"), &json!(false)));
     assert!(leader.api.get("/v2/apps/shop/explain").await.text.contains("settings set acme-email"));
+    let renew =
+        async |host: &str| leader.api.post(&format!("/v1/certificates/{host}/renew"), json!({})).await;
+    assert!(renew("shop.example.com").await.expect_status(409).text.contains("acme-email"));
+    renew("other.example.com").await.expect_status(404);
     leader.api.get("/v1/ca/hosts").await.expect_status(200);
     leader.api.get("/v1/ca").await.expect_status(404);
     leader.jump(61 * 86_400);

@@ -179,7 +179,7 @@ async fn serves_group_of_marathon_lb_except_for_protected_ports() {
     let api = api();
     let labels = json!({
         "HAPROXY_GROUP": "internal,external", "HAPROXY_0_VHOST": "a.example", "HAPROXY_0_PATH": "-i /x /y",
-        "HAPROXY_0_STICKY": "true", "HAPROXY_2_VHOST": "admin.example", "HAPROXY_2_AUTH": "realm:ann:hash",
+        "HAPROXY_0_BALANCE": "source", "HAPROXY_2_VHOST": "admin.example", "HAPROXY_2_AUTH": "realm:ann:hash",
     });
     api.post("/v2/apps", app("/blue", labels.clone())).await.expect_status(201);
     api.post("/v2/apps", app("/green", labels)).await.expect_status(201);
@@ -194,5 +194,5 @@ async fn serves_group_of_marathon_lb_except_for_protected_ports() {
     assert_eq!(urls, ["http://a.example/x", "http://a.example/y"]);
     let explained = notes(&api, "/blue").await;
     assert!(explained.contains("do not serve the port with the label HAPROXY_2_AUTH"), "{explained}");
-    assert!(explained.contains("HAPROXY_0_STICKY") && !explained.contains("left to"), "{explained}");
+    assert!(explained.contains("HAPROXY_0_BALANCE") && !explained.contains("left to"), "{explained}");
 }

@@ -19,6 +19,7 @@ mod endpoints;
 mod events;
 mod every_agent;
 mod frameworks;
+mod front_door;
 mod fuzz;
 mod generated;
 mod groups;

@@ -1,5 +1,6 @@
 //! Certificates of host names, without an ACME server; `tests/peers/acme.sh` has one.
 
+mod chains;
 mod planner;
 mod proxies;
 
@@ -84,7 +85,15 @@ fn reads_golden_entry_and_state() {
         issued("example.org", Some(DIRECTORY), day(1)),
         order(
             "example.org",
-            OrderRow { attempts: 2, validations: 1, updated_at: day(1), retry_at: day(2), error, challenge },
+            OrderRow {
+                attempts: 2,
+                validations: 1,
+                updated_at: day(1),
+                retry_at: day(2),
+                error,
+                challenge,
+                issuing: None,
+            },
         ),
     ]);
     let golden = crate::golden::read_or_write("entry-certificates.bin", &codec::encode(&entry));

@@ -3,6 +3,7 @@
 use platformd::planner::certificates::{
     CertificatePlanner, Step, Unorderable, backoff, pace_order, why_unorderable,
 };
+use platformd::state::certificates::OwnNames;
 use platformd::testkit::{AppBuilder, TestCluster, an_app};
 
 use super::*;
@@ -81,7 +82,7 @@ fn orders_renewals_first_and_nothing_that_an_own_certificate_covers() {
     it.record(own(&["*.example.com"], day(1)));
     assert_eq!(it.due(day(61)), ["Order c.d.example.com"]);
     for host in ["web", "10.0.0.1", "web.service.consul", "db.internal", "*.localhost"] {
-        assert_eq!(why_unorderable(host), Some(Unorderable::NotPublic), "{host}");
+        assert_eq!(why_unorderable(host, None), Some(Unorderable::NotPublic), "{host}");
     }
 }
 
@@ -154,4 +155,41 @@ fn stays_within_limits_of_lets_encrypt() {
     assert_eq!(peak(&orders, 3 * hour), 280);
     assert!(pace_order(day(400), day(1)).is_ok(), "the clock was set back");
     assert_eq!(backoff(&OrderRow { attempts: u32::MAX, ..OrderRow::default() }, false), hour);
+}
+
+#[test]
+fn orders_private_names_except_from_lets_encrypt_and_takes_over_from_an_expired_certificate() {
+    let public = Some("https://acme-v02.api.letsencrypt.org/directory");
+    assert_eq!(why_unorderable("wiki.internal", public), Some(Unorderable::NotPublic));
+    let mut it = Cluster::with_acme("wiki.internal");
+    it.record(issued("wiki.internal", None, day(60)));
+    assert_eq!(it.due(day(61)), ["Order wiki.internal"]);
+    it.record(own(&["wiki.internal"], day(1)));
+    assert!(it.due(day(61)).is_empty());
+    it.cluster.state.now = day(92);
+    assert_eq!(it.due(day(92)), ["Order wiki.internal"]);
+    let served = |it: &Cluster| {
+        let state = &it.cluster.state;
+        OwnNames::of(state).find(state, "wiki.internal").map(str::to_owned)
+    };
+    assert_eq!(served(&it).as_deref(), Some("wiki.internal"));
+    it.record(issued("wiki.internal", Some(DIRECTORY), day(92)));
+    it.cluster.state.now = day(92);
+    assert_eq!(served(&it), None);
+    it.record(own(&["*.internal"], day(92)));
+    it.cluster.state.now = day(92);
+    assert_eq!(served(&it).as_deref(), Some("*.internal"));
+}
+
+#[test]
+fn renews_when_the_authority_or_a_user_asks() {
+    let mut it = Cluster::with_acme(HOST);
+    it.record(issued(HOST, Some(DIRECTORY), day(1)));
+    for (window, expected) in [((10, 12), day(10)..=day(12)), ((200, 300), day(73)..=day(73))] {
+        it.planner.advise(HOST, &certificate(day(1)), (day(window.0), day(window.1)));
+        it.planner.update(&it.cluster.state, day(2), false);
+        assert!(expected.contains(&it.planner.next_check().unwrap()), "{window:?}");
+    }
+    it.record(order(HOST, OrderRow { updated_at: day(2), retry_at: day(2), ..OrderRow::default() }));
+    assert_eq!(it.due(day(2)), ["Order shop.example.com"]);
 }

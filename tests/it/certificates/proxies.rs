@@ -172,3 +172,22 @@ async fn sends_peer_key_and_private_ports_of_projects_only_to_proxies_that_isola
         );
     }
 }
+
+#[tokio::test]
+async fn sends_protected_ports_and_redirects_only_to_proxies_that_know_them() {
+    use platformd::domain::DeploymentId;
+    let leader = Leader::start();
+    leader.store.record(vec![Command::RaiseLevel { level: Level::V0_3 }]);
+    let app =
+        platformd::testkit::an_app("/web").service_ports(&[10_000]).label("PLATFORMD_0_HOST", "a.example");
+    let app = app.label("PLATFORMD_0_BASIC_AUTH", "missing").label("PLATFORMD_0_REDIRECT_FROM", "b.example");
+    let index = leader.store.record(vec![app.put(&leader.store.snapshot(), DeploymentId::new("d"))]).index;
+    for (id, level, expected) in
+        [("old", Level::MEASUREMENTS, (1, None)), ("new", Level::V0_3, (2, Some(None)))]
+    {
+        let mut connection = leader.connect(id, level, listening(true, false)).await;
+        let exposure = routes(&mut connection, index).await.services.remove(0).exposure;
+        let file = exposure.protection.map(|it| it.passwords.unwrap().file);
+        assert_eq!((exposure.hosts.len(), file), expected, "{id}");
+    }
+}

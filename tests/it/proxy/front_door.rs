@@ -76,7 +76,7 @@ pub fn certificate(id: &str, names: &[&str]) -> HostCertificate {
 pub fn exposed(service: ServiceRoutes, hosts: &[&str]) -> ServiceRoutes {
     let route = |route: &&str| {
         let (host, path) = route.split_at(route.find('/').unwrap_or(route.len()));
-        HostRoute { host: host.to_owned(), path: path.to_owned(), redirects: false }
+        HostRoute { host: host.to_owned(), path: path.to_owned(), redirects: false, target: None }
     };
     ServiceRoutes {
         exposure: Exposure { hosts: hosts.iter().map(route).collect(), ..Exposure::default() },

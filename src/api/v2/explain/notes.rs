@@ -15,7 +15,17 @@ const NOTES_MAX: usize = 10;
 const CERTIFICATE_NOTES_MAX: usize = 20;
 
 /// Labels of marathon-lb that the proxies follow, without `HAPROXY_{n}_`.
-const KNOWN_LB_LABELS: [&str; 6] = ["GROUP", "VHOST", "PATH", "REDIRECT_TO_HTTPS", "MODE", "ENABLED"];
+const KNOWN_LB_LABELS: [&str; 9] = [
+    "GROUP",
+    "VHOST",
+    "PATH",
+    "REDIRECT_TO_HTTPS",
+    "MODE",
+    "ENABLED",
+    "STICKY",
+    "AUTH",
+    "BACKEND_NETWORK_ALLOWED_ACL",
+];
 
 /// Notes on service ports that another app uses or on which proxies do not listen, and on instances that cannot
 /// stop because a proxy may still send them requests. A standby reports only the port conflicts.
@@ -62,8 +72,16 @@ pub(super) fn host_notes(context: &Context, state: &ClusterState, app: &AppId) -
             "service port {number} is for UDP, and is not served; set the label PLATFORMD_{index}_MODE=udp"
         )
     });
+    let ingresses = ingresses.unwrap_or_default();
+    let passwords = spec.password_secrets().filter_map(|(index, secret)| {
+        Some(format!(
+            "service port {} {}",
+            spec.ports().nth(index)?.service_port,
+            ingresses.password_problem(&secret)?
+        ))
+    });
     let notes = hosts.take(NOTES_MAX).chain(invalid.take(NOTES_MAX)).chain(udp.take(NOTES_MAX));
-    notes.chain(marathon_lb_notes(state, spec, &ingresses.unwrap_or_default())).collect()
+    notes.chain(passwords.take(NOTES_MAX)).chain(marathon_lb_notes(state, spec, &ingresses)).collect()
 }
 
 fn marathon_lb_notes(state: &ClusterState, spec: &RunSpec, ingresses: &Ingresses) -> Vec<String> {
@@ -82,7 +100,10 @@ fn marathon_lb_notes(state: &ClusterState, spec: &RunSpec, ingresses: &Ingresses
         ));
     }
     let restrictions = served.iter().filter_map(|index| spec.marathon_lb_restriction(*index)).take(NOTES_MAX);
-    notes.extend(restrictions.map(|label| format!("agents do not serve the port with the label {label}")));
+    notes.extend(restrictions.map(|label| {
+        let advice = if label.ends_with("_AUTH") { "; give it a hash from 'htpasswd -nB USER'" } else { "" };
+        format!("agents do not serve the port with the label {label}{advice}")
+    }));
     let is_ignored = |name: &&str| {
         let ending = name
             .strip_prefix("HAPROXY")

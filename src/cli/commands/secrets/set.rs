@@ -50,6 +50,9 @@ pub(super) async fn set(
 ) -> Result<(), ExitError> {
     let mut before = existing(master).await?;
     before.retain(|secret| values.iter().any(|(name, _)| *name == secret.name));
+    for secret in &mut before {
+        secret.apps.retain(|app| !secret.protected_apps.contains(app));
+    }
     let with_volumes: BTreeSet<&String> =
         before.iter().flat_map(|secret| &secret.apps_with_volumes).collect();
     if !with_volumes.is_empty() && !is_confirmed {

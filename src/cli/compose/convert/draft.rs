@@ -86,17 +86,23 @@ impl<'a> Draft<'a> {
     /// Adds a secret that belongs to this app alone, so that its change restarts no other. Returns its name in the
     /// definition.
     pub(super) fn add_secret(&mut self, kind: &str, name: &str, value: Vec<u8>, origin: Field<'a>) -> String {
+        let name = format!("{kind}.{}", plain_name(name));
+        let source = self.store_secret(&name, value, origin);
+        self.insert("/secrets", &name, json!({ "source": source }), origin);
+        name
+    }
+
+    /// Returns its name in the cluster.
+    pub(super) fn store_secret(&mut self, name: &str, value: Vec<u8>, origin: Field<'a>) -> String {
         if value.len() > SECRET_BYTES_MAX {
             origin.error(format!(
                 "is larger than {} KiB, the limit of a secret; shorten it",
                 SECRET_BYTES_MAX >> 10
             ));
         }
-        let name = format!("{kind}.{}", plain_name(name));
         let source = format!("{}/{SECRETS_GROUP}/{}/{name}", self.inputs.group, self.name());
-        self.insert("/secrets", &name, json!({ "source": source }), origin);
-        self.secrets.insert(source, value);
-        name
+        self.secrets.insert(source.clone(), value);
+        source
     }
 
     /// The key that the field at `path` comes from.

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::draft::Draft;
 use super::field::Field;
-use super::{EXTENSION, Inputs};
+use super::front_door::{self, FrontDoor};
+use super::{EXTENSION, Inputs, traefik};
 use platformd_core::domain::{AccessRole, AppId, HostRoute, SERVICE_PORTS};
 use platformd_core::protocol::SharedPort;
 
@@ -30,6 +31,7 @@ pub(super) struct Route<'a> {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) is_grpc: bool,
+    pub(super) front_door: FrontDoor<'a>,
     pub(super) origin: Field<'a>,
 }
 
@@ -145,17 +147,31 @@ pub(super) fn own_routes(service: Field<'_>) -> Vec<Route<'_>> {
     let (hosts, port) = (service.get(EXTENSION).get("host"), service.get(EXTENSION).get("port"));
     if !hosts.is_set() {
         port.refuse_if_set("is only for a host name; add 'host', or use 'ports'");
+        for key in front_door::KEYS {
+            service.get(EXTENSION).get(key).refuse_if_set("is only for a host name; add 'host' beside it");
+        }
         return Vec::new();
+    }
+    for label in traefik::all_labels(service).into_iter().filter(|it| traefik::is_label(it.key)) {
+        if label.key.to_ascii_lowercase().ends_with(".middlewares") {
+            label.warn("has no effect beside 'x-platformd: {host}'; protect the service there with basicAuth or allowFrom");
+        }
     }
     let known = container_ports(service);
     let Some(port) = port.port().or(known.first().copied().filter(|_| known.len() == 1)) else {
         hosts.error("the port of the container is not known; add 'port' beside it");
         return Vec::new();
     };
-    let names = hosts.texts().join(",");
+    let (names, front_door) = (hosts.texts().join(","), FrontDoor::of_extension(service.get(EXTENSION)));
     names
         .split(',')
-        .map(|host| Route { host: host.trim().to_owned(), port, is_grpc: false, origin: hosts })
+        .map(|host| Route {
+            host: host.trim().to_owned(),
+            port,
+            is_grpc: false,
+            front_door: front_door.clone(),
+            origin: hosts,
+        })
         .collect()
 }
 
@@ -213,8 +229,8 @@ impl<'a> Draft<'a> {
             let mapping =
                 json!({"name": name, "containerPort": port, "servicePort": self.assigned_port(&name, all)});
             let at = self.push(MAPPINGS, mapping, *origin);
-            let hosts: BTreeSet<&str> = routes.iter().map(|route| route.host.as_str()).collect();
-            self.port_label(at, "HOST", &Vec::from_iter(hosts).join(","), *origin);
+            let hosts = self.add_front_door(at, &routes);
+            self.port_label(at, "HOST", &hosts.join(","), *origin);
             self.port_label(at, "PRIVATE", "true", *origin);
             if *is_grpc {
                 self.port_label(at, "MODE", "grpc", *origin);
@@ -222,7 +238,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn port_label(&mut self, at: usize, name: &str, value: &str, origin: Field<'a>) {
+    pub(super) fn port_label(&mut self, at: usize, name: &str, value: &str, origin: Field<'a>) {
         self.insert("/labels", &format!("PLATFORMD_{at}_{name}"), value, origin);
     }
 

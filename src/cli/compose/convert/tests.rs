@@ -121,6 +121,7 @@ impl Deployed {
 
 mod builds;
 mod data;
+mod front_door;
 mod ports;
 
 #[test]

@@ -1,6 +1,9 @@
 //! Translates the labels of Traefik to host names. What may protect a service, and has no counterpart, is an error.
 
+mod middlewares;
+
 use super::field::{Field, parse_flag};
+use super::front_door::FrontDoor;
 use super::mounts::is_docker_socket;
 use super::ports::{Route, container_ports};
 use platformd_core::domain::ImageName;
@@ -72,15 +75,20 @@ impl<'a> Traefik<'a> {
             match *name.split('.').collect::<Vec<_>>() {
                 ["http", "routers", router, "rule"] => {
                     let backend = find(&format!("http.routers.{router}.service")).and_then(Field::text);
-                    routes.extend(read_router(*label, backend, &labels, service));
+                    let mut own = read_router(*label, backend, &labels, service);
+                    if let Some(list) = find(&format!("http.routers.{router}.middlewares")) {
+                        self.apply_middlewares(list, &mut own, 0);
+                    }
+                    routes.extend(own);
                 }
                 ["http", "routers", router, option, ..] => {
                     if find(&format!("http.routers.{router}.rule")).is_none() {
                         label.error("the router has no rule; add one with Host(`NAME`)");
                     }
-                    self.check_router_option(option, name, *label);
+                    check_router_option(option, name, *label);
                 }
                 ["http", "services", _, "loadbalancer", "server", "port" | "scheme"]
+                | ["http", "services", _, "loadbalancer", "sticky", "cookie", ..]
                 | ["http", "middlewares", ..]
                 | ["enable" | "docker" | "swarm" | "constraint-label", ..] => {}
                 ["tcp" | "udp", ..] => {
@@ -99,33 +107,26 @@ impl<'a> Traefik<'a> {
         }
         routes
     }
+}
 
-    fn check_router_option(&self, option: &str, name: &str, label: Field) {
-        let value = label.text().unwrap_or_default().to_ascii_lowercase();
-        let mut values = value.split(',').map(str::trim).filter(|it| !it.is_empty());
-        match option {
-            "middlewares" => values.filter(|it| !self.is_redirect(it)).for_each(|middleware| {
-                label.error(format!(
-                    "the middleware '{middleware}' is not supported, and may protect the service; do its work in the service, and remove it"
-                ));
-            }),
-            "tls" if name.ends_with(".tls.options") => {
-                label.error("options of TLS are not supported, and may ask for client certificates; remove the label");
-            }
-            "entrypoints" if values.any(|it| !PUBLIC_ENTRY_POINTS.contains(&it)) => {
-                label.warn("has no effect; the host name is served to everyone, on the ports of the ingress");
-            }
-            "priority" => label.warn("has no effect; the most exact host wins, then the longest path"),
-            _ => {}
+fn check_router_option(option: &str, name: &str, label: Field) {
+    let value = label.text().unwrap_or_default().to_ascii_lowercase();
+    let mut values = value.split(',').map(str::trim).filter(|it| !it.is_empty());
+    match option {
+        "tls" if name.ends_with(".tls.options") => {
+            label.error(
+                "options of TLS are not supported, and may ask for client certificates; remove the label",
+            );
         }
-    }
-
-    /// The ingress redirects to HTTPS by itself, once a name has a certificate that browsers trust.
-    fn is_redirect(&self, middleware: &str) -> bool {
-        let name = middleware.trim_end_matches("@docker").trim_end_matches("@swarm");
-        let prefix = format!("http.middlewares.{name}.");
-        let mut options = self.labels.iter().filter_map(|(label, _)| label.strip_prefix(&prefix)).peekable();
-        options.peek().is_some() && options.all(|option| option.starts_with("redirectscheme."))
+        "entrypoints" if values.any(|it| !PUBLIC_ENTRY_POINTS.contains(&it)) => {
+            label.warn("has no effect; the host name is served to everyone, on the ports of the ingress");
+        }
+        "priority" => label.warn("has no effect; the most exact host wins, then the longest path"),
+        "middlewares" if !name.ends_with(".middlewares") => {
+            label.error("expected one list, separated by commas");
+        }
+        _ if option.starts_with("middlewares[") => label.error("expected one list, separated by commas"),
+        _ => {}
     }
 }
 
@@ -180,7 +181,22 @@ fn read_router<'a>(
         return Vec::new();
     };
     let is_grpc = scheme.is_some_and(|it| it.is("h2c"));
-    hosts.into_iter().map(|host| Route { host, port, is_grpc, origin: rule }).collect()
+    let is_sticky = |(name, label): &&(String, Field<'a>)| {
+        let parts = name
+            .strip_prefix("http.services.")
+            .and_then(|rest| rest.split_once(".loadbalancer.sticky.cookie"));
+        parts.is_some_and(|(name, option)| {
+            backend.as_ref().is_none_or(|backend| backend == name)
+                && !(option.is_empty() && label.is("false"))
+        })
+    };
+    let labels =
+        Vec::from_iter(labels.iter().find(is_sticky).map(|(_, label)| ("STICKY", "true".to_owned(), *label)));
+    let front_door = FrontDoor { labels, ..FrontDoor::default() };
+    hosts
+        .into_iter()
+        .map(|host| Route { host, port, is_grpc, front_door: front_door.clone(), origin: rule })
+        .collect()
 }
 
 /// The host and the path of one alternative of a rule.

@@ -1,7 +1,8 @@
-//! Validates the labels `PLATFORMD_{n}_HOST`, `_MODE` and `_PRIVATE` of a definition that is submitted.
+//! Validates the labels `PLATFORMD_{n}_*` of a definition that is submitted.
 
-use super::{VIOLATIONS_MAX, shortened};
+use super::{VIOLATIONS_MAX, front_door, shortened};
 use crate::domain::host_route::entries;
+use crate::domain::protection::FRONT_DOOR_LABELS;
 use crate::domain::routed_port::OWN_PREFIX;
 use crate::domain::{HOST_ROUTES_MAX, HostRoute, Port, PortProtocol, RunSpec, TrafficMode, Violation};
 
@@ -27,10 +28,11 @@ fn violations(spec: &RunSpec) -> Vec<Violation> {
     let mut hosts = 0;
     for (label, value) in &spec.labels {
         let Some((index, name)) = split(label) else { continue };
-        hosts += if name == "HOST" { entries(value).count() } else { 0 };
+        hosts += if matches!(name, "HOST" | "REDIRECT_FROM") { entries(value).count() } else { 0 };
         let problem = check(spec, (index, name), value).err();
         found.extend(problem.map(|message| Violation::new(format!("/labels/{label}"), message)));
     }
+    found.extend(front_door::ways_around(spec));
     if hosts > HOST_ROUTES_MAX {
         let message = format!("has {hosts} host names; use at most {HOST_ROUTES_MAX}, or a wildcard");
         found.push(Violation::new("/labels", message));
@@ -47,15 +49,16 @@ fn violations(spec: &RunSpec) -> Vec<Violation> {
 /// The index and the name, if the label is meant for a port.
 fn split(label: &str) -> Option<(&str, &str)> {
     let rest = label.strip_prefix(OWN_PREFIX)?;
-    if NAMES.contains(&rest) {
+    if NAMES.contains(&rest) || FRONT_DOOR_LABELS.contains(&rest) {
         return Some(("", rest));
     }
     rest.split_once('_').filter(|(index, _)| index.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 fn check(spec: &RunSpec, (index, name): (&str, &str), value: &str) -> Result<(), String> {
-    if !NAMES.contains(&name) {
-        return Err("is not a label of a port; expected PLATFORMD_{n}_HOST, _MODE or _PRIVATE".to_owned());
+    if !NAMES.contains(&name) && !FRONT_DOOR_LABELS.contains(&name) {
+        let names = [NAMES.as_slice(), &FRONT_DOOR_LABELS].concat().join(", _");
+        return Err(format!("is not a label of a port; expected one of {OWN_PREFIX}{{n}}_{names}"));
     }
     let Some(index) = index.parse::<usize>().ok().filter(|parsed| parsed.to_string() == index) else {
         return Err(format!("needs the position of a port, counted from 0, as in {OWN_PREFIX}0_{name}"));
@@ -79,8 +82,9 @@ fn check(spec: &RunSpec, (index, name): (&str, &str), value: &str) -> Result<(),
         "PRIVATE" if value.eq_ignore_ascii_case("false") => Ok(()),
         "PRIVATE" if value.eq_ignore_ascii_case("true") => served_mode(spec, index).map(drop),
         "PRIVATE" => Err(format!("expected true or false, not '{shown}'")),
-        _ if entries(value).next().is_none() => Ok(()),
-        _ => check_hosts(spec, index, value),
+        "HOST" if entries(value).next().is_none() => Ok(()),
+        "HOST" => check_hosts(spec, index, value),
+        _ => front_door::check(spec, (index, served_mode(spec, index)?), name, value.trim()),
     }
 }
 

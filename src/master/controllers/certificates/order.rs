@@ -1,6 +1,7 @@
 //! One attempt to get a certificate by ACME, from the account to the record of its result.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -10,10 +11,11 @@ use super::{keys, record};
 use crate::controllers::{ControllerError, LeaderStore};
 use crate::dispatcher::Proxies;
 use crate::keyring::{Keyring, KeyringError, Plaintext};
-use platformd_base::transport::{AcmeClient, AcmeError};
+use platformd_base::transport::{AcmeClient, AcmeError, AcmeErrorKind, PemCertificate};
+use platformd_core::domain::{Level, Timestamp};
 use platformd_core::planner::certificates::backoff;
 use platformd_core::state::certificates::{
-    AcmeAccount, CertificateChange, Certificates, Challenge, IssuedCertificate, OrderRow,
+    AcmeAccount, CertificateChange, Certificates, Challenge, IssuedCertificate, Issuing, OrderRow,
 };
 
 /// Longest wait for the proxies to get a challenge. By default, a disconnected agent is unreachable before it ends.
@@ -24,15 +26,24 @@ const PROXY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const PROPOSALS_MAX: u32 = 10;
 const PROPOSAL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Attempts to fetch the certificate of one order, which take about a day. Then there is a new order.
+const RESUMPTIONS_MAX: u32 = 32;
+
+/// An account that the server refuses is replaced at most this often, since the next one may be refused, too.
+const ACCOUNT_TIME_MIN: Duration = Duration::from_secs(86_400);
+
 const ERROR_CHARS_MAX: usize = 500;
 
 pub(super) struct Orderer {
-    acme: Arc<AcmeClient>,
+    pub(super) acme: Arc<AcmeClient>,
     store: Arc<LeaderStore>,
     keyring: Keyring,
     proxies: Arc<Proxies>,
-    /// Held while the account is looked up or created, so that concurrent orders create only one.
-    registration: Mutex<()>,
+    /// Held while the account is looked up or created, so that concurrent orders create only one. Has the time at
+    /// which a refused account was last given up.
+    registration: Mutex<Option<Instant>>,
+    /// In milliseconds since the Unix epoch.
+    paused_until: AtomicI64,
 }
 
 impl Orderer {
@@ -42,7 +53,19 @@ impl Orderer {
         keyring: Keyring,
         proxies: Arc<Proxies>,
     ) -> Self {
-        Self { acme, store, keyring, proxies, registration: Mutex::default() }
+        Self {
+            acme,
+            store,
+            keyring,
+            proxies,
+            registration: Mutex::default(),
+            paused_until: AtomicI64::new(0),
+        }
+    }
+
+    /// The end of a wait that the server has asked of all orders.
+    pub(super) fn paused_until(&self) -> Timestamp {
+        Timestamp::from_millis(self.paused_until.load(Ordering::Relaxed))
     }
 
     /// `row` is the recorded start of this attempt.
@@ -50,7 +73,11 @@ impl Orderer {
         let validations = row.validations;
         let Err(error) = self.obtain(&host, &mut row).await else { return };
         let now = self.store.snapshot().1;
-        let retry_at = now.plus(backoff(&row, row.validations > validations).max(error.retry_after));
+        let is_validation = row.validations > validations && row.issuing.is_none();
+        let retry_at = now.plus(backoff(&row, is_validation).max(error.retry_after));
+        if error.kind == AcmeErrorKind::ServerBusy {
+            self.paused_until.store(now.plus(error.retry_after).as_millis(), Ordering::Relaxed);
+        }
         let error: String = error.message.chars().take(ERROR_CHARS_MAX).collect();
         tracing::warn!(host, error, %retry_at, "certificate order failed");
         let row = OrderRow { updated_at: now, retry_at, error: Some(error), challenge: None, ..row };
@@ -60,33 +87,92 @@ impl Orderer {
 
     async fn obtain(&self, host: &str, row: &mut OrderRow) -> Result<(), AcmeError> {
         let credentials = self.account().await?;
-        let order = self.acme.order(credentials.expose(), host).await;
-        if order.as_ref().is_err_and(|error| error.is_account_unknown) {
-            self.forget_account(&credentials).await?;
-        }
-        let order = order?;
-        let set_order =
-            |row: Option<&OrderRow>| CertificateChange::SetOrder { host: host.to_owned(), row: row.cloned() };
-        if let Some((token, key_authorization)) = order.challenge.clone() {
-            row.challenge = Some(Challenge { token, key_authorization });
-            self.wait_for_proxies(self.record(vec![set_order(Some(row))]).await?).await?;
-        }
-        (row.validations, row.updated_at) = (row.validations.saturating_add(1), self.store.snapshot().1);
-        row.retry_at = row.updated_at.plus(backoff(row, true));
-        self.record(vec![set_order(Some(row))]).await?;
-        let pem = order.complete().await?;
+        let pem = match self.resume(&credentials, host, row).await? {
+            Some(pem) => pem,
+            None => self.order(&credentials, host, row).await?,
+        };
         let (view, now) = self.store.snapshot();
         let certificate = keys::seal(&self.keyring, &view, &pem, now).map_err(AcmeError::new)?;
         drop(view);
         let expires = certificate.not_after;
         let issued = IssuedCertificate { directory: Some(self.acme.directory.clone()), certificate };
         let store = CertificateChange::SetIssued { host: host.to_owned(), row: Some(issued) };
-        self.record(vec![store, set_order(None)]).await?;
+        self.record(vec![store, CertificateChange::SetOrder { host: host.to_owned(), row: None }]).await?;
         tracing::info!(host, %expires, "certificate obtained");
         Ok(())
     }
 
-    fn stored_account(&self) -> Result<Option<Plaintext>, KeyringError> {
+    /// Fetches the certificate that an earlier attempt has asked for. `None` if a new order is needed.
+    async fn resume(
+        &self,
+        credentials: &Plaintext,
+        host: &str,
+        row: &mut OrderRow,
+    ) -> Result<Option<PemCertificate>, AcmeError> {
+        let issuing =
+            row.issuing.take().filter(|it| row.attempts.saturating_sub(it.attempt) <= RESUMPTIONS_MAX);
+        let key = issuing
+            .as_ref()
+            .and_then(|it| self.keyring.open(&self.store.snapshot().0, Certificates::KEY_NAME, &it.key).ok());
+        let Some((issuing, key)) = issuing.zip(key) else { return Ok(None) };
+        let key = String::from_utf8_lossy(key.expose()).into_owned();
+        let resumed = self.acme.resume(credentials.expose(), host, &issuing.url, &key).await;
+        if resumed.as_ref().is_err_and(|error| !error.kind.is_passing()) {
+            return Ok(None);
+        }
+        row.issuing = Some(issuing);
+        resumed.map(Some)
+    }
+
+    async fn order(
+        &self,
+        credentials: &Plaintext,
+        host: &str,
+        row: &mut OrderRow,
+    ) -> Result<PemCertificate, AcmeError> {
+        let replaced = self.store.snapshot().0.certificates.issued.get(host).cloned();
+        let replaced = replaced.as_ref().filter(|it| it.directory.as_ref() == Some(&self.acme.directory));
+        let order = self
+            .acme
+            .order(credentials.expose(), host, replaced.map(|it| it.certificate.chain.as_str()))
+            .await;
+        if let Err(error) = &order {
+            self.forget_account(credentials, error.kind).await?;
+        }
+        let order = order?;
+        if let Some((token, key_authorization)) = order.challenge.clone() {
+            row.challenge = Some(Challenge { token, key_authorization });
+            self.wait_for_proxies(self.record_progress(host, row).await?).await?;
+        }
+        (row.validations, row.updated_at) = (row.validations.saturating_add(1), self.store.snapshot().1);
+        row.retry_at = row.updated_at.plus(backoff(row, true));
+        self.record_progress(host, row).await?;
+        let order = order.validate().await?;
+        let (view, _) = self.store.snapshot();
+        if view.level() >= Level::V0_3 {
+            let key = self.keyring.seal(
+                &view,
+                Certificates::KEY_NAME,
+                &Plaintext::new(order.key.clone().into_bytes()),
+            );
+            let (url, key) = (order.url().to_owned(), key.map_err(AcmeError::new)?);
+            row.issuing = Some(Issuing { url, key, attempt: row.attempts });
+            self.record_progress(host, row).await?;
+        }
+        drop(view);
+        let completed = order.complete().await;
+        row.issuing.take_if(|_| completed.as_ref().is_err_and(|error| !error.kind.is_passing()));
+        completed
+    }
+
+    /// Keeps the stored error: `cert renew` clears it, and takes the next one for the outcome.
+    async fn record_progress(&self, host: &str, row: &OrderRow) -> Result<u64, AcmeError> {
+        let error = self.store.snapshot().0.certificates.orders.get(host).and_then(|it| it.error.clone());
+        let row = Some(OrderRow { error, ..row.clone() });
+        self.record(vec![CertificateChange::SetOrder { host: host.to_owned(), row }]).await
+    }
+
+    pub(super) fn stored_account(&self) -> Result<Option<Plaintext>, KeyringError> {
         let (view, _) = self.store.snapshot();
         let account = view.certificates.account.as_ref().filter(|account| {
             (&account.directory, &account.email) == (&self.acme.directory, &self.acme.email)
@@ -110,9 +196,14 @@ impl Orderer {
     }
 
     /// Keeps an account that another order has created meanwhile.
-    async fn forget_account(&self, credentials: &Plaintext) -> Result<(), AcmeError> {
-        let _registration = self.registration.lock().await;
-        if self.stored_account().is_ok_and(|stored| stored.as_ref() == Some(credentials)) {
+    async fn forget_account(&self, credentials: &Plaintext, why: AcmeErrorKind) -> Result<(), AcmeError> {
+        let mut given_up_at = self.registration.lock().await;
+        let is_refused = why == AcmeErrorKind::Unauthorized
+            && given_up_at.is_none_or(|at| at.elapsed() >= ACCOUNT_TIME_MIN);
+        if (is_refused || why == AcmeErrorKind::AccountUnknown)
+            && self.stored_account().is_ok_and(|stored| stored.as_ref() == Some(credentials))
+        {
+            *given_up_at = is_refused.then(Instant::now).or(*given_up_at);
             self.record(vec![CertificateChange::SetAccount(None)]).await?;
         }
         Ok(())

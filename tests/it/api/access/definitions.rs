@@ -64,6 +64,7 @@ async fn definition_names_nothing_of_another_scope() {
     let secret = |source: &str| app("/secrets", json!({"db": {"source": source}}));
     for (app, part) in [
         (secret("/shopping/db"), "must start with /shop/"),
+        (app("/labels", json!({"PLATFORMD_0_BASIC_AUTH": "/other/users"})), "must start with /shop/"),
         (secret("db"), "must start with /shop/"),
         (secret("/shop/../db"), "must start with /shop/"),
         (app("/env", json!({"A": {"kv": "shopping/a"}})), "must start with shop/"),

@@ -104,7 +104,7 @@ fn refuses_to_drop_what_may_protect_a_service() {
     let shop = Shop::new();
     shop.refuses(
         &TRAEFIK.replace("tls@docker", "tls, auth, other@file"),
-        &[(14, "'auth'"), (14, "'other@file'")],
+        &[(7, "bcrypt"), (14, "'other@file'")],
     );
     shop.refuses(&TRAEFIK.replace("PathPrefix(`/api`)", "ClientIP(`10.0.0.1`)"), &[(13, "change the rule")]);
     shop.refuses(

@@ -1,0 +1,123 @@
+//! Connections to servers outside the cluster, which follow `https_proxy` and `no_proxy`. The cluster's own never do.
+
+use std::io;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use ureq::{Proxy, ProxyProtocol};
+
+use crate::env::net::TcpStream;
+
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// The proxy in the environment for URLs with or without TLS. It also knows the hosts of `no_proxy`.
+pub fn outbound_proxy(has_tls: bool) -> Option<Proxy> {
+    proxy_of(has_tls, |name| std::env::var(name).ok())
+}
+
+fn proxy_of(has_tls: bool, variable: impl Fn(&str) -> Option<String>) -> Option<Proxy> {
+    let value = |name: &str| {
+        [name, &name.to_ascii_uppercase()].into_iter().find_map(|it| variable(it).filter(|it| !it.is_empty()))
+    };
+    let names = if has_tls {
+        ["https_proxy", "all_proxy", "http_proxy"]
+    } else {
+        ["http_proxy", "all_proxy", "https_proxy"]
+    };
+    let mut named = names.into_iter().filter_map(|name| Proxy::new(value(name)?.trim()).ok());
+    let proxy = named.find(|it| matches!(it.protocol(), ProxyProtocol::Http | ProxyProtocol::Https))?;
+    let mut builder = Proxy::builder(proxy.protocol()).host(proxy.host()).port(proxy.port());
+    if let Some(user) = proxy.username() {
+        builder = builder.username(user).password(proxy.password().unwrap_or_default());
+    }
+    // As in curl, a name stands for itself and for the names below it.
+    for entry in value("no_proxy").unwrap_or_default().split([',', ' ']).filter(|entry| !entry.is_empty()) {
+        let name = entry.trim_start_matches('.');
+        builder = builder.no_proxy(name).no_proxy(&format!(".{name}"));
+    }
+    builder.build().ok()
+}
+
+/// Connects to `address`, a host with a port, through [`outbound_proxy`] if that applies. The caller limits the time.
+///
+/// # Errors
+/// If there is no connection. The message names the proxy, but not its password.
+pub async fn connect_outbound(address: &str, has_tls: bool) -> io::Result<TcpStream> {
+    let is_excepted = |proxy: &Proxy| address.parse().is_ok_and(|uri| proxy.is_no_proxy(&uri));
+    let Some(proxy) = outbound_proxy(has_tls).filter(|proxy| !is_excepted(proxy)) else {
+        return TcpStream::connect(address.to_owned()).await;
+    };
+    let name = format!("{}:{}", proxy.host(), proxy.port());
+    tunnel(&proxy, &name, address).await.map_err(|error| {
+        io::Error::other(format!(
+            "through the proxy {name}: {error}; check https_proxy, or add the host to no_proxy"
+        ))
+    })
+}
+
+/// Source: RFC 9110, section 9.3.6.
+async fn tunnel(proxy: &Proxy, name: &str, address: &str) -> io::Result<TcpStream> {
+    if proxy.protocol() != ProxyProtocol::Http {
+        return Err(io::Error::other("its URL must start with http://"));
+    }
+    let authorization = proxy.username().map(|user| {
+        let credentials = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
+        format!("Proxy-Authorization: Basic {credentials}\r\n")
+    });
+    let request =
+        format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{}\r\n", authorization.unwrap_or_default());
+    let mut stream = TcpStream::connect(name.to_owned()).await?;
+    stream.write_all(request.as_bytes()).await?;
+    // Byte by byte, since what follows is the server's.
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
+        head.push(stream.read_u8().await?);
+    }
+    match String::from_utf8_lossy(&head)
+        .split_whitespace()
+        .nth(1)
+        .and_then(|status| status.parse::<u16>().ok())
+    {
+        Some(200..300) if head.len() < HEAD_BYTES_MAX => Ok(stream),
+        Some(status @ 300..) => Err(io::Error::other(format!("it answered with status {status}"))),
+        _ => Err(io::Error::other("its answer is not HTTP")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(has_tls: bool, variables: &[(&str, &str)]) -> Option<Proxy> {
+        proxy_of(has_tls, |name| {
+            variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned())
+        })
+    }
+
+    #[test]
+    fn prefers_the_variable_of_the_scheme() {
+        let variables = [
+            ("HTTPS_PROXY", "http://ann:p%40ss@secure:3128/"),
+            ("http_proxy", "plain:8080"),
+            ("https_proxy", ""),
+        ];
+        let secure = proxy(true, &variables).unwrap();
+        assert_eq!((secure.host(), secure.port(), secure.password()), ("secure", 3128, Some("p@ss")));
+        assert_eq!(proxy(false, &variables).unwrap().host(), "plain");
+        assert_eq!(proxy(false, &variables[..1]).unwrap().host(), "secure");
+        assert!(proxy(true, &[("all_proxy", "socks5://other:1080")]).is_none());
+    }
+
+    #[test]
+    fn excepts_names_with_those_below_them() {
+        let proxy =
+            proxy(true, &[("https_proxy", "proxy:3128"), ("NO_PROXY", "Corp.example, .lan,10.*")]).unwrap();
+        let is_excepted = |address: &str| proxy.is_no_proxy(&address.parse().unwrap());
+        assert!(
+            ["corp.example:443", "ca.corp.example:443", "ca.lan:1", "10.0.0.1:443"]
+                .into_iter()
+                .all(is_excepted)
+        );
+        assert!(!["notcorp.example:443", "110.0.0.1:443"].into_iter().any(is_excepted));
+    }
+}

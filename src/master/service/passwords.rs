@@ -1,0 +1,40 @@
+//! Keeps mistakes with the secrets of `PLATFORMD_{n}_BASIC_AUTH` from closing a site.
+
+use super::ServiceError;
+use platformd_core::domain::{AppId, RunSpec, Violation, parse_password_file};
+use platformd_core::state::{AppChange, ClusterState};
+
+pub(super) fn has_passwords_in(spec: &RunSpec, name: &str) -> bool {
+    spec.password_secrets().any(|(_, secret)| secret == name)
+}
+
+/// A secret that a change names although it does not exist. One of a stored version is accepted, so that a rollback works.
+pub(super) fn missing_secret<'a>(
+    state: &ClusterState,
+    changes: &'a [AppChange],
+) -> Option<(&'a AppId, Violation)> {
+    changes.iter().filter_map(|change| change.content.as_deref()).find_map(|version| {
+        let is_stored =
+            |name: &str| state.app_versions(&version.app).any(|(_, it)| has_passwords_in(&it.spec, name));
+        let (index, name) = version
+            .spec
+            .password_secrets()
+            .find(|(_, name)| !state.secrets.contains(name) && !is_stored(name))?;
+        let message = format!(
+            "secret {name} does not exist; run 'htpasswd -nB USER | platformd secret set {name}' first"
+        );
+        Some((&version.app, Violation::new(format!("/labels/PLATFORMD_{index}_BASIC_AUTH"), message)))
+    })
+}
+
+/// Refuses a value without usable passwords for a secret that protects a port.
+pub(super) fn check_value(state: &ClusterState, name: &str, value: &[u8]) -> Result<(), ServiceError> {
+    let Err(error) = parse_password_file(value) else { return Ok(()) };
+    let mut apps = state.apps.iter().filter_map(|(app, _)| state.current(app));
+    if apps.any(|it| has_passwords_in(&it.spec, name)) {
+        return Err(ServiceError::Invalid(format!(
+            "Secret '{name}' has the passwords of an app, but {error}."
+        )));
+    }
+    Ok(())
+}
