@@ -50,6 +50,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "autoscaling" "docs/guides/autoscaling.md"
             "traffic" "docs/guides/traffic.md"
             "host-names" "docs/guides/host-names.md"
+            "front-door" "docs/guides/front-door.md"
             "certificates" "docs/guides/certificates.md"
             "protocols" "docs/guides/protocols.md"
             "discovery" "docs/guides/discovery.md"
