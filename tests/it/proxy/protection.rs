@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use platformd::domain::{FileContent, Passwords, Protection};
-use platformd::protocol::{AcmeChallenge, IngressChanges, ServiceRoutes, TrafficMode};
+use platformd::protocol::{AcmeChallenge, IngressChanges, ServiceRoutes, SharedPort, TrafficMode};
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::task::JoinSet;
 
 use super::backend::Backend;
 use super::front_door::{FrontDoor, app, certificate};
 use super::harness::{Proxy, free_port, routes, until};
 use super::raw::{GET, exchange, read_rest};
+use super::udp::{ask, instance, udp_routes};
 
 const ANN: [&str; 2] = ["-u", "ann:right"];
 
@@ -181,6 +182,39 @@ async fn allows_addresses_that_only_trusted_proxies_may_name() {
     assert!(exchange_from("127.0.0.3", table[0].service_port, GET).await.ends_with("web"));
     assert_eq!(exchange_from("127.0.0.1", table[1].service_port, "").await, "");
     assert_eq!(exchange_from("127.0.0.3", table[1].service_port, "").await, "db");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protects_datagrams_calls_and_the_default_route() {
+    let (mut door, web, tls) =
+        (FrontDoor::start(&[]).await, Backend::http("web").await, Backend::tcp("no handshake").await);
+    let mut default = routes(door.https, TrafficMode::Tcp, &[&tls]);
+    default.exposure.shared = Some(SharedPort::Https);
+    let calls = ServiceRoutes { mode: TrafficMode::Grpc, ..app(&web, &["a"]) };
+    let table = [udp_routes(free_port(), &[&instance("u").await]), default, calls];
+    door.agent.apply(table.clone().map(|routes| protected(routes, allowing("127.0.0.3"))).to_vec()).await;
+
+    door.serve(&certificate("a", &["a"])).await;
+
+    let mut sockets = Vec::new();
+    for address in ["127.0.0.1:0", "127.0.0.3:0"] {
+        sockets.push(UdpSocket::bind(address).await.unwrap());
+        sockets.last().unwrap().connect(("127.0.0.1", table[0].service_port)).await.unwrap();
+    }
+    for _ in 0..20 {
+        sockets[0].send(b"refused").await.unwrap();
+        assert_eq!(ask(&sockets[1], "1").await, "u1");
+    }
+    assert!(sockets[0].try_recv(&mut [0; 16]).is_err());
+
+    for (client, connections) in [("127.0.0.1", 0), ("127.0.0.3", 1)] {
+        door.try_curl("https://unknown.test/", &["--interface", client]).await;
+        assert_eq!(tls.requests(), connections);
+    }
+    let call = ["--http2-prior-knowledge", "-i", "-H", "Content-Type: application/grpc"];
+    assert!(door.curl("http://a/", &call).await.contains("not allowed"));
+    assert_eq!(status_of(table[2].service_port, "/", "").await, "403");
+    assert_eq!(web.requests(), 0);
 }
 
 /// `PLATFORMD_PREVIOUS_BINARY` shows this with the proxy of an earlier release, as after a downgrade.
