@@ -1,4 +1,3 @@
 FROM python:3.13-slim
 COPY index.html /srv/
-WORKDIR /srv
-CMD ["python", "-m", "http.server", "8000"]
+CMD ["python", "-m", "http.server", "--directory", "/srv", "8000"]

@@ -9,7 +9,8 @@ containers() { for number in 2 3; do on "$number" docker ps --quiet; done | sort
 has_no_containers() { [ -z "$(on 2 docker ps --all --quiet)$(on 3 docker ps --all --quiet)" ]; }
 current_image() { platformd images list -o json | jq -r --arg app "$1" '.images[] | select(.usedBy | index($app)).name'; }
 layers_of() { echo "$dir/machine-$1/lib/platformd/master/images"; }
-has_all_layers() { [ "$(ls "$(layers_of "$1")"/*.gz | wc -l)" = "$(ls "$(layers_of "$2")"/*.gz | wc -l)" ]; }
+layer_count() { find "$(layers_of "$1")" -maxdepth 1 -name '*.gz' | wc -l; }
+has_all_layers() { [ "$(layer_count "$1")" = "$(layer_count "$2")" ]; }
 has_problem() { platformd status -o json | jq -e --arg code "$1" 'any(.cluster.problems[]; .code == $code)'; }
 # Prints the output of a command that must fail.
 failure_of() { ! "$@" >"$dir/failure.out" 2>&1 || fail "'$*' has succeeded: $(cat "$dir/failure.out")"; cat "$dir/failure.out"; }
@@ -21,7 +22,7 @@ install_and_isolate_builds() { # install_and_isolate_builds SCRIPT
     isolated_script=$1 isolate dockerd docker
 }
 
-start_machines_with_engines() { # start_machines_with_engines [NUMBER...]: these have containerd's image store
+start_machines_with_engines() { # start_machines_with_engines NUMBER...: these have containerd's image store; 0 for none
     local number
     unset DOCKER_CONTEXT PLATFORMD_URL "${!COMPOSE_@}"
     export DOCKER_CONFIG=$dir/.docker
@@ -60,8 +61,9 @@ check_builds() {
     cp -r examples/build "$dir/site"
     cd "$dir/site" || return
     sed -i 's/"8000:/"10080:/' compose.yaml
+    before=$(platformd images list -o json | jq .images)
     output=$(as_deployer deploy --dry-run compose.yaml 2>&1) || fail "$output"
-    expect "a dry run sends nothing" 0 "$(platformd images list -o json | jq '.images | length')"
+    expect "a dry run sends nothing" "$before" "$(platformd images list -o json | jq .images)"
     quietly as_deployer deploy compose.yaml
     wait_for 30 "a project with build runs" serves Hello
     expect "each agent runs an instance" "1 1" "$(container 2 /site/web | wc -l) $(container 3 /site/web | wc -l)"
@@ -87,11 +89,11 @@ check_scopes() {
     as_other() { PLATFORMD_TOKEN=$token laptop platformd "$@"; }
     expect_part "another scope sees no image" "No stored images" "$(as_other images list)"
     expect_part "cannot push to its path" "limited to /blog" "$(failure_of as_other images push python:3.13-slim --app /site/web)"
-    expect_part "cannot run it by name" "pushed below cluster.invalid/blog" "$(failure_of as_other job run --image "$image" -- cat index.html)"
+    expect_part "cannot run it by name" "pushed below cluster.invalid/blog" "$(failure_of as_other job run --image "$image" -- cat /srv/index.html)"
     for number in 2 3; do
         id=$(on "$number" docker image inspect --format '{{.Id}}' "$image")
         for name in "${id:7:12}" "localhost/any@$id"; do
-            echo '{"id": "blog.peek", "run": {"cpus": 0.1, "mem": 32, "disk": 0, "args": ["cat", "index.html"], "docker": {"image": "'"$name"'"},
+            echo '{"id": "blog.peek", "run": {"cpus": 0.1, "mem": 32, "disk": 0, "args": ["cat", "/srv/index.html"], "docker": {"image": "'"$name"'"},
                 "placement": {"constraints": [{"attribute": "hostname", "operator": "IS", "value": "198.51.100.'"$number"'"}]}}}' >"$dir/peek.json"
             quietly as_other job deploy "$dir/peek.json"
             expect_part "nor by its id on machine $number" "image '$name'" "$(failure_of as_other job run blog.peek)"

@@ -1,6 +1,7 @@
 #!/bin/bash
 # The checks of ../images.sh, with containerd's image store on one agent and BuildKit on the laptop. Also the guide, the keys of
 # `build` that need BuildKit, Podman as the builder, a push of 1 GB, and a restore without layers.
+# Arguments choose some of the checks, such as large_push.
 # ENGINE_PACKAGES names a directory that keeps Docker's packages for the next run, and LARGE_MIB the size of the large image.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
@@ -13,9 +14,11 @@ source tests/peers/compose/builds.bash
 # shellcheck source=tests/peers/full/engine.bash
 source tests/peers/full/engine.bash
 if [ "${1:-}" != inside ]; then
+    export PARTS=${*:-guide builds scopes buildkit podman large_push rollback_after_losses restore}
     export ENGINE_PACKAGES=${ENGINE_PACKAGES:-$dir/engine}
-    { [ -d "$ENGINE_PACKAGES" ] || unpack_engine; } && install_from_debian "has_programs podman" podman ||
-        { echo "NOT RUN: $0: cannot download Docker from Debian's unstable release, or Podman" >&2; exit 77; }
+    [ -d "$ENGINE_PACKAGES" ] || unpack_engine ||
+        { echo "NOT RUN: $0: cannot download Docker from Debian's unstable release" >&2; exit 77; }
+    install_from_debian "has_programs podman" podman || { echo "NOT RUN: $0: cannot install Podman" >&2; exit 77; }
     install_and_isolate_builds tests/peers/full/images.sh
 fi
 repository=$PWD
@@ -88,10 +91,11 @@ check_large_push() {
     # This engine saves layers without compression, so the command has the most to do.
     tar -c data busybox | on 2 docker import - large >/dev/null
     rm data
-    for pid in $(pgrep --full 'platformd (master|agent)'); do
+    for pid in $(pgrep --full "^$binary (master|agent) "); do
         echo 5 >"/proc/$pid/clear_refs"
         rss[$pid]=$(kib "$pid" VmRSS)
     done
+    expect "the masters and agents are watched" 6 "${#rss[@]}"
     before=$(term) started=$SECONDS
     peak=$(on 2 /usr/bin/python3 -c 'import resource, subprocess, sys
 subprocess.run(sys.argv[1:], check=True, stdout=sys.stderr)
@@ -134,12 +138,5 @@ check_restore() {
 
 start_machines_with_engines 3 4
 start_three_masters
-check_guide
-check_builds
-check_scopes
-check_buildkit
-check_podman
-check_large_push
-check_rollback_after_losses
-check_restore
+for part in $PARTS; do "check_$part"; done
 echo "all checks passed"
