@@ -1,6 +1,7 @@
 """The executor of scheduler.py: counts the primes in the range of each task."""
 
 import time
+from http.client import HTTPException
 from math import isqrt
 from threading import Thread
 from typing import Any
@@ -18,13 +19,13 @@ def count_primes(start: int, end: int) -> int:
 
 
 def report(driver: Any, status: dict[str, Any]) -> None:
-    # While the agent restarts, pymesos raises errors of any type, because its own thread closes the connection that this
-    # one uses. The agent recognizes a repeated update by its uuid.
+    # While the agent restarts, pymesos raises these errors. The last two come when its own thread closes the connection
+    # that this one uses. The agent recognizes a repeated update by its uuid.
     while True:
         try:
             driver.sendStatusUpdate(status)
             return
-        except Exception:
+        except (OSError, HTTPException, RuntimeError, AttributeError, ValueError):
             time.sleep(0.5)
 
 

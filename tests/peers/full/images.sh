@@ -83,7 +83,7 @@ kib() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$1/status"; } # kib
 term() { api /metrics | grep '^platformd_raft_term'; }
 check_large_push() {
     local pid before started added peak
-    local -A rss
+    local -A rss=()
     mkdir "$dir/large"
     cd "$dir/large"
     head -c "${LARGE_MIB:-1024}M" /dev/urandom >data
