@@ -1,6 +1,7 @@
 //! Images of the caller's own engine: builds them, and sends them to the masters.
 
 mod archive;
+mod context;
 mod engine;
 mod push;
 
@@ -66,6 +67,7 @@ pub(crate) async fn build(
     builds: &[Build],
     is_dry_run: bool,
 ) -> Result<BTreeMap<AppId, String>, ExitError> {
+    builds.iter().try_for_each(context::prepare)?;
     let mut names = BTreeMap::new();
     for build in builds {
         print_note(&format!("building {}", build.service));

@@ -91,7 +91,7 @@ check_large_push() {
     # This engine saves layers without compression, so the command has the most to do.
     tar -c data busybox | on 2 docker import - large >/dev/null
     rm data
-    for pid in $(pgrep --full "^$binary (master|agent) "); do
+    for pid in $(pgrep --full "^[^ ]* --config [^ ]* (master|agent)$"); do
         echo 5 >"/proc/$pid/clear_refs"
         rss[$pid]=$(kib "$pid" VmRSS)
     done
@@ -108,7 +108,7 @@ print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 10)' platformd i
     quietly platformd deploy app.json
     for pid in "${!rss[@]}"; do
         added=$((($(kib "$pid" VmHWM) - ${rss[$pid]}) / 1024))
-        echo "$(tr '\0' ' ' <"/proc/$pid/cmdline" | cut -d ' ' -f 2) $pid has grown by at most $added MiB"
+        echo "$(tr '\0' ' ' <"/proc/$pid/cmdline" | cut -d ' ' -f 4) $pid had ${rss[$pid]} KiB, and at most $(kib "$pid" VmHWM) KiB"
         [ "$added" -lt 100 ] || fail "a daemon needs too much memory"
     done
     expect "the push and the load have caused no election" "$before" "$(term)"
