@@ -8,6 +8,7 @@ mod from_master;
 mod image;
 #[cfg(not(feature = "sim"))]
 pub(super) mod mesos;
+mod port_forward;
 pub(super) mod usage;
 
 #[cfg(not(feature = "sim"))]

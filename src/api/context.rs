@@ -68,6 +68,8 @@ pub struct ApiState {
     pub security: Security,
     /// The agents that the leader cannot reach, each with the address that it has tried.
     pub unreached_agents: watch::Sender<std::collections::BTreeMap<AgentId, String>>,
+    /// By receiver of notifications.
+    pub deliveries: watch::Sender<std::collections::BTreeMap<String, crate::v1::notifier::Delivery>>,
     pub web: Arc<dyn WebContent>,
 }
 

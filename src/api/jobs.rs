@@ -157,16 +157,10 @@ impl JobRequest {
         in_background(&self.body, work).await
     }
 
-    /// A job without `networks` keeps those of `stored`. For a new one, Metronome's default is the network of the host, which
-    /// only admins may use.
     async fn decode_job(&self, stored: Option<&JobRow>) -> Result<DecodedJob, JobApiError> {
-        let stored = stored.map(|row| &row.definition).filter(|it| it.spec.image().is_some());
-        let networks = match stored.and_then(|it| serde_json::from_str::<Value>(&it.document).ok()) {
-            Some(document) => document.pointer("/run/networks").cloned(),
-            None if self.caller.access.role == AccessRole::Admin => None,
-            None => Some(json!([{ "mode": "container/bridge" }])),
+        let Some(networks) = default_networks(&self.caller, stored) else {
+            return self.decode(decode_job).await;
         };
-        let Some(networks) = networks else { return self.decode(decode_job).await };
         self.decode(move |body, now| decode_job(&with_default_networks(body.clone(), networks), now)).await
     }
 
@@ -388,7 +382,18 @@ impl JobRequest {
     }
 }
 
-fn with_default_networks(mut job: Value, networks: Value) -> Value {
+/// A job without `networks` keeps those of `stored`. For a new one, Metronome's default is the network of the host, which
+/// only admins may use.
+pub(crate) fn default_networks(caller: &Caller, stored: Option<&JobRow>) -> Option<Value> {
+    let stored = stored.map(|row| &row.definition).filter(|it| it.spec.image().is_some());
+    match stored.and_then(|it| serde_json::from_str::<Value>(&it.document).ok()) {
+        Some(document) => document.pointer("/run/networks").cloned(),
+        None if caller.access.role == AccessRole::Admin => None,
+        None => Some(json!([{ "mode": "container/bridge" }])),
+    }
+}
+
+pub(crate) fn with_default_networks(mut job: Value, networks: Value) -> Value {
     let is_empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
     if let Some(run) = job.get_mut("run").and_then(Value::as_object_mut)
         && ["docker", "ucr"].iter().any(|image| run.get(*image).is_some_and(Value::is_object))

@@ -55,4 +55,5 @@ pub use platformd_master::links::Links;
 pub use route::{Dialect, Permission, Route, Scoping};
 pub use router::{openapi, router, routes};
 pub use v1::agent_addresses::watch_agent_addresses;
+pub use v1::notifier::notify_receivers;
 pub use v1::status::problem_metrics;

@@ -15,6 +15,13 @@ use super::{ExitError, MasterAddress, commands};
 pub enum ClientCommand {
     #[command(flatten)]
     App(AppCommand),
+    /// Open a local port that leads to an instance, also a private one: port-forward shop/db 5432
+    ///
+    /// Listens on 127.0.0.1 until Ctrl-C. The agent must permit it with --allow exec; 'platformd dev' does.
+    PortForward(commands::port_forward::PortForwardFlags),
+    /// Send what needs attention, and the outcome of deployments, to a chat or another webhook
+    #[command(subcommand)]
+    Notify(commands::notify::NotifyCommand),
     /// Run jobs: once, or at certain times
     #[command(subcommand)]
     Job(JobCommand),
@@ -85,6 +92,8 @@ impl ClientCommand {
     pub fn run(self, local: FindLocalMaster) -> LocalBoxFuture<'static, Result<(), ExitError>> {
         match self {
             Self::App(command) => args::run(command, local),
+            Self::PortForward(flags) => Box::pin(commands::port_forward::run(flags)),
+            Self::Notify(command) => Box::pin(commands::notify::run(command)),
             Self::Job(command) => Box::pin(commands::jobs::run(command)),
             Self::Frameworks(command) => Box::pin(commands::frameworks::run(command)),
             Self::Explain { master, app } => {

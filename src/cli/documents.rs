@@ -1,5 +1,6 @@
 //! Reads users' JSON and YAML files, and finds the line that a master's error or warning is about.
 
+pub mod directory;
 mod json;
 mod other_formats;
 pub mod yaml;

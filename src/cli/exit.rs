@@ -22,6 +22,8 @@ pub mod exit_code {
     pub const NOT_RUNNING: u8 = 6;
     /// `doctor`: nothing is broken, but there are warnings or checks that could not run.
     pub const WARNINGS: u8 = 7;
+    /// `deploy --dry-run --exit-code`: the cluster differs from the files.
+    pub const DIFFERS: u8 = 8;
 }
 
 /// Start of the last line that a failing process prints.

@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod doctor;
+mod help;
 pub mod install;
 #[cfg(test)]
 mod tests;
@@ -189,7 +190,9 @@ const SERVERS: [&str; 3] = ["master", "agent", "dev"];
 
 /// The command tree. The help of servers explains environment variables once instead of listing them for each flag.
 fn command() -> clap::Command {
-    Arguments::command().mut_subcommands(|command| {
+    let command = Arguments::command();
+    let template = help::template(&command);
+    command.help_template(template).mut_subcommands(|command| {
         if !SERVERS.contains(&command.get_name()) {
             return command;
         }

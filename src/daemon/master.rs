@@ -194,12 +194,17 @@ pub async fn start_for_hosts(
         security: security.clone(),
         web: Arc::new(crate::web::Embedded),
         unreached_agents: watch::Sender::default(),
+        deliveries: watch::Sender::default(),
     };
     let context = Arc::new(api_state);
     context.metrics.add_source(api::problem_metrics(&context));
     #[cfg(not(feature = "sim"))]
     drop(env::spawn(
         shutdown.clone().run_until_cancelled_owned(api::watch_agent_addresses(Arc::downgrade(&context))),
+    ));
+    #[cfg(not(feature = "sim"))]
+    drop(env::spawn(
+        shutdown.clone().run_until_cancelled_owned(api::notify_receivers(Arc::downgrade(&context))),
     ));
     let router = api::with_default_user(api::router(context), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);

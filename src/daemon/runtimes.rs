@@ -146,6 +146,7 @@ fn docker_settings(options: &RuntimeOptions<'_>) -> DockerSettings {
         allow: docker::Allow {
             privileged: options.allow.privileged,
             parameters: options.allow.parameters,
+            exec: options.allow.exec,
             host_volumes: options.allow.host_volumes.clone(),
         },
         docker_config: options.docker_config.map(Path::to_path_buf),

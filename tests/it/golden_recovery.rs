@@ -104,6 +104,7 @@ fn reads_log_entry_about_runs_and_time() {
         cause: RunCause::Schedule { schedule: "nightly".to_owned(), due: LATER },
         request: None,
         pinned: Vec::new(),
+        like: None,
     };
     let commands = vec![
         Command::StartScheduledRun { start: Box::new(start), first_missed: Some(AT) },

@@ -62,11 +62,16 @@ impl CommandRunner {
 
     async fn start(&self, request: &ExecRequest) -> Result<RunningCommand, String> {
         let task = &request.task;
-        if request.command.is_empty() {
+        let found =
+            self.view.task_or_executor(task).and_then(|record| Some((record.handle.clone()?, record)));
+        let (handle, record) = found.ok_or_else(|| format!("task {task} does not run on this agent"))?;
+        if let Some(port) = request.port {
+            tracing::info!(%task, port, "connecting a client to a port of a task");
+            return super::port_forward::connect(&*self.driver, &record, port).await;
+        }
+        if request.command.is_empty() && !record.launch.container.is_some_and(|it| it.has_console) {
             return Err("the command is empty".to_owned());
         }
-        let handle = self.view.task_or_executor(task).and_then(|record| record.handle);
-        let handle = handle.ok_or_else(|| format!("task {task} does not run on this agent"))?;
         tracing::info!(%task, command = ?request.command, "running a command of a client in a task");
         self.driver.run_command(&handle, request).await.map_err(|error| match error {
             DriverError::Missing => format!("task {task} has ended"),

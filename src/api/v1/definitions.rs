@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use super::definition_extras::Extras;
 use super::{invalid, read_for_optional_app};
 use crate::context::Context;
 use crate::error::ApiError;
@@ -27,9 +28,10 @@ use platformd_core::api_types::definitions::{
     DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome, Warning,
 };
 use platformd_core::domain::{AppId, DeploymentId};
+use platformd_core::planner::Definitions;
 use platformd_core::state::ClusterState;
 use platformd_master::keyring::Plaintext;
-use platformd_master::service::{ServiceError, unsuccessful_versions};
+use platformd_master::service::{Caller, ServiceError, unsuccessful_versions};
 
 /// Maximum number of secrets that one request sets.
 const SECRETS_MAX: usize = 256;
@@ -37,52 +39,104 @@ const SECRETS_MAX: usize = 256;
 /// Maximum number of warnings about missing secrets in one response.
 const APP_WARNINGS_MAX: usize = 100;
 
-/// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment.
+/// `POST /v1/definitions`: creates or replaces apps, pods and groups in one deployment, and then jobs and policies.
 pub(crate) async fn deploy(
     State(context): State<Context>,
     request: WriteRequest,
 ) -> Result<Response, ApiError> {
-    let decode = |mut body: Value| {
+    let (own_context, caller) = (Arc::clone(&context), request.caller.clone());
+    let decode = move |mut body: Value| {
         body.get("definitions")
             .map_or(Ok(()), |list| check_listed(list, "/definitions"))
             .map_err(AppError::from)?;
         let secrets = decode_secrets(body.as_object_mut().and_then(|body| body.remove("secrets")))?;
         let body: DeployRequest = serde_json::from_value(body).map_err(invalid)?;
-        Ok((Decoder::of(&body.definitions).finish(), body.dry_run, body.prune, secrets))
+        let (definitions, mut warnings) = Decoder::of(&body.definitions).finish();
+        let extras = Extras::decode(&own_context, &caller, (body.jobs, &body.autoscaling), &mut warnings);
+        let extras = extras.map_err(|violations| not_valid(&AppError::NotValid(violations), &warnings))?;
+        let definitions = (extras.is_empty() || !body.definitions.is_empty()).then_some(definitions);
+        let definitions = definitions.transpose().map_err(|error| not_valid(&error, &warnings))?;
+        Ok((definitions, extras, warnings, secrets, (body.dry_run, body.prune)))
     };
-    let ((definitions, warnings), is_dry_run, prune, secrets) =
+    let (mut definitions, extras, warnings, secrets, (is_dry_run, prune)) =
         decode_json(request.json_bytes()?, decode).await?;
-    let mut definitions = definitions.map_err(|error| not_valid(&error, &warnings))?;
-    definitions.prune = prune;
-    if prune && definitions.groups.is_empty() {
+    if prune && definitions.as_ref().is_none_or(|it| it.groups.is_empty()) {
         return Err(invalid("only groups can be pruned, and none is defined; give the group its \"id\""));
     }
-    context.service.add_secrets(&request.caller, &secrets, &mut definitions).await?;
-    let apps = definitions.apps.iter().map(|(id, _)| id.clone()).collect();
-    if is_dry_run {
-        let (view, service) = (context.read(/* stale */ false).await?, Arc::clone(&context.service));
-        let work = move || {
-            let preview = service
-                .preview(&request.caller, &view, &definitions)
-                .map_err(|error| refused(error, &warnings))?;
-            let warnings = add_warnings(warnings, &preview.warnings, &definitions.paths);
-            let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
-            let preview = Some(Preview { changes: changes_of(&view, &preview), locked_by });
-            Ok(Json(DeployResponse { apps, warnings, started: None, preview }).into_response())
-        };
-        return blocking(work).await;
+    match &mut definitions {
+        Some(definitions) => {
+            definitions.prune = prune;
+            context.service.add_secrets(&request.caller, &secrets, definitions).await?;
+        }
+        None if secrets.is_empty() => {}
+        None => return Err(invalid("'secrets' are set with a deployment; add the apps that use them")),
     }
-    let paths = definitions.paths.clone();
+    let apps = definitions.iter().flat_map(|it| &it.apps).map(|(id, _)| id.clone()).collect();
+    let mut response = DeployResponse { apps, warnings, ..DeployResponse::default() };
+    let (definitions, extras, mut response) = if is_dry_run || !extras.is_empty() {
+        let (view, context) = (context.read(/* stale */ false).await?, Arc::clone(&context));
+        // A preview tells the audit log that nothing has changed.
+        let notes = if is_dry_run { Arc::clone(&request.caller.notes) } else { Arc::default() };
+        let caller = Caller { notes, ..request.caller.clone() };
+        let work = move || {
+            add_preview(
+                &context,
+                &caller,
+                &view,
+                (definitions.as_ref(), &extras),
+                &mut response,
+                is_dry_run,
+            )?;
+            Ok::<_, ApiError>((definitions, extras, response))
+        };
+        blocking(work).await?
+    } else {
+        (definitions, extras, response)
+    };
+    if is_dry_run {
+        return Ok(Json(response).into_response());
+    }
+    let Some(definitions) = definitions else {
+        extras.apply(&context, &request.caller, &response.extras).await?;
+        return Ok(Json(response).into_response());
+    };
+    let (paths, caller) = (definitions.paths.clone(), request.caller.clone());
     let result = context.service.define(definitions, request.options(false)).await;
-    let deployment = result.map_err(|error| refused(error, &warnings))?;
-    let warnings = add_warnings(warnings, &deployment.warnings, &paths);
-    let started = Some(Started {
+    let deployment = result.map_err(|error| refused(error, &response.warnings))?;
+    add_warnings(&mut response.warnings, &deployment.warnings, &paths);
+    response.started = Some(Started {
         deployment_id: deployment.deployment.to_string(),
         version: deployment.version.to_string(),
         deleted: deleted_by(&context.store().snapshot(), &deployment.deployment),
     });
-    let body = json!(DeployResponse { apps, warnings, started, preview: None });
-    Ok(deployment_response(StatusCode::OK, &body, &deployment))
+    extras.apply(&context, &caller, &response.extras).await?;
+    Ok(deployment_response(StatusCode::OK, &json!(response), &deployment))
+}
+
+/// Checks the whole request, and changes nothing. Call it on a blocking thread.
+fn add_preview(
+    context: &Context,
+    caller: &Caller,
+    view: &View,
+    (definitions, extras): (Option<&Definitions>, &Extras),
+    response: &mut DeployResponse,
+    is_dry_run: bool,
+) -> Result<(), ApiError> {
+    caller.note_unchanged();
+    let preview = definitions.map(|it| context.service.preview(caller, view, it)).transpose();
+    let preview = preview.map_err(|error| refused(error, &response.warnings))?;
+    let checked = extras.check(context, caller, view, preview.as_ref());
+    response.extras =
+        checked.map_err(|violations| not_valid(&AppError::NotValid(violations), &response.warnings))?;
+    if is_dry_run {
+        let described = preview.zip(definitions).map(|(preview, definitions)| {
+            add_warnings(&mut response.warnings, &preview.warnings, &definitions.paths);
+            let locked_by = preview.locked_by.iter().map(ToString::to_string).collect();
+            Preview { changes: changes_of(view, &preview), locked_by }
+        });
+        response.preview = Some(described.unwrap_or_default());
+    }
+    Ok(())
 }
 
 /// The error quotes no value.
@@ -98,16 +152,11 @@ fn decode_secrets(secrets: Option<Value>) -> Result<Vec<(String, Plaintext)>, Ap
 }
 
 /// `paths` has the place of each app in the request.
-fn add_warnings(
-    mut warnings: Vec<Warning>,
-    of_apps: &[(AppId, String)],
-    paths: &BTreeMap<AppId, String>,
-) -> Vec<Warning> {
+fn add_warnings(warnings: &mut Vec<Warning>, of_apps: &[(AppId, String)], paths: &BTreeMap<AppId, String>) {
     warnings.extend(of_apps.iter().take(APP_WARNINGS_MAX).map(|(app, message)| Warning {
         path: format!("{}/secrets", paths.get(app).map_or("", String::as_str)),
         message: message.clone(),
     }));
-    warnings
 }
 
 fn deleted_by(state: &ClusterState, id: &DeploymentId) -> Vec<AppId> {

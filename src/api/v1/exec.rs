@@ -1,4 +1,5 @@
-//! `POST /v1/tasks/{id}/exec`: runs a command in a task. The connection is upgraded to the protocol in `protocol::exec`.
+//! `POST /v1/tasks/{id}/exec` runs a command in a task, and `POST /v1/tasks/{id}/ports/{port}` connects to one of its
+//! ports. The connection is upgraded to the protocol in `protocol::exec`.
 //!
 //! Every master handles these requests itself. The agent refuses the command unless its peer authenticates as a master.
 
@@ -22,8 +23,10 @@ use crate::credentials::Credential;
 use crate::error::ApiError;
 use platformd_base::env;
 use platformd_base::transport::Connection;
-use platformd_core::domain::TaskId;
+use platformd_core::domain::{Level, TaskId};
 use platformd_core::protocol::{EXEC_PROTOCOL, ExecRequest};
+use platformd_core::state::ClusterState;
+use platformd_master::service::Caller;
 
 /// Maximum number of concurrent commands. Each one uses two connections.
 const COMMANDS_MAX: usize = 256;
@@ -38,6 +41,35 @@ pub(crate) async fn run(
     State(context): State<Context>,
     Admitted(caller): Admitted,
     Path(id): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    serve(context, &caller, TaskId::new(id), None, request).await
+}
+
+pub(crate) async fn connect(
+    State(context): State<Context>,
+    Admitted(caller): Admitted,
+    Path((id, port)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let invalid =
+        || ApiError::new(StatusCode::BAD_REQUEST, "Invalid port; expected a number from 1 to 65535.");
+    let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(invalid)?;
+    serve(context, &caller, TaskId::new(id), Some(port), request).await
+}
+
+/// On the host's network, a service port stands for the port that the task has got for it.
+fn port_of_task(state: &ClusterState, task: &TaskId, port: u16) -> Option<u16> {
+    let (row, task) = state.task(&task.without_container())?;
+    let mut ports = state.app_version_of(row)?.spec.ports();
+    ports.find(|it| it.container_port.is_none() && it.service_port == port)?.bound(&task.ports)
+}
+
+async fn serve(
+    context: Context,
+    caller: &Caller,
+    task: TaskId,
+    port: Option<u16>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != EXEC_PROTOCOL) {
@@ -49,8 +81,12 @@ pub(crate) async fn run(
             format!("This master already runs {COMMANDS_MAX} commands in tasks. Use another master.");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
-    let task = TaskId::new(id.as_str());
-    let agent = agent_client::find_agent(&context, &caller, &task).await?;
+    let agent = agent_client::find_agent(&context, caller, &task).await?;
+    if port.is_some() && agent.level < Level::V0_3 {
+        let message = format!("Agent {} is too old to forward ports. Upgrade it.", agent.hostname);
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    let port = port.map(|port| port_of_task(&context.store().snapshot(), &task, port).unwrap_or(port));
     let response = agent_client::request(
         &context,
         &agent,
@@ -67,7 +103,8 @@ pub(crate) async fn run(
     let agent_connection = agent_client::authenticate(&context, &agent, stream).await;
     let agent_connection = agent_connection.map_err(|error| unreachable(&error))?;
     let revoked = Box::pin(revoked(context, request.extensions().get::<Credential>().cloned()));
-    let forwarding = Box::pin(forward(hyper::upgrade::on(&mut request), agent_connection, task, permit));
+    let forwarding =
+        Box::pin(forward(hyper::upgrade::on(&mut request), agent_connection, (task, port), permit));
     // Closing the connection to the agent ends the command.
     env::spawn(async move { drop(select(revoked, forwarding).await) });
     let headers: [(HeaderName, &str); 2] =
@@ -75,19 +112,28 @@ pub(crate) async fn run(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-async fn forward(client: OnUpgrade, agent: Connection, task: TaskId, _permit: SemaphorePermit<'static>) {
-    if let Err(error) = try_forward(client, agent, task).await {
+async fn forward(
+    client: OnUpgrade,
+    agent: Connection,
+    target: (TaskId, Option<u16>),
+    _permit: SemaphorePermit<'static>,
+) {
+    if let Err(error) = try_forward(client, agent, target).await {
         tracing::debug!(%error, "connection for a command in a task ended early");
     }
 }
 
 /// Copies messages in both directions until both sides have closed their connections.
-async fn try_forward(client: OnUpgrade, mut agent: Connection, task: TaskId) -> io::Result<()> {
+async fn try_forward(
+    client: OnUpgrade,
+    mut agent: Connection,
+    (task, port): (TaskId, Option<u16>),
+) -> io::Result<()> {
     let client = client.await.map_err(io::Error::other)?;
     let mut client = Connection::upgraded(TokioIo::new(client));
     let request = timeout(REQUEST_TIMEOUT, client.receive::<ExecRequest>()).await??;
     let Some(request) = request else { return Ok(()) };
-    agent.send(&ExecRequest { task, ..request }).await?;
+    agent.send(&ExecRequest { task, port, ..request }).await?;
     let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), agent.split());
     let input = Box::pin(from_client.forward_to(to_agent));
     let output = Box::pin(from_agent.forward_to(to_client));

@@ -275,6 +275,21 @@ pub(crate) fn all() -> Vec<Route> {
             .body("DeprecatedMoveLimits")
             .ok("MovePlan"),
         route("DELETE /v1/rebalance", Admin, rebalance::cancel, "Cancel moves").ok("Cancelled"),
+        route("GET /v1/receivers", Admin, super::receivers::list, "List the receivers of notifications")
+            .query("stale")
+            .ok("ReceiverList"),
+        route(
+            "PUT /v1/receivers/{receiver}",
+            Admin,
+            super::receivers::put,
+            "Add a receiver, or replace its URL",
+        )
+        .body("ReceiverRequest")
+        .ok("Receiver"),
+        route("DELETE /v1/receivers/{receiver}", Admin, super::receivers::delete, "Remove a receiver")
+            .ok("Receiver"),
+        route("POST /v1/receivers/{receiver}/test", Admin, super::receivers::test, "Send a test message")
+            .ok("Receiver"),
         route("GET /v1/registries", Admin, settings::list_logins, "List the logins to registries")
             .query("stale")
             .ok("RegistryList"),
@@ -333,6 +348,10 @@ pub(crate) fn all() -> Vec<Route> {
             .query("stale")
             .ok("Status"),
         route("POST /v1/tasks/{task}/exec", Deploy, exec::run, "Run a command in a task")
+            .scoped(Handler)
+            .responds(101, "")
+            .served_by(AnyMaster),
+        route("POST /v1/tasks/{task}/ports/{port}", Deploy, exec::connect, "Connect to a port of a task")
             .scoped(Handler)
             .responds(101, "")
             .served_by(AnyMaster),

@@ -94,7 +94,7 @@ fn registry(name: &str) -> Result<String, ApiError> {
 }
 
 /// The parser's own message may quote a password.
-fn decode<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, ApiError> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, ApiError> {
     serde_json::from_slice(bytes).map_err(|error| {
         let status = if error.is_data() { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::BAD_REQUEST };
         let (line, column) = (error.line(), error.column());

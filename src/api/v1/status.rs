@@ -39,7 +39,7 @@ pub fn problem_metrics(context: &Context) -> Source {
 }
 
 /// For a token with a scope, `state` has only that scope.
-fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
+pub(super) fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
     let whole_state = context.store().snapshot();
     LeaderFacts {
         local_master: context.local_master.http.clone(),
@@ -55,6 +55,10 @@ fn facts(context: &Context, state: &ClusterState) -> LeaderFacts {
         backup_problem: context.backups.problem(),
         is_keyring_locked: context.service.keyring().is_locked(&whole_state),
         unreached_agents: context.unreached_agents.borrow().clone(),
+        failing_receivers: whole_state
+            .receivers()
+            .filter_map(|it| Some((it.subject(), context.last_delivery(&it)?.failure?)))
+            .collect(),
         whole_state,
     }
 }

@@ -30,7 +30,7 @@ pub fn changes_of(state: &ClusterState, preview: &Preview) -> Vec<PlannedChange>
     groups.chain(apps).collect()
 }
 
-fn change(id: &str, before: Option<Value>, after: Option<Value>) -> PlannedChange {
+pub(crate) fn change(id: &str, before: Option<Value>, after: Option<Value>) -> PlannedChange {
     let mut fields = Vec::new();
     let action = match (before, after) {
         (_, None) => PlannedAction::Delete,

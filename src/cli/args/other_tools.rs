@@ -66,6 +66,7 @@ const LIST_COMMANDS: &[&str] = &[
     "members",
     "job",
     "kv",
+    "notify",
     "quota",
     "registry",
     "settings",

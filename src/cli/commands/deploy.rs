@@ -16,6 +16,8 @@ pub use self::project::{LoadedProject, is_project};
 use super::changes::locked;
 use crate::client::http::{MasterClient, Response, send_change};
 use crate::client::json::Json;
+use crate::compose::load::is_compose;
+use crate::documents::directory::Directory;
 use crate::documents::{Documents, Scope, print_warnings, warnings_in};
 use crate::follow::{Change, ChangeKind, follow};
 use crate::output::print;
@@ -29,12 +31,15 @@ use platformd_core::domain::Sorting as _;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct DeployFlags {
-    /// Files to read, or the directory of a Compose project; '-' is the standard input
+    /// Files to read, or a directory with a Compose file or platformd/*.{json,yaml}; '-' is the standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run, exit with 8 if anything would change
+    #[arg(long, requires = "dry_run")]
+    exit_code: bool,
     /// Delete the apps, pods and subgroups that the files omit from their groups
     #[arg(long)]
     prune: bool,
@@ -72,14 +77,28 @@ pub(crate) async fn deploy(
     force: bool,
     follow_flags: &FollowFlags,
 ) -> Result<(), ExitError> {
-    if is_project(&flags.files) {
+    let has_only_definitions = matches!(&flags.files[..], [dir] if dir.is_dir() && !is_compose(dir, None));
+    let directory =
+        if has_only_definitions { Directory::read(&flags.files, None)? } else { Directory::default() };
+    if directory.is_empty() && is_project(&flags.files) {
         let started = LoadedProject::load(flags)?.start(master, force, BTreeSet::new()).await?;
         let Some(started) = started else { return Ok(()) };
         return started.follow(master, follow_flags).await;
     }
-    let documents = Documents::of_apps(&flags.files)?;
-    let DeployFlags { files: _, dry_run, prune, name, profile, env_file, no_build, pull, with_registry_auth } =
-        flags;
+    let documents =
+        if directory.is_empty() { Documents::of_apps(&flags.files)? } else { Documents::default() };
+    let DeployFlags {
+        files: _,
+        exit_code: _,
+        dry_run,
+        prune,
+        name,
+        profile,
+        env_file,
+        no_build,
+        pull,
+        with_registry_auth,
+    } = flags;
     if name.is_some()
         || !profile.is_empty()
         || !env_file.is_empty()
@@ -90,23 +109,28 @@ pub(crate) async fn deploy(
         let text = "--name, --profile, --env-file, --no-build, --pull and --with-registry-auth are only for Compose files; remove them";
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    print_warnings(&documents.warnings)?;
+    print_warnings(&[&documents.warnings, directory.warnings()].concat())?;
     let (definitions, dry_run, prune) = (documents.values.clone(), *dry_run, *prune);
-    let response =
-        submit(master, DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() }, force)
-            .await?;
+    let request = directory.add_to(DeployRequest { definitions, dry_run, prune, ..DeployRequest::default() });
+    let response = submit(master, request, force).await?;
     if response.status == StatusCode::NOT_FOUND {
+        if !directory.is_empty() {
+            return Err(needs_upgrade(master, "directories"));
+        }
         if dry_run || prune {
             return Err(needs_upgrade(master, "--dry-run and --prune"));
         }
         return follow(master, &old_masters::deploy::deploy(master, &documents, force).await?, follow_flags)
             .await;
     }
-    print_warnings(&documents.describe_warnings(&warnings_in(&response.body), Scope::DEFINITIONS))?;
+    let mut warnings = warnings_in(&response.body);
+    print_warnings(&directory.take_warnings(&mut warnings))?;
+    print_warnings(&documents.describe_warnings(&warnings, Scope::DEFINITIONS))?;
     if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+        directory.check(&response.body_or_default())?;
         return Err(documents.refusal(exit_code::USAGE, &response.body, Scope::DEFINITIONS));
     }
-    let Some(changes) = accepted_changes(response.into_result(master)?)? else { return Ok(()) };
+    let Some(changes) = accepted_changes(response.into_result(master)?, flags)? else { return Ok(()) };
     follow(master, &changes, follow_flags).await
 }
 
@@ -131,11 +155,19 @@ async fn submit(master: &MasterClient, request: DeployRequest, force: bool) -> R
 }
 
 /// Prints the preview of a dry run, or else returns what to wait for.
-fn accepted_changes(response: DeployResponse) -> Result<Option<Vec<Change>>, ExitError> {
-    let DeployResponse { apps, started, preview, .. } = response;
-    let Some(started) = started else {
-        return preview.map_or(Ok(()), |preview| print(&preview::format(&apps, &preview))).map(|()| None);
-    };
+fn accepted_changes(response: DeployResponse, flags: &DeployFlags) -> Result<Option<Vec<Change>>, ExitError> {
+    let DeployResponse { apps, started, preview, extras, .. } = response;
+    if let Some(preview) = preview {
+        print(&preview::format(&apps, &preview, &extras))?;
+        let differs = !preview.changes.is_empty() || extras.iter().any(|extra| extra.change.is_some());
+        return if flags.exit_code && differs {
+            Err(ExitError::new(exit_code::DIFFERS, ""))
+        } else {
+            Ok(None)
+        };
+    }
+    print(&preview::format_applied(&extras))?;
+    let Some(started) = started else { return Ok(None) };
     started.deleted.iter().try_for_each(|app| print(&format!("Deleting {app}, which the files omit\n")))?;
     let defined = apps.into_iter().map(|app| (app, ChangeKind::Definition));
     let changes = defined.chain(started.deleted.into_iter().map(|app| (app, ChangeKind::Deletion)));

@@ -20,29 +20,16 @@ use platformd_core::domain::TaskId;
 use platformd_core::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 
 /// Interval of keep-alive messages. They also stop load balancers from closing an idle connection.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const INPUT_CHUNK_BYTES: usize = 16 << 10;
 /// Maximum number of input chunks that are queued for sending.
 const INPUT_CHUNKS_MAX: usize = 4;
 
 /// If the exit code of the command is not 0, returns an error with that code and no message.
 pub(crate) async fn exec(master: &MasterClient, flags: &ExecFlags) -> Result<(), ExitError> {
-    let is_terminal = isatty(io::stdin());
-    if flags.terminal && flags.interactive && !is_terminal {
-        let text = "cannot allocate a terminal: the standard input is not one; omit -t";
-        return Err(ExitError::new(exit_code::USAGE, text));
-    }
+    check_terminal(flags.terminal && flags.interactive)?;
     let task = find_task(master, &flags.name).await?;
-    let request = ExecRequest {
-        task: TaskId::new(task.as_str()),
-        command: flags.command.clone(),
-        has_input: flags.interactive,
-        terminal: flags.terminal.then(terminal_size),
-    };
-    let path = format!("/v1/tasks/{}/exec", encode_segment(&task));
-    let stream = upgrade(master, &path, EXEC_PROTOCOL).await?;
-    let _raw_mode = (flags.terminal && flags.interactive).then(RawMode::enter).transpose().map_err(lost)?;
-    match run(stream, &request).await.map_err(lost)? {
+    match run_in_task(master, &task, flags.command.clone(), flags.interactive, flags.terminal).await?.0 {
         ExecOutput::Failed(reason) => {
             Err(ExitError::new(exit_code::FAILED, format!("cannot run the command: {reason}")))
         }
@@ -50,6 +37,29 @@ pub(crate) async fn exec(master: &MasterClient, flags: &ExecFlags) -> Result<(),
         ExecOutput::Exited(code) => Err(ExitError::new(u8::try_from(code).unwrap_or(exit_code::FAILED), "")),
         _ => Err(lost(io::ErrorKind::UnexpectedEof.into())),
     }
+}
+
+pub(super) fn check_terminal(is_needed: bool) -> Result<(), ExitError> {
+    if is_needed && !isatty(io::stdin()) {
+        let text = "cannot allocate a terminal: the standard input is not one; omit -t";
+        return Err(ExitError::new(exit_code::USAGE, text));
+    }
+    Ok(())
+}
+
+/// Returns the last message, and whether there was any output.
+pub(super) async fn run_in_task(
+    master: &MasterClient,
+    task: &str,
+    command: Vec<String>,
+    has_input: bool,
+    has_terminal: bool,
+) -> Result<(ExecOutput, bool), ExitError> {
+    let terminal = has_terminal.then(terminal_size);
+    let request = ExecRequest { task: TaskId::new(task), command, has_input, terminal, port: None };
+    let stream = upgrade(master, &format!("/v1/tasks/{}/exec", encode_segment(task)), EXEC_PROTOCOL).await?;
+    let _raw_mode = (has_terminal && has_input).then(RawMode::enter).transpose().map_err(lost)?;
+    run(stream, &request).await.map_err(lost)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -82,15 +92,14 @@ pub(crate) async fn find_task(master: &MasterClient, name: &str) -> Result<Strin
     Ok(first.clone())
 }
 
-/// Runs the command and returns its last message.
-async fn run(stream: Upgraded, request: &ExecRequest) -> io::Result<ExecOutput> {
+async fn run(stream: Upgraded, request: &ExecRequest) -> io::Result<(ExecOutput, bool)> {
     let mut connection = Connection::upgraded(TokioIo::new(stream));
     connection.send(request).await?;
     let (sender, receiver) = connection.split();
     let sending = async {
         // If the connection is lost, `print_output` reports it.
         let _lost = send_input(sender, request).await;
-        std::future::pending::<io::Result<ExecOutput>>().await
+        std::future::pending::<io::Result<(ExecOutput, bool)>>().await
     };
     tokio::select! {
         end = print_output(receiver) => end,
@@ -98,18 +107,20 @@ async fn run(stream: Upgraded, request: &ExecRequest) -> io::Result<ExecOutput> 
     }
 }
 
-async fn print_output(mut receiver: ConnectionReceiver) -> io::Result<ExecOutput> {
+async fn print_output(mut receiver: ConnectionReceiver) -> io::Result<(ExecOutput, bool)> {
     fn print(mut output: impl Write, data: &[u8]) -> io::Result<()> {
         output.write_all(data)?;
         output.flush()
     }
+    let mut has_output = false;
     loop {
         match receiver.receive().await? {
             Some(ExecOutput::Stdout(data)) => print(io::stdout(), &data)?,
             Some(ExecOutput::Stderr(data)) => print(io::stderr(), &data)?,
-            Some(end) => return Ok(end),
+            Some(end) => return Ok((end, has_output)),
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
+        has_output = true;
     }
 }
 

@@ -14,9 +14,9 @@ use crate::output::print_note;
 use crate::{ExitError, LogRange, exit_code};
 
 /// After this long, the user is told why a run waits.
-const WAITING_NOTE_AFTER: Duration = Duration::from_secs(2);
+pub(super) const WAITING_NOTE_AFTER: Duration = Duration::from_secs(2);
 /// Longest time without an answer of a master while a run is followed.
-const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const MASTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of retries for incomplete output after a run has ended.
 const ATTEMPTS_AFTER_END: u32 = 5;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use hyper::Method;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::job_console::{Console, attach};
 use super::job_logs::follow;
 use super::jobs::{path, result_of, send_job_request};
 use crate::client::http::{MasterClient, encode_segment, send_change};
@@ -16,15 +17,26 @@ use crate::{ExitError, LogRange, exit_code};
 use platformd_core::domain::Timestamp;
 
 /// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
-pub(crate) async fn start(master: &MasterClient, job: &str, detach: bool) -> Result<(), ExitError> {
+pub(crate) async fn start(
+    master: &MasterClient,
+    job: &str,
+    detach: bool,
+    console: Option<Console>,
+) -> Result<(), ExitError> {
     let started = send_change(master, Method::POST, &path(job, "/runs"), None).await?;
     let started: Run = result_of(master, job, started)?;
     let run = &started.id;
     if detach {
         return print(&format!("{run}\n"));
     }
+    let following = async {
+        match console {
+            Some(console) => outcome(&attach(master, job, run, console).await?),
+            None => follow_all(master, job, &started).await,
+        }
+    };
     tokio::select! {
-        result = follow_all(master, job, &started) => result,
+        result = following => result,
         () = interrupted() => {
             stop_all(master, job, &started).await?;
             Err(ExitError::new(exit_code::FAILED, format!("run {run} was stopped")))

@@ -1,6 +1,6 @@
 //! Commands for jobs.
 
-mod definition;
+pub(super) mod definition;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +9,8 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use self::definition::{ScheduleChange, create, deploy, schedule_job};
+use super::exec::check_terminal;
+use super::job_console::Console;
 use super::job_logs::logs;
 use super::job_run::start;
 use super::tokens::new_job_name;
@@ -74,6 +76,8 @@ pub enum JobCommand {
     /// Ctrl-C or SIGTERM stops the run. Without a name, the job is deleted when it has ended.
     #[command(after_help = "Examples:\n  platformd job run -- 'tar czf /backup/db.tgz /var/lib/db'\n  \
                             platformd job run --image alpine:3 -- uname -a\n  \
+                            platformd job run --like shop/web -- ./manage.py migrate\n  \
+                            platformd job run --like shop/web -it -- sh\n  \
                             platformd job run backup")]
     Run {
         #[command(flatten)]
@@ -88,6 +92,12 @@ pub enum JobCommand {
         /// Print the id of the run and return at once; the job stays
         #[arg(short, long)]
         detach: bool,
+        /// Pass the standard input to the command; agents need --allow exec
+        #[arg(short, long, conflicts_with_all = ["name", "retry", "detach"])]
+        interactive: bool,
+        /// Run the command in a terminal
+        #[arg(short, long = "tty", requires = "interactive")]
+        terminal: bool,
     },
     /// List jobs with their schedules and last runs
     #[command(alias = "list")]
@@ -183,6 +193,9 @@ pub enum JobCommand {
 /// What a new job runs.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct TaskFlags {
+    /// Use the image, variables, secrets and network that this app has when a run starts
+    #[arg(long, value_name = "APP", conflicts_with_all = ["image", "local_image", "network"])]
+    pub like: Option<String>,
     /// Image of the container; without it the command runs as a plain process
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
@@ -198,10 +211,10 @@ pub struct TaskFlags {
     /// Environment variable with the value of a secret
     #[arg(long, value_name = "NAME=PATH")]
     pub secret: Vec<String>,
-    /// CPUs [default: 0.1]
+    /// CPUs [default: 0.1, or those of --like]
     #[arg(long, value_name = "COUNT", value_parser = parse_cpus)]
     pub cpus: Option<f64>,
-    /// Memory in MiB, at least 32, or with a unit: 1G [default: 128]
+    /// Memory in MiB, at least 32, or with a unit: 1G [default: 128, or that of --like]
     #[arg(long, alias = "memory", value_name = "MIB", value_parser = parse_mem)]
     pub mem: Option<u32>,
     /// Command and its arguments, after '--'; a single argument with several words is a shell command
@@ -225,21 +238,24 @@ fn parse_cron(text: &str) -> Result<String, String> {
 /// Runs a command. `connect` reads the credentials.
 pub async fn run(command: JobCommand) -> Result<(), ExitError> {
     match command {
-        JobCommand::Run { master, name, flags, retry, detach } => {
+        JobCommand::Run { master, name, flags, retry, detach, interactive, terminal } => {
+            check_terminal(terminal)?;
+            let console = interactive.then_some(if terminal { Console::Terminal } else { Console::Input });
             if let Some(name) = &name {
                 check_run(name, &flags, retry)?;
             }
             let master = master.connect()?;
-            let flags = flags.with_pushed_image(&master).await?;
+            let flags = flags.resolved(&master).await?;
             if !flags.has_image_or_command() {
-                let missing =
-                    || ExitError::new(exit_code::USAGE, "missing command, --image or the name of a job");
-                return start(&master, &name.ok_or_else(missing)?, detach).await;
+                let missing = || {
+                    ExitError::new(exit_code::USAGE, "missing command, --image, --like or the name of a job")
+                };
+                return start(&master, &name.ok_or_else(missing)?, detach, None).await;
             }
             let is_temporary = name.is_none() && !detach;
             let name = if let Some(name) = name { name } else { new_job_name(&master).await };
-            create(&master, &name, &flags, retry).await?;
-            let result = start(&master, &name, detach).await;
+            create(&master, &name, &flags, retry, console).await?;
+            let result = start(&master, &name, detach, console).await;
             if is_temporary {
                 // An interrupted run may not have ended yet.
                 delete(&master, &name).await?;
@@ -261,7 +277,7 @@ pub async fn run(command: JobCommand) -> Result<(), ExitError> {
                 ((enable || disable).then_some(enable), concurrency.map(|it| it.to_uppercase()));
             let schedule = ScheduleChange { cron, timezone, enabled, concurrency_policy };
             let master = master.connect()?;
-            schedule_job(&master, &name, &flags.with_pushed_image(&master).await?, &schedule).await
+            schedule_job(&master, &name, &flags.resolved(&master).await?, &schedule).await
         }
         JobCommand::Deploy { master, files } => {
             let master = master.connect()?;

@@ -19,6 +19,12 @@ pub struct DeployRequest {
     /// Values in base64 by the names of secrets. They are set only if the deployment starts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// Jobs with their schedules, as `/v1/jobs` takes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<Value>,
+    /// Policies, each with its app in the field `autoscale`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub autoscaling: Vec<Value>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -27,11 +33,30 @@ pub struct DeployResponse {
     /// The apps and pods that the request defines.
     pub apps: Vec<AppId>,
     pub warnings: Vec<Warning>,
-    /// `None` after a dry run.
+    /// `None` after a dry run, and if the request has only jobs and policies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<Started>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preview: Option<Preview>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extras: Vec<Extra>,
+}
+
+/// A job or an autoscaling policy of the request.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Extra {
+    pub kind: ExtraKind,
+    pub id: String,
+    /// `None` if it stays as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<PlannedChange>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ExtraKind {
+    Job,
+    Autoscaling,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -43,7 +68,7 @@ pub struct Started {
     pub deleted: Vec<AppId>,
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Preview {
     pub changes: Vec<PlannedChange>,

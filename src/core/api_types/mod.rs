@@ -21,6 +21,7 @@ pub mod failure;
 pub mod frameworks;
 pub mod images;
 pub mod members;
+pub mod notifications;
 pub mod outcome;
 pub mod progress;
 pub mod quotas;

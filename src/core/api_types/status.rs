@@ -191,6 +191,8 @@ problem_codes! {
     ImageMissing = "image_missing",
     /// A master has not copied stored images that other masters have.
     MasterLacksImages = "master_lacks_images",
+    /// The leader's latest request to a webhook or a heartbeat URL has failed.
+    ReceiverFailing = "receiver_failing",
 }
 
 impl ProblemCode {

@@ -50,6 +50,7 @@ impl RunSpec {
         let levels = levels.chain(has_private_host_port.then_some(Level::INGRESS));
         let levels = levels.chain(self.has_project_fields().then_some(Level::V0_3));
         let levels = levels.chain(self.stored_images().map(|_| Level::V0_3));
+        let levels = levels.chain((self.like.is_some() || self.has_console).then_some(Level::V0_3));
         let of_app = self.container.iter().flat_map(|container| &container.volumes).map(|it| it.file_mode);
         let of_pod = self.pod.iter().flat_map(|pod| &pod.volumes).map(|it| it.file_mode);
         let levels = levels.chain(of_app.chain(of_pod).flatten().map(|_| Level::V0_3));

@@ -59,7 +59,7 @@ fn check_container(spec: &RunSpec, found: &mut Vec<Violation>) {
         disk: _, gpus: _, limits: _, executor: _, constraints: _, placement: _, accepted_resource_roles: _,
         role: _, backoff: _, health_checks: _, readiness_checks: _, dependencies: _, upgrade: _, labels: _,
         kill_grace: _, kill_selection: _, unreachable: _, tty: _, residency: _, checks_name_host: _, port_origins: _,
-        completion: _,
+        completion: _, like: _, has_console: _,
     } = spec;
     let (docker, volumes) = match container {
         Some(Container { docker, volumes, kind: _, port_mappings: _ }) => {
@@ -111,6 +111,9 @@ fn check_references(scope: &Scope, spec: &RunSpec, found: &mut Vec<Violation>) {
     let is_covered = |source: &str| scope.covers_secret(&format!("/{}", source.trim_start_matches('/')));
     for (name, _) in spec.secrets.iter().filter(|(_, source)| !is_covered(source)) {
         found.push(Violation::new(format!("/secrets/{name}/source"), format!("must start with {scope}/")));
+    }
+    if spec.like.as_ref().is_some_and(|like| !scope.covers_app(&like.app)) {
+        found.push(Violation::new("/like", format!("must start with {scope}/")));
     }
     let image = spec.image().filter(|image| spec.pod.is_none() && is_in_cluster_registry(image));
     if image.is_some_and(|image| !StoredImageName::is_covered(image, scope)) {

@@ -260,6 +260,9 @@ pub struct LaunchContainer {
     /// Joins this project's network instead of the bridge. Sent only to agents of [`super::Level::V0_3`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<super::LaunchProject>,
+    /// See [`super::RunSpec::has_console`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_console: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

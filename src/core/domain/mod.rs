@@ -32,6 +32,7 @@ pub mod instance;
 pub mod job;
 pub mod launch;
 pub mod level;
+pub mod like;
 mod log_sink;
 mod machine;
 pub mod offer;
@@ -105,6 +106,7 @@ pub use launch::{
     Process, TaskLaunch, VolumeSource,
 };
 pub use level::Level;
+pub use like::Like;
 pub use log_sink::{LogSinkKind, LogSinkUrl};
 pub use machine::{MachineReport, MasterReport};
 pub use offer::Offer;

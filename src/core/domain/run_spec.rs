@@ -98,6 +98,12 @@ pub struct RunSpec {
     /// Needs [`super::Level::V0_3`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion: Option<super::Completion>,
+    /// Only for jobs and their runs. See [`RunSpec::with_app`]. Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub like: Option<Box<super::Like>>,
+    /// Only for jobs and their runs: whether a client provides the standard input. Needs [`super::Level::V0_3`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_console: bool,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -151,6 +157,8 @@ impl Default for RunSpec {
             checks_name_host: false,
             port_origins: BTreeMap::new(),
             completion: None,
+            like: None,
+            has_console: false,
         }
     }
 }

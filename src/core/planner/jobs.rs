@@ -178,7 +178,9 @@ pub fn plan_start(
     });
     let pinned: Vec<PinnedRun> = pinned.collect();
     let (run, instance) = pinned.first().map_or_else(|| ids(0), |it| (it.run.clone(), it.instance.clone()));
-    StartRun { job, run, instance, cause, request: None, pinned }
+    let spec = state.jobs.get(&job).map(|row| &row.definition.spec);
+    let like = spec.and_then(|spec| Some(super::like::plan_like_run(state, spec, spec.like.as_ref()?)));
+    StartRun { job, run, instance, cause, request: None, pinned, like }
 }
 
 /// Starts a run for the latest scheduled time that has passed, and skips earlier times. Returns when to check again;

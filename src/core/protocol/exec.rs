@@ -12,7 +12,7 @@ pub const EXEC_PROTOCOL: &str = "platformd-exec";
 pub struct ExecRequest {
     /// Set by the master, from the path of the request.
     pub task: TaskId,
-    /// Program and arguments.
+    /// Program and arguments. Without any, the client gets the main process of an interactive run.
     pub command: Vec<String>,
     /// Whether the client sends input. Otherwise, the command's stdin is empty.
     #[serde(default)]
@@ -20,6 +20,10 @@ pub struct ExecRequest {
     /// Size of the terminal that the command gets, if any.
     #[serde(default)]
     pub terminal: Option<TerminalSize>,
+    /// Set by the master. Connects to this port of the task instead of running a command. Needs
+    /// [`crate::domain::Level::V0_3`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

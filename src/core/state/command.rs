@@ -358,6 +358,17 @@ pub struct StartRun {
     /// One run per host, if the job runs on every agent. The first one has the ids `run` and `instance`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pinned: Vec<PinnedRun>,
+    /// Set if the job is like an app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub like: Option<LikeRun>,
+}
+
+/// What the leader has decided about a run of a job that is like an app.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LikeRun {
+    Starts(Box<crate::domain::RunSpec>),
+    /// The run fails at once, for this reason.
+    Refused(String),
 }
 
 /// A run that can only be placed on one host.

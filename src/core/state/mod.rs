@@ -30,6 +30,7 @@ mod owner;
 pub mod packed;
 mod project_volumes;
 mod quotas;
+mod receivers;
 pub mod refusal;
 mod requests;
 pub mod rows;
@@ -48,8 +49,8 @@ pub use authority::AuthorityRow;
 pub use brake::{Brake, BrakeCause, ReleaseReason, TaskChanges};
 pub use cluster_state::ClusterState;
 pub use command::{
-    AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LogEntry, PinnedRun, Placement, PutJob,
-    RequestKey, StartDeployment, StartRun,
+    AdvanceRollout, AppChange, Command, GroupChanges, JobContent, LikeRun, LogEntry, PinnedRun, Placement,
+    PutJob, RequestKey, StartDeployment, StartRun,
 };
 pub use datacenters::{DatacenterChange, Datacenters, LinkRow};
 pub use event::{Event, Origin};
@@ -67,6 +68,7 @@ pub use kv::{
 };
 pub use project_volumes::ProjectVolume;
 pub use quotas::{QuotaExceeded, RoleLimit};
+pub use receivers::{Notified, ProblemKey, Receiver, ReceiverKind};
 pub use refusal::Refusal;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{

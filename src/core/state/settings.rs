@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Refusal, Sealed};
+use super::{ClusterState, Notified, Refusal, Sealed};
 use crate::domain::setting::{BACKUP_EVERY, BACKUP_KEEP, LETS_ENCRYPT};
 use crate::domain::{
     AcmeSettings, BackupSettings, RunSpec, Setting, Timestamp, parse_duration, parse_networks,
@@ -26,6 +26,9 @@ pub struct SettingRow {
     pub changed_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_by: Option<Arc<str>>,
+    /// Only for a webhook that has got a message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notified: Option<Notified>,
 }
 
 impl SettingRow {
@@ -51,6 +54,8 @@ pub enum SettingChange {
         expected: Sealed,
         secret: Sealed,
     },
+    /// Ignored if the row is gone.
+    RecordNotified(Notified),
 }
 
 impl ClusterState {
@@ -100,10 +105,16 @@ impl ClusterState {
                     secret: secret.clone(),
                     changed_at: self.now,
                     changed_by,
+                    notified: self.settings.get(key).and_then(|row| row.notified.clone()),
                 };
                 self.settings.insert(key.to_owned(), row);
             }
             SettingChange::Unset => drop(self.settings.remove(key)),
+            SettingChange::RecordNotified(notified) => {
+                if let Some(row) = self.settings.get_mut(key) {
+                    row.notified = Some(notified.clone());
+                }
+            }
             SettingChange::Encrypt { expected, secret } => {
                 if let Some(row) =
                     self.settings.get_mut(key).filter(|row| row.secret.as_ref() == Some(expected))

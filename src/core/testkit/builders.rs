@@ -333,6 +333,7 @@ pub fn a_container(image: &str) -> LaunchContainer {
         tty: false,
         pull_secret: None,
         project: None,
+        has_console: false,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::store::StateStore;
 pub(super) enum Given {
     /// With warnings.
     Apps(Definition, Vec<String>),
-    Project(LoadedProject),
+    Project(Box<LoadedProject>),
 }
 
 /// Apps, pods and groups.
@@ -53,7 +53,7 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) fn read(path: &Path) -> Result<Given, ExitError> {
     if is_project(&[path.to_owned()]) {
         let project = LoadedProject::load(&DeployFlags::of_file(path.to_owned()))?;
-        return project.check_files().map(|()| Given::Project(project));
+        return project.check_files().map(|()| Given::Project(Box::new(project)));
     }
     let documents = Documents::of_apps(&[path])?;
     let (definitions, warnings) = Decoder::of(&documents.values).finish();

@@ -44,7 +44,7 @@ pub(super) fn launch(
         container, fetch, user, limits, upgrade,
         // Read by the functions that are called here.
         cmd: _, args: _, env_secrets: _, secrets: _, networks: _, port_definitions: _, health_checks: _,
-        readiness_checks: _, kill_grace: _, tty: _, checks_name_host: _, port_origins: _,
+        readiness_checks: _, kill_grace: _, tty: _, checks_name_host: _, port_origins: _, like: _, has_console: _,
         // Added by the callers.
         env: _, env_keys: _, secret_revisions: _, labels: _, cpus: _, mem: _, disk: _, gpus: _, pod: _,
         // Not sent to agents.
@@ -162,9 +162,11 @@ fn launch_container(
         volumes: host_volumes(container),
         tty: spec.tty,
         pull_secret: pull_secret.as_ref().and_then(|secret| spec.secrets.get(secret).cloned()),
-        project: spec
-            .is_on_project_network()
-            .then(|| LaunchProject { id: app.parent().to_owned(), names: spec.project_names(app) }),
+        project: spec.is_on_project_network().then(|| match &spec.like {
+            Some(like) => LaunchProject { id: like.app.parent().to_owned(), names: Vec::new() },
+            None => LaunchProject { id: app.parent().to_owned(), names: spec.project_names(app) },
+        }),
+        has_console: spec.has_console,
     };
     images::pin(&mut launch, docker, pinned);
     Some(launch)

@@ -2,6 +2,7 @@
 //!
 //! A denial names only what the caller has named, or what is in its scope.
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
@@ -50,7 +51,17 @@ pub(super) fn app(access: &Access, state: &ClusterState, app: &AppId) -> Result<
 }
 
 pub(super) fn job(access: &Access, state: &ClusterState, job: &JobId) -> Result<(), Denial> {
-    existing(access, Object::Job(job.as_str()), state.jobs.get(job).map(|row| &row.definition.spec))
+    let spec = state.jobs.get(job).map(|row| checked_job_spec(access, state, &row.definition.spec));
+    existing(access, Object::Job(job.as_str()), spec.as_deref())
+}
+
+/// The app of a job counts only if the job has other rights than the caller. So a deployer can delete their own job after
+/// an admin has changed its app.
+fn checked_job_spec<'a>(access: &Access, state: &ClusterState, spec: &'a RunSpec) -> Cow<'a, RunSpec> {
+    let Some(like) = &spec.like else { return Cow::Borrowed(spec) };
+    let app =
+        state.current(&like.app).filter(|_| like.access != *access && access.can_see(Object::App(&like.app)));
+    Cow::Owned(app.map_or_else(|| spec.with_plain_app(), |app| spec.with_app(&app.spec)))
 }
 
 pub(super) fn run(access: &Access, state: &ClusterState, job: &JobId, run: &AppId) -> Result<(), Denial> {
@@ -170,7 +181,7 @@ pub(super) fn job_definition(
     job: &JobId,
     new: &JobDefinition,
 ) -> Result<(), Denial> {
-    let violations = confinement::violations(access, &new.spec);
+    let violations = confinement::violations(access, &checked_job_spec(access, state, &new.spec));
     let mut violations: Vec<Violation> = violations.into_iter().map(|it| it.below("/run")).collect();
     if let Some(scope) = &access.scope {
         let old = state.jobs.get(job).map(|row| &row.definition.dependencies);

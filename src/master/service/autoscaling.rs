@@ -1,6 +1,6 @@
 //! Sets the policy of an autoscaler, and decides what a change of an autoscaled app does to its number of instances.
 
-use super::{Caller, ClusterService, Edit, ServiceError, authorization};
+use super::{Caller, ClusterService, Edit, Planned, ServiceError, authorization};
 use platformd_core::domain::{AppId, AutoscalePolicy, Level, RunSpec, SpecChange, Violation};
 use platformd_core::state::{ClusterState, Command};
 
@@ -20,28 +20,58 @@ impl ClusterService {
     ) -> Result<(), ServiceError> {
         caller.note_object(app.as_str());
         let state = self.store.consistent_snapshot().await?;
-        authorization::app(&caller.access, &state, app)?;
-        let missing = || ServiceError::NotFound(format!("App '{app}' does not exist"));
-        let (row, current) = state.apps.get(app).zip(state.current(app)).ok_or_else(missing)?;
-        if row.autoscaling == policy {
+        if !needs_change(caller, &state, app, policy, &Planned::default())? {
             return Ok(());
-        }
-        if state.level() < Level::MEASUREMENTS {
-            return Err(ServiceError::NeedsLevel(Level::MEASUREMENTS));
-        }
-        if let Some(conflict) = policy.and_then(|policy| policy.conflict(&current.spec, state.level())) {
-            return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));
-        }
-        let autoscaled = state.apps.values().filter(|row| row.autoscaling.is_some());
-        if row.autoscaling.is_none() && autoscaled.count() >= AUTOSCALED_APPS_MAX {
-            return Err(ServiceError::Conflict(format!(
-                "At most {AUTOSCALED_APPS_MAX} apps can be autoscaled. Turn it off for another app first."
-            )));
         }
         let applied =
             self.propose(caller, vec![Command::SetAutoscaling { app: app.clone(), policy }]).await?;
         applied.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }
+
+    /// Refuses what [`Self::set_autoscaling`] would refuse, and changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Self::set_autoscaling`].
+    pub fn check_autoscaling(
+        &self,
+        caller: &Caller,
+        state: &ClusterState,
+        app: &AppId,
+        policy: AutoscalePolicy,
+        planned: &Planned<'_>,
+    ) -> Result<(), ServiceError> {
+        needs_change(caller, state, app, Some(policy), planned).map(drop)
+    }
+}
+
+fn needs_change(
+    caller: &Caller,
+    state: &ClusterState,
+    app: &AppId,
+    policy: Option<AutoscalePolicy>,
+    planned: &Planned<'_>,
+) -> Result<bool, ServiceError> {
+    authorization::app(&caller.access, state, app)?;
+    let spec = planned
+        .app(state, app)
+        .ok_or_else(|| ServiceError::NotFound(format!("App '{app}' does not exist")))?;
+    let stored = state.apps.get(app).and_then(|row| row.autoscaling);
+    if stored == policy {
+        return Ok(false);
+    }
+    if state.level() < Level::MEASUREMENTS {
+        return Err(ServiceError::NeedsLevel(Level::MEASUREMENTS));
+    }
+    if let Some(conflict) = policy.and_then(|policy| policy.conflict(spec, state.level())) {
+        return Err(ServiceError::Conflict(format!("{app} cannot be autoscaled: {conflict}.")));
+    }
+    let autoscaled = state.apps.values().filter(|row| row.autoscaling.is_some());
+    if stored.is_none() && autoscaled.count() >= AUTOSCALED_APPS_MAX {
+        return Err(ServiceError::Conflict(format!(
+            "At most {AUTOSCALED_APPS_MAX} apps can be autoscaled. Turn it off for another app first."
+        )));
+    }
+    Ok(true)
 }
 
 /// Sets the number of instances in the new definition of an autoscaled app: only a change of nothing but the number

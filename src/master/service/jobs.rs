@@ -1,15 +1,15 @@
 //! Changes jobs, and starts and stops runs on request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Caller, ClusterService, ServiceError, authorization};
 use platformd_base::env::random_uuid;
 use platformd_core::domain::StartedRun;
 use platformd_core::domain::{
-    AppId, Denial, InstanceId, JobId, Object, RunCause, RunId, Schedule, Timestamp,
+    AppId, Denial, InstanceId, JobId, Object, RunCause, RunId, RunSpec, Schedule, Timestamp,
 };
-use platformd_core::planner::plan_start;
+use platformd_core::planner::{plan_start, run_like};
 use platformd_core::state::{
     ClusterState, Command, JobContent, JobRow, PutJob, Refusal, RequestKey, RequestResult, StartRun,
 };
@@ -97,6 +97,22 @@ impl ClusterService {
             Ok(JobContent { definition: Arc::clone(&definition), schedules })
         };
         self.change_job(caller, id, update).await
+    }
+
+    /// Refuses what [`Self::create_job`] or [`Self::update_job`] would refuse, and changes nothing.
+    ///
+    /// # Errors
+    /// [`JobError::Dependencies`], and denials.
+    pub fn check_job(
+        &self,
+        caller: &Caller,
+        id: &JobId,
+        content: JobContent,
+        planned: &Planned<'_>,
+    ) -> Result<(), JobError> {
+        let state = self.store.snapshot();
+        authorization::job(&caller.access, &state, id)?;
+        check_job(caller, &state, id, content, planned).map(drop)
     }
 
     /// Adds a schedule to a job, or replaces or removes it.
@@ -217,15 +233,7 @@ impl ClusterService {
             let state = self.store.snapshot();
             let known = state.jobs.get(id);
             authorization::job(&caller.access, &state, id)?;
-            let content = plan(known.map(|row| &**row))?;
-            authorization::job_definition(&caller.access, &state, id, &content.definition)?;
-            check_dependencies(&state, id, &content)?;
-            super::level::check(&state, known.map(|row| &row.definition.spec), &content.definition.spec)?;
-            super::stored_images::check(
-                &state,
-                known.map(|row| &row.definition.spec),
-                &content.definition.spec,
-            )?;
+            let content = check_job(caller, &state, id, plan(known.map(|row| &**row))?, &Planned::default())?;
             if self.put(caller, id, known.map(|row| row.changed_at), Some(content)).await? {
                 let state = self.store.snapshot();
                 return state.jobs.get(id).cloned().ok_or_else(|| JobError::UnknownJob(id.clone()));
@@ -246,6 +254,48 @@ impl ClusterService {
         let applied = self.propose(caller, vec![Command::PutJob(Box::new(put))]).await?;
         Ok(applied.refusal().is_none())
     }
+}
+
+/// What will exist when a job is submitted that is only checked now.
+#[derive(Default)]
+pub struct Planned<'a> {
+    /// The apps that change. `None` for one that is removed.
+    pub apps: BTreeMap<&'a AppId, Option<&'a RunSpec>>,
+    pub jobs: BTreeSet<&'a JobId>,
+}
+
+impl Planned<'_> {
+    pub(super) fn app<'a>(&'a self, state: &'a ClusterState, app: &AppId) -> Option<&'a RunSpec> {
+        self.apps.get(app).copied().unwrap_or_else(|| state.current(app).map(|current| &current.spec))
+    }
+}
+
+/// Returns `content` with the rights that its runs get.
+fn check_job(
+    caller: &Caller,
+    state: &ClusterState,
+    id: &JobId,
+    mut content: JobContent,
+    planned: &Planned<'_>,
+) -> Result<JobContent, JobError> {
+    let stored = state.jobs.get(id).map(|row| &row.definition.spec);
+    if let Some(like) = &mut Arc::make_mut(&mut content.definition).spec.like {
+        let earlier = stored.and_then(|spec| spec.like.as_ref()).filter(|it| it.app == like.app);
+        let shared = earlier.and_then(|it| it.access.intersect(&caller.access));
+        like.access = shared.unwrap_or_else(|| caller.access.clone());
+    }
+    authorization::job_definition(&caller.access, state, id, &content.definition)?;
+    check_dependencies(state, id, &content, &planned.jobs)?;
+    let spec = &content.definition.spec;
+    super::level::check(state, stored, spec)?;
+    super::stored_images::check(state, stored, spec)?;
+    // The schedule of a job whose app is gone can still be changed.
+    if let Some(like) = spec.like.as_ref().filter(|_| stored != Some(spec))
+        && let Err(reason) = run_like(spec, like, planned.app(state, &like.app))
+    {
+        return Err(ServiceError::Invalid(format!("Job {id} cannot run: {reason}.")).into());
+    }
+    Ok(content)
 }
 
 fn concurrent_change_error(id: &JobId) -> JobError {
@@ -280,12 +330,18 @@ impl ScheduleChange {
     }
 }
 
-fn check_dependencies(state: &ClusterState, id: &JobId, content: &JobContent) -> Result<(), JobError> {
+fn check_dependencies(
+    state: &ClusterState,
+    id: &JobId,
+    content: &JobContent,
+    planned: &BTreeSet<&JobId>,
+) -> Result<(), JobError> {
     let dependencies = &content.definition.dependencies;
     if !dependencies.is_empty() && !content.schedules.is_empty() {
         return Err(JobError::ScheduleWithDependencies);
     }
-    let is_unknown = |other: &&JobId| *other != id && !state.jobs.contains(*other);
+    let is_unknown =
+        |other: &&JobId| *other != id && !state.jobs.contains(*other) && !planned.contains(other);
     let unknown: Vec<&str> = dependencies.iter().filter(is_unknown).map(JobId::as_str).collect();
     if !unknown.is_empty() {
         let message = format!("Dependencies contain unknown jobs. unknown=[{}]", unknown.join(", "));

@@ -23,6 +23,7 @@ mod joins;
 mod key_status;
 mod kv;
 mod level;
+pub mod notifications;
 mod passwords;
 mod project_addresses;
 mod projects;
@@ -60,7 +61,7 @@ pub use drain::{BlockedRelocation, DrainDeadline, DrainProgress, drain_progress,
 pub use error::ServiceError;
 pub use flags::{Flag, FlagType, FlagUpdate, find_flag, flags, is_on_for};
 pub use groups::GroupEdit;
-pub use jobs::{JobError, NewSchedules, ScheduleChange};
+pub use jobs::{JobError, NewSchedules, Planned, ScheduleChange};
 pub use joins::{JOIN_TOKEN_TTL, find_unregistered_agent, secret_digest, unregistered_agents};
 pub use key_status::{KeyStatus, key_status};
 pub use kv::{KEY_BYTES_MAX, KvOutcome, OPERATIONS_MAX, VALUE_BYTES_MAX};

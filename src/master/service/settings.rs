@@ -88,12 +88,12 @@ impl ClusterService {
         self.change_row(caller, key, SettingChange::Unset).await.map(|()| state)
     }
 
-    async fn state_with_settings(&self) -> Result<View, ServiceError> {
+    pub(super) async fn state_with_settings(&self) -> Result<View, ServiceError> {
         let state = self.store.consistent_snapshot().await?;
         if state.level() < Level::V0_3 { Err(ServiceError::NeedsLevel(Level::V0_3)) } else { Ok(state) }
     }
 
-    async fn set_row(
+    pub(super) async fn set_row(
         &self,
         caller: &Caller,
         state: &View,
@@ -108,7 +108,7 @@ impl ClusterService {
         self.change_row(caller, key, SettingChange::Set { text, secret }).await
     }
 
-    async fn change_row(
+    pub(super) async fn change_row(
         &self,
         caller: &Caller,
         key: String,

@@ -131,6 +131,8 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
         secret_revisions: _, checks_name_host: _, port_origins: _,
+        // Only jobs have these.
+        like: _, has_console: _,
     } = spec;
     let Backoff { initial, factor, max } = *backoff;
     let mut map = into_map(json!({

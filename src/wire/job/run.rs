@@ -12,8 +12,8 @@ use super::super::app::{container, inputs, network, volumes};
 use super::super::reader::{Fields, Problems};
 use super::decode::{objects, read_restart};
 use platformd_core::domain::{
-    Artifact, Constraint, Container, ContainerKind, DockerImage, Operator, Preferences, RestartPolicy,
-    RunSpec, Scalar, Violation, validate,
+    Access, AppId, Artifact, Constraint, Container, ContainerKind, DockerImage, Like, Operator, Preferences,
+    RestartPolicy, RunSpec, Scalar, Violation, validate,
 };
 
 const MAX_LAUNCH_DELAY_DEFAULT: u32 = 3600;
@@ -37,6 +37,7 @@ impl Run {
 pub(super) fn read(fields: &mut Fields, labels: &BTreeMap<String, String>) -> Option<Run> {
     let mut run = Run::default();
     run.spec.labels.clone_from(labels);
+    read_like(fields, &mut run);
     run.spec.cpus = read_amount(fields, "cpus", 0.01, &mut run);
     run.spec.mem = read_amount(fields, "mem", 32.0, &mut run);
     run.spec.disk = read_amount(fields, "disk", 0.0, &mut run);
@@ -52,12 +53,38 @@ pub(super) fn read(fields: &mut Fields, labels: &BTreeMap<String, String>) -> Op
     read_placement(fields, &mut run);
     read_artifacts(fields, &mut run);
     read_policies(fields, &mut run);
+    read_console(fields, &mut run);
 
     let problems = Problems::default();
     let read = read_common_fields(&run.document, fields.path(), &problems, &mut run.spec);
     fields.problems().absorb(problems, read)?;
     check(fields, &run.spec);
     Some(run)
+}
+
+/// The rights of the caller are added later.
+fn read_like(fields: &mut Fields, run: &mut Run) {
+    let Some(text) = fields.has("like").then(|| fields.text("like")).flatten() else { return };
+    match AppId::parse(&text) {
+        Ok(app) => {
+            run.show("like", json!(app.as_str()));
+            run.spec.like = Some(Box::new(Like { app, access: Access::default() }));
+        }
+        Err(error) => fields.violation("like", format!("{error}; expected an app, such as /shop/web")),
+    }
+}
+
+fn read_console(fields: &mut Fields, run: &mut Run) {
+    let choices = [("input", ("input", false)), ("terminal", ("terminal", true))];
+    let Some((name, tty)) = fields.has("console").then(|| fields.choice("console", &choices)).flatten()
+    else {
+        return;
+    };
+    if run.spec.image().is_none() && run.spec.like.is_none() {
+        fields.violation("console", "needs an image; use 'platformd exec' for processes");
+    }
+    run.show("console", json!(name));
+    (run.spec.has_console, run.spec.tty) = (true, tty);
 }
 
 /// Reads the fields that have the same JSON in jobs and apps. They are taken from the `document`, so the readers see
@@ -103,6 +130,19 @@ fn check(fields: &Fields, spec: &RunSpec) {
     for name in spec.secrets.keys().filter(|name| !is_secret_used(spec, name)) {
         fields.problems().warn("unused secret", &format!("{}/secrets/{name}", fields.path()));
     }
+    let is_set = [
+        ("docker", spec.image().is_some()),
+        ("networks", spec.networks != RunSpec::default().networks),
+        ("gpus", spec.gpus > Scalar::ZERO),
+        ("placement/everyAgent", spec.is_on_every_agent()),
+    ];
+    for (name, _) in is_set.iter().filter(|(_, is_set)| *is_set && spec.like.is_some()) {
+        fields.violation(name, "must not be set together with like");
+    }
+    let docker = spec.like.as_ref().and_then(|_| spec.with_plain_app().container?.docker);
+    let container =
+        docker.map(|docker| Container { docker: Some(docker), ..spec.container.clone().unwrap_or_default() });
+    let spec = &RunSpec { container: container.or_else(|| spec.container.clone()), ..spec.clone() };
     validate::job(spec).into_iter().chain(validate::docker_parameters([], spec)).for_each(report);
 }
 
@@ -119,9 +159,12 @@ fn number(value: f64) -> Value {
     if value.fract() == 0.0 && value.abs() <= AMOUNT_MAX { json!(whole) } else { json!(value) }
 }
 
-/// Returns `min` after an error.
+/// Returns `min` after an error, and 0 if the amount is that of an app.
 fn read_amount(fields: &mut Fields, name: &'static str, min: f64, run: &mut Run) -> Scalar {
     let value = fields.number(name, f64::MIN, AMOUNT_MAX);
+    if value.is_none() && run.spec.like.is_some() {
+        return Scalar::ZERO;
+    }
     let mut value = fields.required(name, value).unwrap_or(min);
     if value < min {
         fields.violation(name, format!("{value} is smaller than required minimum value of {min}."));
@@ -187,7 +230,7 @@ fn read_process(fields: &mut Fields, run: &mut Run) {
     run.spec.cmd = fields.text("cmd").filter(|cmd| !cmd.is_empty());
     if run.spec.cmd.is_some() {
         run.show("cmd", json!(run.spec.cmd));
-    } else if run.spec.image().is_none() {
+    } else if run.spec.image().is_none() && run.spec.like.is_none() {
         fields.problems().violation(fields.path(), "Cmd, Docker or UCR image must be specified");
     }
     if let Some(args) = fields.texts("args") {
@@ -245,7 +288,7 @@ fn read_networks(fields: &mut Fields, run: &mut Run) {
     });
     let networks: Vec<Value> = networks.collect();
     let is_host = |network: &Value| network.get("mode").and_then(Value::as_str) == Some("host");
-    if !networks.iter().all(is_host) && run.spec.container.is_none() {
+    if !networks.iter().all(is_host) && run.spec.container.is_none() && run.spec.like.is_none() {
         fields.violation("networks", "Only containers may join container or bridge networks");
     }
     run.show("networks", Value::Array(networks));

@@ -297,6 +297,7 @@ impl TestApi {
             members: fakes.clone(),
             backups: fakes.clone(),
             unreached_agents: Default::default(),
+            deliveries: Default::default(),
             step_down: fakes.clone(),
             availability: fakes.clone(),
             catalog: Arc::default(),

@@ -87,6 +87,7 @@ impl TestRuntime for Containers {
             tty: false,
             pull_secret: None,
             project: None,
+            has_console: false,
         });
         launch
     }

@@ -128,6 +128,7 @@ fn a_command(handle: &TaskHandle, shell_command: &str) -> ExecRequest {
         command: ["/bin/sh", "-c", shell_command].map(str::to_owned).to_vec(),
         has_input: true,
         terminal: None,
+        port: None,
     }
 }
 

@@ -323,8 +323,15 @@ fn reads_log_entry_with_jobs() {
     };
     let content = JobContent { definition: Arc::new(definition), schedules: vec![Arc::new(schedule)] };
     let cause = RunCause::Schedule { schedule: "nightly".into(), due };
-    let start =
-        StartRun { job: job.clone(), run, instance: instance.clone(), cause, request: None, pinned: vec![] };
+    let start = StartRun {
+        job: job.clone(),
+        run,
+        instance: instance.clone(),
+        cause,
+        request: None,
+        pinned: vec![],
+        like: None,
+    };
     let commands = vec![
         Command::PutJob(Box::new(PutJob { job: job.clone(), expected: Some(7), content: Some(content) })),
         Command::PutJob(Box::new(PutJob { job, expected: None, content: None })),
@@ -353,6 +360,7 @@ fn reads_log_entry_with_number_of_agents_and_repeatable_run() {
             cause: RunCause::Request,
             request,
             pinned: vec![],
+            like: None,
         })),
     ];
     let entry = LogEntry { at: version.0, commands };

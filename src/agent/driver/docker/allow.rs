@@ -15,6 +15,8 @@ pub struct Allow {
     pub privileged: bool,
     /// Raw `docker run` options.
     pub parameters: bool,
+    /// Interactive runs.
+    pub exec: bool,
     /// Directories that may be mounted, including their subdirectories.
     pub host_volumes: Vec<PathBuf>,
 }
@@ -25,6 +27,9 @@ impl Allow {
     pub fn check(&self, container: &LaunchContainer) -> Result<(), DriverError> {
         if container.privileged && !self.privileged {
             return Err(not_allowed("privileged containers", "privileged"));
+        }
+        if container.has_console && !self.exec {
+            return Err(not_allowed("interactive runs", "exec"));
         }
         if container.parameters.iter().any(|(key, value)| needs_permission(key, value)) && !self.parameters {
             return Err(not_allowed("docker parameters", "parameters"));

@@ -9,8 +9,8 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::DockerDriver;
-use super::engine::{CallError, Engine};
-use crate::driver::command::{CommandControl, RunningCommand};
+use super::engine::{CallError, Engine, LogStream};
+use crate::driver::command::{CommandControl, CommandOutput, RunningCommand};
 use crate::driver::{DriverError, TaskHandle};
 use crate::host::task_processes::is_in_container;
 use platformd_base::env::process_identity::ProcessIdentity;
@@ -50,16 +50,20 @@ pub(super) async fn start(
         Err(CallError::Conflict(_)) => return Err(DriverError::Missing),
         result => result.map_err(|error| error.into_driver_error("cannot run a command in the container"))?,
     };
+    Ok(RunningCommand {
+        input: request.has_input.then(|| Box::new(input) as Box<_>),
+        output: command_output(output),
+        control: Box::new(Control { engine, exec, task: task.clone() }),
+    })
+}
+
+pub(super) fn command_output(output: LogStream) -> CommandOutput {
     let output = output.map(|part| match part {
         Ok(LogOutput::StdErr { message }) => Ok(ExecOutput::Stderr(message.to_vec())),
         Ok(part) => Ok(ExecOutput::Stdout(part.into_bytes().to_vec())),
         Err(error) => Err(io::Error::other(error)),
     });
-    Ok(RunningCommand {
-        input: request.has_input.then(|| Box::new(input) as Box<_>),
-        output: output.boxed(),
-        control: Box::new(Control { engine, exec, task: task.clone() }),
-    })
+    output.boxed()
 }
 
 struct Control {

@@ -55,7 +55,9 @@ pub(super) fn create_request(
     }
     parameters::apply(&container.parameters, &mut body, &mut host)?;
     body.host_config = Some(host);
-    if let Process::Shell(line) = &launch.process {
+    if container.has_console {
+        super::console::open_input(&mut body);
+    } else if let Process::Shell(line) = &launch.process {
         supervise(line, &mut body);
     }
     Ok(body)

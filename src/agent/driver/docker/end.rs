@@ -5,10 +5,11 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerState};
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures_util::StreamExt as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, has_ended, has_run,
+    CallError, ContainerInfo, DockerDriver, RETRY_DELAY, RETRY_DELAY_MAX, UNSET_TIME, console, has_ended,
+    has_run,
 };
 use crate::driver::{DriverError, Ended, TaskHandle};
 use platformd_core::domain::{Exit, Timestamp};
@@ -24,7 +25,7 @@ const INIT_HINT: &str = r#"; if the image must run as process 1, add {"key": "in
 impl DockerDriver {
     /// Keeps waiting while the engine is unavailable, since containers may keep running without it.
     pub(super) async fn wait_for_end(&self, handle: &TaskHandle) -> Result<Ended, DriverError> {
-        let mut delay = RETRY_DELAY;
+        let (mut delay, mut last_client) = (RETRY_DELAY, Instant::now());
         // During its shutdown, the engine refuses connections before it stops its containers.
         let (mut was_running, mut was_down) = (false, false);
         loop {
@@ -40,7 +41,10 @@ impl DockerDriver {
                     return Ok(ended);
                 }
                 Ok(found) if has_run(&found.inspect) => {
-                    let result = self.engine.wait(&found.id).await;
+                    let result = match console::has_console(&found) {
+                        true => console::wait(&self.engine, &found.id, &mut last_client).await,
+                        false => self.engine.wait(&found.id).await,
+                    };
                     was_running = true;
                     was_down = matches!(result, Err(CallError::NoResponse(_) | CallError::NotConnected(_)));
                     result

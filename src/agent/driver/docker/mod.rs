@@ -9,6 +9,7 @@ mod allow;
 mod archive;
 mod check;
 mod command;
+mod console;
 mod create;
 mod credential_helper;
 mod credentials;
@@ -509,8 +510,11 @@ impl TaskDriver for DockerDriver {
         request: &'a ExecRequest,
     ) -> BoxFuture<'a, Result<RunningCommand, DriverError>> {
         async move {
-            command::start(self.engine.clone(), (&handle.task, &self.find_running(handle).await?.id), request)
-                .await
+            let found = self.find_running(handle).await?;
+            if request.command.is_empty() {
+                return console::attach(self.engine.clone(), found, request).await;
+            }
+            command::start(self.engine.clone(), (&handle.task, &found.id), request).await
         }
         .boxed()
     }

@@ -5,23 +5,49 @@ use std::collections::BTreeSet;
 use crate::client::json::Json;
 use crate::output::screen::truncate;
 use crate::output::terminal::escape_line;
-use platformd_core::api_types::definitions::{PlannedAction, PlannedChange, Preview};
+use platformd_core::api_types::definitions::{Extra, ExtraKind, PlannedAction, PlannedChange, Preview};
 use platformd_core::domain::AppId;
 
 /// Longest value that is printed in full.
 const VALUE_CHARS_MAX: usize = 200;
 
-pub(super) fn format(apps: &[AppId], preview: &Preview) -> String {
+pub(super) fn format(apps: &[AppId], preview: &Preview, extras: &[Extra]) -> String {
     let mut lines: Vec<String> = preview.changes.iter().flat_map(describe).collect();
     let changed: BTreeSet<&str> = preview.changes.iter().map(|change| change.id.as_str()).collect();
     lines.extend(
         apps.iter().filter(|app| !changed.contains(app.as_str())).map(|app| format!("{app}: unchanged")),
     );
+    for extra in extras {
+        let mut described =
+            extra.change.as_ref().map_or_else(|| vec![format!("{}: unchanged", extra.id)], describe);
+        described.iter_mut().take(1).for_each(|first| first.insert_str(0, prefix(extra)));
+        lines.extend(described);
+    }
     lines.extend(
         preview.locked_by.iter().map(|id| format!("Deployment {id} is running; --force would replace it.")),
     );
     lines.push("Dry run: nothing was changed.".to_owned());
     lines.iter().map(|line| escape_line(line) + "\n").collect()
+}
+
+/// What a request has done to its jobs and policies.
+pub(super) fn format_applied(extras: &[Extra]) -> String {
+    let line = |extra: &Extra| {
+        let what = match extra.change.as_ref().map(|change| change.action) {
+            None => "unchanged",
+            Some(PlannedAction::Create) => "created",
+            Some(_) => "updated",
+        };
+        escape_line(&format!("{}{}: {what}", prefix(extra), extra.id)) + "\n"
+    };
+    extras.iter().map(line).collect()
+}
+
+fn prefix(extra: &Extra) -> &'static str {
+    match extra.kind {
+        ExtraKind::Job => "job ",
+        ExtraKind::Autoscaling => "autoscaling of ",
+    }
 }
 
 fn describe(change: &PlannedChange) -> Vec<String> {

@@ -14,6 +14,7 @@ use crate::compose::convert::{Cluster, Converted, Inputs, convert, id_segment};
 use crate::compose::load::{is_compose, load_with_stdin};
 use crate::compose::problems::{Place, Problems};
 use crate::compose::project::{Project, Selection};
+use crate::documents::directory::Directory;
 use crate::documents::{FILE_BYTES_MAX, invalid, print_warnings};
 use crate::follow::{Change, wait};
 use crate::output::print;
@@ -23,6 +24,7 @@ use platformd_base::env::text;
 use platformd_core::api_types::definitions::{DeployRequest, DeployResponse};
 use platformd_core::api_types::error::{ErrorBody, ErrorCode};
 use platformd_core::domain::AppId;
+use platformd_core::domain::group::is_in_group;
 
 /// Whether the first of `files` is a Compose file or a directory. Later ones may be fragments.
 pub fn is_project(files: &[PathBuf]) -> bool {
@@ -37,6 +39,7 @@ pub fn is_project(files: &[PathBuf]) -> bool {
 pub struct LoadedProject {
     project: Project,
     group: AppId,
+    directory: Directory,
     flags: DeployFlags,
     /// Those of the files.
     errors: Vec<String>,
@@ -83,9 +86,12 @@ impl LoadedProject {
             );
             ExitError::new(exit_code::USAGE, text)
         })?;
+        let directory = Directory::read(&flags.files, Some(&group))?;
+        problems.warnings.extend_from_slice(directory.warnings());
         Ok(Self {
             project,
             group,
+            directory,
             flags: flags.clone(),
             errors: problems.errors,
             warnings: problems.warnings,
@@ -152,12 +158,12 @@ impl LoadedProject {
             converted = again;
         }
         let request = DeployRequest { dry_run: flags.dry_run, prune: flags.prune, ..converted.request() };
-        let response = submit(master, request, force).await?;
+        let response = submit(master, self.directory.add_to(request), force).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(needs_upgrade(master, "Compose files"));
         }
         let response = self.read_response(master, response, &converted).await?;
-        let Some(changes) = accepted_changes(response)? else { return Ok(None) };
+        let Some(changes) = accepted_changes(response, flags)? else { return Ok(None) };
         let after = cluster::apps(master, &self.group).await.unwrap_or_default();
         let changed =
             after.into_iter().filter(|(id, spec)| cluster.apps.get(id) != Some(spec)).map(|(id, _)| id);
@@ -173,7 +179,11 @@ impl LoadedProject {
         force: bool,
     ) -> Result<(), ExitError> {
         let Self { project, group, flags, .. } = self;
-        let is_omitted = |id: &&AppId| converted.services.iter().all(|service| service.id != **id);
+        let others = self.directory.ids();
+        let is_other =
+            |id: &AppId| others.iter().any(|other| other == id || is_in_group(id.as_str(), other.as_str()));
+        let is_omitted =
+            |id: &&AppId| converted.services.iter().all(|service| service.id != **id) && !is_other(id);
         let omitted: Vec<&str> = cluster.apps.keys().filter(is_omitted).map(AppId::as_str).collect();
         if omitted.is_empty() {
             return Ok(());
@@ -206,7 +216,11 @@ impl LoadedProject {
         response: Response,
         converted: &Converted,
     ) -> Result<DeployResponse, ExitError> {
-        let (mut problems, body) = (Problems::default(), response.body_or_default::<ErrorBody>());
+        let (mut problems, mut body) = (Problems::default(), response.body_or_default::<ErrorBody>());
+        print_warnings(&self.directory.take_warnings(&mut body.warnings))?;
+        if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+            self.directory.check(&body)?;
+        }
         let whole = Place { line: 0, ..self.project.root.place.clone() };
         for warning in &body.warnings {
             problems

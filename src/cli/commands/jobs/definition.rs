@@ -12,9 +12,10 @@ use crate::args::task_flags::{add_secrets, command_field, quote, variables};
 use crate::client::http::{MasterClient, encode_segment, get, send};
 use crate::client::json::Json;
 use crate::client::metronome::Schedule;
+use crate::commands::job_console::Console;
 use crate::documents::{Documents, Scope, print_warnings};
 use crate::output::print;
-use crate::{ExitError, exit_code, local_images};
+use crate::{ExitError, exit_code, groups, local_images};
 use platformd_core::domain::Timestamp;
 
 /// Id of the schedules that `job schedule` creates.
@@ -32,11 +33,14 @@ pub(super) struct ScheduleChange {
 
 impl TaskFlags {
     pub(super) fn has_image_or_command(&self) -> bool {
-        self.image.is_some() || self.local_image.is_some() || !self.command.is_empty()
+        self.like.is_some() || self.image.is_some() || self.local_image.is_some() || !self.command.is_empty()
     }
 
-    /// Sends the local image, if there is one, and names it in `image`.
-    pub(super) async fn with_pushed_image(mut self, master: &MasterClient) -> Result<Self, ExitError> {
+    /// Sends the local image, if there is one, and names it in `image`. Finds the app of `like`.
+    pub(super) async fn resolved(mut self, master: &MasterClient) -> Result<Self, ExitError> {
+        if let Some(name) = &self.like {
+            self.like = Some(groups::resolve_app(master, name).await?.to_string());
+        }
         if let Some(local) = self.local_image.take() {
             self.image = Some(local_images::push(master, &local, None).await?);
         }
@@ -45,7 +49,8 @@ impl TaskFlags {
 
     /// The definition of a new job.
     fn job(&self, name: &str, retry: Option<Duration>) -> Result<Value, ExitError> {
-        let mut run = json!({ "cpus": 0.1, "mem": 128, "disk": 0 });
+        let mut run =
+            if self.like.is_some() { json!({}) } else { json!({ "cpus": 0.1, "mem": 128, "disk": 0 }) };
         self.change(&mut run)?;
         if let (Some(retry), Some(fields)) = (retry, run.as_object_mut()) {
             let restart = json!({ "policy": "ON_FAILURE", "activeDeadlineSeconds": retry.as_secs() });
@@ -64,6 +69,10 @@ impl TaskFlags {
         }
         fields.extend(self.cpus.map(|cpus| ("cpus".to_owned(), json!(cpus))));
         fields.extend(self.mem.map(|mem| ("mem".to_owned(), json!(mem))));
+        if let Some(app) = &self.like {
+            fields.retain(|name, _| !["docker", "ucr", "networks"].contains(&name.as_str()));
+            fields.insert("like".to_owned(), json!(app));
+        }
         match (&self.image, fields.get_mut("docker").and_then(Value::as_object_mut)) {
             (Some(image), Some(docker)) => drop(docker.insert("image".to_owned(), json!(image))),
             (Some(image), None) => {
@@ -79,7 +88,7 @@ impl TaskFlags {
             name => json!({ "mode": "container", "name": name }),
         });
         fields.extend(network.map(|network| ("networks".to_owned(), json!([network]))));
-        let has_image = ["docker", "ucr"].iter().any(|name| fields.contains_key(*name));
+        let has_image = ["docker", "ucr", "like"].iter().any(|name| fields.contains_key(*name));
         let env = fields.get("env").and_then(Value::as_object).cloned().unwrap_or_default();
         let Some((name, command)) = command_field(&self.command, has_image, &env)? else { return Ok(()) };
         fields.retain(|name, _| name != "cmd" && name != "args");
@@ -99,8 +108,16 @@ pub(super) async fn create(
     name: &str,
     flags: &TaskFlags,
     retry: Option<Duration>,
+    console: Option<Console>,
 ) -> Result<(), ExitError> {
-    let response = send(master, Method::POST, "/v1/jobs", Some(Json::of(&flags.job(name, retry)?))).await?;
+    let mut job = flags.job(name, retry)?;
+    if let Some((run, console)) = job.get_mut("run").and_then(Value::as_object_mut).zip(console) {
+        run.insert(
+            "console".to_owned(),
+            json!(if console == Console::Terminal { "terminal" } else { "input" }),
+        );
+    }
+    let response = send(master, Method::POST, "/v1/jobs", Some(Json::of(&job))).await?;
     if response.status == StatusCode::CONFLICT {
         let change = how_to_change(name);
         let text =

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::draft::Draft;
 use super::field::Field;
+use platformd_core::domain::like::ENTRYPOINT_ARGS_LABEL;
 use platformd_core::domain::{Architecture, Digest, ImageName, StoredImageName, secret_name};
 
 /// Has the digest for which `--pull` has last upgraded the app. Its change makes a new version.
@@ -110,6 +111,9 @@ impl<'a> Draft<'a> {
         let mut words = entrypoint.texts();
         if words == [""] {
             words.clear();
+        }
+        if words.len() > 1 {
+            self.insert("/labels", ENTRYPOINT_ARGS_LABEL, (words.len() - 1).to_string(), entrypoint);
         }
         words.extend(command.texts());
         match entrypoint.node {

@@ -144,7 +144,10 @@ fn converts_commands_names_checks_and_dependencies() {
     );
     assert_eq!(shop.warnings, [""; 0]);
     assert_eq!(shop.service("My_Web").id, id("/shop/my-web"));
-    assert_eq!(shop.get("My_Web", "/labels"), json!({"compose.service": "My_Web"}));
+    assert_eq!(
+        shop.get("My_Web", "/labels"),
+        json!({"compose.service": "My_Web", "compose.entrypoint-args": "1"})
+    );
     assert_eq!(shop.get("My_Web", "/args"), json!(["--", "serve", "a b"]));
     assert_eq!(shop.parameters("My_Web"), ["entrypoint=tini", "init=false"]);
     assert_eq!(

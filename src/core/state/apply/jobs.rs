@@ -15,8 +15,8 @@ use crate::state::jobs::{
     ACTIVE_RUNS_MAX, EndedRun, JobHistory, JobRow, JobSummary, RunRow, RunTask, ScheduleRow,
 };
 use crate::state::{
-    ClusterState, Event, InstanceRow, LaunchDelay, PutJob, Refusal, RequestKey, RequestResult, RequestRow,
-    StartRun,
+    ClusterState, Event, InstanceRow, LaunchDelay, LikeRun, PutJob, Refusal, RequestKey, RequestResult,
+    RequestRow, StartRun,
 };
 
 /// Maximum number of ended tasks kept per run.
@@ -218,7 +218,12 @@ fn create_run(
 ) {
     let (now, owner) = (state.now, AppId::of_run(&start.job, id));
     let version = SpecVersion(now);
-    let mut spec = job.definition.spec.clone();
+    let (mut spec, refusal) = match (&job.definition.spec.like, &start.like) {
+        (None, _) => (job.definition.spec.clone(), None),
+        (Some(_), Some(LikeRun::Starts(spec))) => (*spec.clone(), None),
+        (Some(_), Some(LikeRun::Refused(reason))) => (job.definition.spec.clone(), Some(reason.as_str())),
+        (Some(_), None) => (job.definition.spec.clone(), Some("the job was changed while the run started")),
+    };
     // Empty below `Level::ACCESS`, so earlier logs give the same state as before.
     spec.secret_revisions = state.current_secrets(&spec);
     if let Some(host) = host {
@@ -253,6 +258,9 @@ fn create_run(
     }
     record.job_event(&start.job, JobChange::RunStarted { run: id.clone() });
     insert_pending(state, &owner, version, instance, record);
+    if let Some(reason) = refusal {
+        end_run(state, &owner, Some(reason.to_owned()), record);
+    }
 }
 
 /// Ends a run on request. With `unless_started`, only if none of its tasks has started.

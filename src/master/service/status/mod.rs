@@ -62,6 +62,8 @@ pub struct LeaderFacts {
     pub is_keyring_locked: bool,
     /// The agents that this master cannot reach, each with the address that it has tried.
     pub unreached_agents: BTreeMap<AgentId, String>,
+    /// The receivers of notifications that this master cannot reach, each with the reason.
+    pub failing_receivers: Vec<(String, String)>,
 }
 
 /// For a token with a scope, `state` has only that scope. `now` is the time of this master's clock.
@@ -224,6 +226,10 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
+    problems.extend(facts.failing_receivers.iter().map(|(receiver, reason)| {
+        let message = format!("{reason}; 'platformd notify test' tries again");
+        Problem::new(ProblemCode::ReceiverFailing, Subject::Cluster(receiver.clone()), message)
+    }));
     let unreadable = notices::unreadable_secrets(&facts.whole_state, facts.is_keyring_locked);
     problems.extend(unreadable.map(|message| of_master(ProblemCode::SecretsUnreadable, message)));
     problems

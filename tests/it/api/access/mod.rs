@@ -5,6 +5,7 @@ mod datacenters;
 mod definitions;
 mod every_day;
 mod hosts;
+mod like;
 mod quotas;
 mod route_table;
 mod scopes;

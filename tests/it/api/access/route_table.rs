@@ -319,7 +319,7 @@ async fn every_change_stays_in_the_scope() {
         let (inside, outside) = (cluster.inside.request(route), cluster.outside.request(route));
         let (deployer, index) = (&cluster.scoped_deployer, cluster.ann.api.state().index);
         // Without an upgrade of the connection, `exec` does not get as far as its task.
-        let is_exec = route.path.ends_with("/exec");
+        let is_exec = route.path.ends_with("/exec") || route.path.ends_with("/ports/{port}");
         let is_refused =
             route.scoping == Scoping::Refused || (route.method, route.path) == ("DELETE", "/v2/groups");
         if is_refused || (outside.names_object && !is_exec) {

@@ -176,7 +176,15 @@ fn command(state: &ClusterState, (kind, a, b, c): RandomBytes) -> Option<Command
                 1 => RunCause::Schedule { schedule: "s".into(), due },
                 _ => RunCause::Dependencies,
             };
-            Command::StartRun(Box::new(StartRun { job, run, instance, cause, request: None, pinned: vec![] }))
+            Command::StartRun(Box::new(StartRun {
+                job,
+                run,
+                instance,
+                cause,
+                request: None,
+                pinned: vec![],
+                like: None,
+            }))
         }
         30 => {
             let runs: Vec<AppId> = state.runs.iter().map(|(owner, _)| owner.clone()).collect();
