@@ -43,10 +43,11 @@ start_machines_with_engines() { # start_machines_with_engines NUMBER...: these h
     tar -C "$dir/images" -c . | laptop docker load --quiet >/dev/null
 }
 
-start_three_masters() {
+# shellcheck disable=SC2120 # Only some scripts pass options.
+start_three_masters() { # start_three_masters [OPTION...]: the options are those of init and join
     local number
-    quietly on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init
-    for number in 2 3; do quietly on "$number" platformd join "$(platformd token create --join master 2>/dev/null)" --master; done
+    quietly on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init "$@"
+    for number in 2 3; do quietly on "$number" platformd join "$(platformd token create --join master 2>/dev/null)" --master "$@"; done
     wait_for 60 "three masters vote" has_count 3 members '"isVoter": true'
     wait_for 60 "three agents are ready" has_count 3 agents '"status": "ready"'
     site_token=$(platformd token create site-ci --role deployer --scope /site 2>/dev/null)
