@@ -52,7 +52,6 @@ const GROUPS: &[(&str, &[Page])] = &[
             "host-names" "docs/guides/host-names.md"
             "front-door" "docs/guides/front-door.md"
             "certificates" "docs/guides/certificates.md"
-            "protocols" "docs/guides/protocols.md"
             "discovery" "docs/guides/discovery.md"
             "datacenters" "docs/guides/datacenters.md"
             "placement" "docs/guides/placement.md"
@@ -88,6 +87,21 @@ const GROUPS: &[(&str, &[Page])] = &[
         "Reference",
         pages! {
             "app-definition" "docs/reference/app-definition.md"
+            "job-definition" "docs/reference/jobs.md"
+            "tasks" "docs/reference/tasks.md"
+            "registries" "docs/reference/registries.md"
+            "checks" "docs/reference/checks.md"
+            "upgrade-rules" "docs/reference/upgrades.md"
+            "placement-rules" "docs/reference/placement.md"
+            "autoscaling-rules" "docs/reference/autoscaling.md"
+            "secret-rules" "docs/reference/secrets.md"
+            "pod-and-group-details" "docs/reference/pods-and-groups.md"
+            "proxy" "docs/reference/proxy.md"
+            "protocols" "docs/reference/protocols.md"
+            "dns" "docs/reference/dns.md"
+            "datacenter-links" "docs/reference/datacenters.md"
+            "kv-store" "docs/reference/kv.md"
+            "logs" "docs/reference/logs.md"
             "projects" "docs/reference/projects.md"
             "project-network" "docs/reference/project-network.md"
             "stored-images" "docs/reference/stored-images.md"
@@ -137,6 +151,7 @@ macro_rules! files {
 /// Images and other files that the pages show or link to, by path in the repository.
 const FILES: &[(&str, &[u8])] = files! {
     "docs/images/web-ui.png" "docs/images/web-ui-upgrade.png" "docs/placements.svg"
+    "docs/images/keys.svg" "docs/images/request.svg" "docs/images/upgrade.svg"
     "examples/Flags.cs" "examples/Flags.java" "examples/agent.service" "examples/configured.json" "examples/docker.json"
     "examples/every-agent.json" "examples/notes.json" "examples/web.yaml"
     "examples/monitoring/alerts.test.yml" "examples/monitoring/alerts.yml" "examples/monitoring/prometheus.yml"
