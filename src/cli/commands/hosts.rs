@@ -23,7 +23,11 @@ pub(crate) async fn host_lines(master: &MasterClient, app: Option<&AppId>) -> Ve
             (None, None) => format!(
                 "{app} is served at {name}{}{}",
                 host.https_url.map(|url| format!(" and {url}")).unwrap_or_default(),
-                if host.is_protected { " (protected)" } else { "" }
+                match host.protected_paths.as_slice() {
+                    [] if host.is_protected => " (protected)".to_owned(),
+                    [] => String::new(),
+                    paths => format!(" (protected only at {})", paths.join(", ")),
+                }
             ),
         })
     });

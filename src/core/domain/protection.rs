@@ -36,6 +36,17 @@ impl Protection {
     pub fn secret(&self) -> Option<&String> {
         self.passwords.as_ref()?.secret.as_ref()
     }
+
+    /// The protected paths below that of a route, for users to read. Empty if all are protected, `None` if none is.
+    pub fn paths_of_route(&self, route: &str) -> Option<Vec<String>> {
+        let route = route.to_ascii_lowercase();
+        if self.paths.is_empty() || self.paths.iter().any(|path| route.starts_with(path)) {
+            return Some(Vec::new());
+        }
+        let below = format!("{route}/");
+        let paths: Vec<String> = self.paths.iter().filter(|path| path.starts_with(&below)).cloned().collect();
+        Some(paths).filter(|paths| !paths.is_empty())
+    }
 }
 
 impl RunSpec {

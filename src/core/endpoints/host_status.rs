@@ -36,6 +36,9 @@ pub struct HostStatus {
     /// Whether some or all paths need a password or an allowed address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_protected: bool,
+    /// Only if just these paths of the route do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub protected_paths: Vec<String>,
     pub problem: Option<HostProblem>,
 }
 
@@ -114,6 +117,8 @@ impl Ingresses {
                 let is_forwarded = route.target.is_none();
                 let problem =
                     problem.clone().filter(|it| is_forwarded || it.code != HostProblemCode::NoInstance);
+                let protection = service.exposure.protection.as_ref().filter(|_| is_forwarded);
+                let protected_paths = protection.and_then(|it| it.paths_of_route(&route.path));
                 found.push(HostStatus {
                     host: route.host.clone(),
                     path: route.path.clone(),
@@ -123,7 +128,8 @@ impl Ingresses {
                     url,
                     https_url,
                     redirects_to: route.target.clone(),
-                    is_protected: is_forwarded && service.exposure.protection.is_some(),
+                    is_protected: protected_paths.is_some(),
+                    protected_paths: protected_paths.unwrap_or_default(),
                     problem: problem.or_else(|| self.front_door_problem(state, &service, route)).or(shared),
                 });
             }

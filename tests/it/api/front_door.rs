@@ -74,6 +74,16 @@ async fn lists_redirects_and_keeps_the_secret_of_a_protected_host_usable() {
     assert_eq!((&hosts[0]["isProtected"], &hosts[1]["redirectsTo"]), (&json!(true), &json!("a.example")));
     api.post("/v2/apps", app("/other", &[("0_HOST", "www.a.example")])).await.expect_status(409);
 
+    let labels = [
+        ("0_HOST", "b.example,c.example/admin/x,d.example/shop"),
+        ("0_ALLOW_FROM", "::1"),
+        ("0_PROTECTED_PATHS", "/admin"),
+    ];
+    api.post("/v2/apps", app("/parts", &labels)).await.expect_status(201);
+    let hosts = api.get("/v1/hosts?app=/parts").await.json()["hosts"].take();
+    let shown = [0, 1, 2].map(|n| json!([hosts[n]["isProtected"], hosts[n]["protectedPaths"]]));
+    assert_eq!(json!(shown), json!([[true, ["/admin"]], [true, null], [null, null]]));
+
     let refused = set_users(&api, "ann:hunter2").await.expect_status(422).text;
     assert!(refused.contains("bcrypt") && !refused.contains("hunter2"), "{refused}");
     assert!(api.delete("/v1/secrets/users").await.expect_status(409).text.contains("/web"));

@@ -8,7 +8,7 @@ import { linkTo } from '../router.js';
 import { icon } from '../status.js';
 
 /**
- * @typedef {{ host: string, path: string, app: string, url: string | null, isFromLabel: boolean, redirectsTo?: string, isProtected?: boolean, problem: { message: string } | null }} Host
+ * @typedef {{ host: string, path: string, app: string, url: string | null, isFromLabel: boolean, redirectsTo?: string, isProtected?: boolean, protectedPaths?: string[], problem: { message: string } | null }} Host
  * @typedef {{ host: string, source: 'own' | 'acme' | 'cluster' | null, expiresAt: string | null, needsAttention: boolean, message: string | null }} Certificate
  * @typedef {import('../router.js').Context<{ hosts?: Host[], certificates: Map<string, Certificate> }>} Context
  */
@@ -36,9 +36,9 @@ function describeCertificate(certificate) {
  * @param {Host} host
  */
 function addressCell(host) {
-  const { problem, isFromLabel, redirectsTo, isProtected } = host;
+  const { problem, isFromLabel, redirectsTo, isProtected, protectedPaths } = host;
   return html`<td class="breaks"><span>${problem ? icon(isFromLabel ? 'unhealthy' : 'not_listening', 'does not answer') : icon('healthy', 'served')}${hostLink(host)}</span>
-    ${redirectsTo && html`<small class="soft">It redirects to ${redirectsTo}.</small>`}${isProtected && html`<small class="soft">It is protected.</small>`}
+    ${redirectsTo && html`<small class="soft">It redirects to ${redirectsTo}.</small>`}${isProtected && html`<small class="soft">It is protected${protectedPaths ? ` only at ${protectedPaths.join(", ")}` : ""}.</small>`}
     ${problem && html`<small class="${isFromLabel ? 'problem' : 'soft'}">It ${problem.message}.</small>`}</td>`;
 }
 
