@@ -23,6 +23,11 @@ fn main() -> ExitCode {
             _ => platformd::agent::shim::run_command(dir, task_command),
         });
     }
+    if let [command, file] = arguments.as_slice()
+        && command == platformd::agent::driver::pause::PAUSE_COMMAND
+    {
+        std::process::exit(platformd::agent::driver::pause::hold_pause(std::path::Path::new(file)));
+    }
     // For `ExecStopPost` of the agent's unit.
     if arguments == ["move-cgroups"] {
         let Err(error) = platformd::agent::driver::cgroup::move_out_of_unit() else {

@@ -264,3 +264,22 @@ tests:
       - eval_time: 10m
         alertname: PlatformdJobFailing
         exp_alerts: []
+
+  - name: a backup is old until the next one is complete
+    interval: 1m
+    input_series:
+      - series: platformd_volume_backup_age_seconds{cluster="dc1", instance="a", app="/shop", volume="7b3e91d0"}
+        values: 180060+60x9 0+60x5
+      - series: platformd_volume_backup_age_seconds{cluster="dc1", instance="a", app="/db", volume="5c0ffee1"}
+        values: 86400+60x15
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PlatformdVolumeBackupOld
+        exp_alerts:
+          - exp_labels: { cluster: dc1, app: /shop, severity: warning }
+            exp_annotations:
+              summary: "A volume of /shop has had no complete backup for two days."
+              action: platformd volumes backup /shop
+      - eval_time: 11m
+        alertname: PlatformdVolumeBackupOld
+        exp_alerts: []

@@ -132,3 +132,12 @@ groups:
         annotations:
           summary: "The job {{ $labels.job_id }} has failed since its last success."
           action: platformd job history {{ $labels.job_id }}
+
+      # Two nightly backups are missing. Only the leader has the metric.
+      - alert: PlatformdVolumeBackupOld
+        expr: max by (cluster, app) (platformd_volume_backup_age_seconds) > 50 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A volume of {{ $labels.app }} has had no complete backup for two days."
+          action: platformd volumes backup {{ $labels.app }}

@@ -184,6 +184,10 @@ impl EventLoop {
 
     fn report_machine(&mut self) {
         let mut report = MachineReport { name: env::net::machine_name(), ..MachineReport::default() };
+        #[cfg(not(feature = "sim"))]
+        {
+            report.lacks_restic = crate::backups::find_restic().is_none();
+        }
         report.set_problem(Setting::LogSink, self.view.log_sink_problem.borrow().as_deref());
         let firewall = self.proxy.as_ref().and_then(|proxy| proxy.firewall_problem());
         report.set_problem(Setting::TrustedNetworks, firewall.as_deref());

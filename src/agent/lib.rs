@@ -12,6 +12,8 @@
 #[expect(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod agent_tests;
 mod allow_advice;
+#[cfg(not(feature = "sim"))]
+mod backups;
 mod checks;
 mod core;
 pub mod driver;
@@ -32,6 +34,7 @@ mod routes;
 pub mod shim;
 mod storage;
 mod view;
+mod volume_holds;
 
 use std::io;
 use std::path::PathBuf;
@@ -297,7 +300,11 @@ impl Agent {
                 security: settings.security.clone(),
             });
         }
-        let operations = Operations::new(dependencies, settings.probe_host, results);
+        #[cfg(not(feature = "sim"))]
+        if let Some(volumes_dir) = dependencies.driver.volumes_dir() {
+            backups::clean_up(&path, volumes_dir);
+        }
+        let operations = Operations::new(dependencies, settings.probe_host, Arc::clone(&view.holds), results);
         let port_ranges = settings.totals.ports.clone();
         let info = AgentInfo {
             id: data_dir.agent_id().clone(),

@@ -24,6 +24,7 @@ use super::driver::{DriverError, TaskDriver, TaskHandle};
 use super::evidence;
 use super::storage::checkpoint::Checkpoints;
 use super::storage::saver::DISK_TIMEOUT;
+use super::volume_holds::VolumeHolds;
 use super::{HostProxy, PortProbe, VolumeManager};
 use platformd_base::env;
 use platformd_base::telemetry::RuntimeMetrics;
@@ -58,6 +59,7 @@ enum VolumeRequest {
 pub(super) struct Operations {
     driver: Arc<dyn TaskDriver>,
     volume_requests: mpsc::Sender<VolumeRequest>,
+    holds: Arc<VolumeHolds>,
     port_probe: Option<Arc<dyn PortProbe>>,
     proxy: Option<Arc<dyn HostProxy>>,
     metrics: RuntimeMetrics,
@@ -78,11 +80,13 @@ impl Operations {
     pub(super) fn new(
         dependencies: AgentDependencies,
         probe_host: String,
+        holds: Arc<VolumeHolds>,
         results: mpsc::Sender<Input>,
     ) -> Self {
         Self {
             driver: dependencies.driver,
             volume_requests: mpsc::channel(1).0,
+            holds,
             port_probe: dependencies.ports,
             proxy: dependencies.proxy,
             metrics: dependencies.metrics,
@@ -121,7 +125,7 @@ impl Operations {
         let (driver, permits) = (self.driver.clone(), self.start_permits.clone());
         let call = self.timed_call("start", launch.needs_runtime());
         let port_probe = self.port_probe.clone().filter(|_| check_ports);
-        let proxy = self.proxy.clone();
+        let (proxy, holds) = (self.proxy.clone(), self.holds.clone());
         let cancellation = CancellationToken::new();
         self.start_cancellations.insert(launch.task.clone(), cancellation.clone());
         self.spawn(async move {
@@ -134,7 +138,7 @@ impl Operations {
                     let error = DriverError::Unavailable { driver_name, reason, had_no_effect: true };
                     return Input::TaskStarted { task, result: Err(error) };
                 }
-                permit = permits.acquire() => permit,
+                permit = holds.wait_to_start(&launch).then(|()| permits.acquire()) => permit,
             };
             let ports = PortRanges::of(launch.ports.iter().map(|port| port.host));
             if let Some(proxy) = proxy.as_ref().filter(|_| check_ports) {
@@ -176,8 +180,9 @@ impl Operations {
 
     pub(super) fn stop(&mut self, handle: TaskHandle, grace: Duration) {
         let (driver, permits) = (self.driver.clone(), self.stop_permits.clone());
-        let call = self.timed_call("stop", handle.needs_runtime());
+        let (call, holds) = (self.timed_call("stop", handle.needs_runtime()), self.holds.clone());
         self.spawn(async move {
+            holds.wait_to_stop(&handle.task).await;
             let _permit = permits.acquire().await;
             let result = call.run(driver.stop(&handle, grace)).await;
             Input::StopSent { task: handle.task, result }
@@ -244,7 +249,8 @@ impl Operations {
         let _ = self.volume_requests.try_send(VolumeRequest::List(with_tasks));
     }
 
-    pub(super) fn change_volumes(&mut self, actions: Vec<(InstanceId, VolumeAction)>) {
+    pub(super) fn change_volumes(&mut self, mut actions: Vec<(InstanceId, VolumeAction)>) {
+        actions.retain(|(volume, action)| *action == VolumeAction::Keep || !self.holds.is_read(volume));
         let _ = self.volume_requests.try_send(VolumeRequest::Change(actions));
     }
 
@@ -346,6 +352,7 @@ impl Operations {
                 is_new_task,
                 driver: self.driver.clone(),
                 permits: self.probe_permits.clone(),
+                holds: self.holds.clone(),
                 results: self.results.clone(),
             });
             started.push(self.run(env::inherit_rng(probing)));

@@ -12,6 +12,8 @@ mod port_forward;
 pub(super) mod usage;
 
 #[cfg(not(feature = "sim"))]
+mod volume_jobs;
+#[cfg(not(feature = "sim"))]
 mod volumes;
 
 use std::path::PathBuf;
@@ -61,6 +63,8 @@ struct Context {
     commands: Option<CommandRunner>,
     #[cfg(not(feature = "sim"))]
     transfers: Arc<volumes::Transfers>,
+    #[cfg(not(feature = "sim"))]
+    jobs: Arc<crate::backups::VolumeJobs>,
 }
 
 /// `tasks_dir` is the parent directory of the tasks' directories. `exec` authenticates masters that run commands in tasks;
@@ -77,7 +81,9 @@ pub fn router(
         exec.map(|security| CommandRunner { view: view.clone(), driver: driver.clone(), security });
     let router = Router::new();
     #[cfg(not(feature = "sim"))]
-    let router = router.route("/v1/volumes/{id}", get(volumes::export).put(volumes::import));
+    let router = router
+        .route("/v1/volumes/{id}", get(volumes::export).put(volumes::import))
+        .route("/v1/volume-jobs/{id}", get(volume_jobs::show).put(volume_jobs::start));
     router
         .route("/ping", get(|| async { "pong" }))
         .route("/ready", get(show_readiness))
@@ -90,6 +96,8 @@ pub fn router(
         .route("/v1/tasks/{id}/logs", get(stream_logs))
         .route("/v1/tasks/{id}/{stream}", get(show_output))
         .with_state(Context {
+            #[cfg(not(feature = "sim"))]
+            jobs: Arc::new(crate::backups::VolumeJobs::new(view.clone(), driver.clone(), tasks_dir.clone())),
             view,
             metrics,
             tasks_dir,

@@ -1,13 +1,14 @@
 //! State of a running agent for metrics and the agent's HTTP API. Updated by `event_loop`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tokio::sync::{Notify, watch};
 
 use super::core::AgentCore;
 use super::core::record::TaskRecord;
 use super::driver::TaskHandle;
+use super::volume_holds::{VolumeHolds, uses_volume};
 use platformd_base::telemetry::{Samples, metrics};
 use platformd_core::domain::{FileContent, InstanceId, TaskId, TaskState};
 use platformd_core::protocol::Fence;
@@ -25,6 +26,7 @@ pub struct AgentView {
     summary: RwLock<Summary>,
     /// Notified after an import.
     pub(super) volumes_changed: Notify,
+    pub(super) holds: Arc<VolumeHolds>,
     /// The URL of the cluster's log sink, if it has one. `None` until a leader has sent the settings.
     pub(super) log_sink: watch::Sender<Option<Option<FileContent>>>,
     /// Why no output reaches the log sink.
@@ -102,11 +104,9 @@ impl AgentView {
         )
     }
 
-    pub fn has_live_task(&self, instance: &InstanceId) -> bool {
-        let tasks = self.read_tasks();
-        let from_instance = tasks.range(TaskId::new(instance.as_str())..);
-        let mut own = from_instance.take_while(|(task, _)| task.as_str().starts_with(instance.as_str()));
-        own.any(|(_, record)| !record.is_ended())
+    /// Also for the volume of a project.
+    pub fn is_volume_used(&self, volume: &InstanceId) -> bool {
+        self.read_tasks().values().any(|record| !record.is_ended() && uses_volume(&record.launch, volume))
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {

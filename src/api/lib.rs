@@ -57,3 +57,4 @@ pub use router::{openapi, router, routes};
 pub use v1::agent_addresses::watch_agent_addresses;
 pub use v1::notifier::notify_receivers;
 pub use v1::status::problem_metrics;
+pub use v1::volume_jobs::run_volume_jobs;

@@ -4,6 +4,7 @@ mod cluster;
 mod firewall;
 mod machine;
 mod network;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 

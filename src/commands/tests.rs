@@ -58,7 +58,10 @@ fn parses_arguments_into_commands() {
         panic!("not agents drain");
     };
     let deadline = Some(commands::drain::Deadline::After(std::time::Duration::from_secs(5400)));
-    assert_eq!(flags, DrainFlags { agents: vec!["h1".into(), "h2".into()], deadline, wait: true });
+    assert_eq!(
+        flags,
+        DrainFlags { agents: vec!["h1".into(), "h2".into()], deadline, move_volumes: false, wait: true }
+    );
     assert_eq!(
         client_command("members replace 7 127.0.0.1:5052 --url http://m:1"),
         ClientCommand::Members(commands::members::MembersCommand::Replace {

@@ -124,6 +124,7 @@ pub async fn start_for_hosts(
     add_state_metrics(&registry, &store, &eligibility, &raft, Arc::clone(&clock));
     registry.add_source(metrics::resilience::source(Arc::clone(&service), eligibility.clone()));
     registry.add_source(metrics::certificates::source(Arc::clone(&store), Arc::clone(&clock)));
+    registry.add_source(metrics::volume_backups::source(Arc::clone(&store), Arc::clone(&clock)));
     registry.add_source(metrics::usage::source(Arc::clone(&store), dispatcher.measurements()));
     let notified = Arc::clone(&dispatcher);
     let links = Arc::new(api::Links::new(Arc::clone(&catalog), move || notified.notify_catalog_changed()));
@@ -205,6 +206,10 @@ pub async fn start_for_hosts(
     #[cfg(not(feature = "sim"))]
     drop(env::spawn(
         shutdown.clone().run_until_cancelled_owned(api::notify_receivers(Arc::downgrade(&context))),
+    ));
+    #[cfg(not(feature = "sim"))]
+    drop(env::spawn(
+        shutdown.clone().run_until_cancelled_owned(api::run_volume_jobs(Arc::downgrade(&context))),
     ));
     let router = api::with_default_user(api::router(context), config.default_user);
     let (to_api, forwarded) = mpsc::channel(FORWARDED_QUEUE_MAX);

@@ -6,3 +6,4 @@ pub(super) mod cluster;
 pub(super) mod datacenters;
 pub(super) mod resilience;
 pub(super) mod usage;
+pub(super) mod volume_backups;

@@ -167,6 +167,7 @@ fn reads_log_entry_about_settings_and_machines() {
         SettingChange::Unset,
     ];
     let report = MachineReport {
+        lacks_restic: false,
         name: "m1".to_owned(),
         problems: [("log-sink".to_owned(), "refused".to_owned())].into(),
     };
@@ -187,4 +188,47 @@ fn reads_log_entry_about_stored_images() {
     let [config, layer] = [1, 2].map(|byte| Blob { digest: Digest([byte; 32]), bytes: 1 << 33 });
     let remove = Command::RemoveImages { images: vec![(name.clone(), AT)] };
     check("entry-stored-images.bin", vec![Command::StoreImage { name, config, layers: vec![layer] }, remove]);
+}
+
+#[test]
+fn reads_log_entry_about_backups_and_moves_of_volumes() {
+    use platformd::domain::{self, BackupPolicy, CompletedBackup, FileContent, KeepRule, VolumeFailure};
+    use platformd::state::{BackupChange, BackupSubject, MoveChange, Sealed, VolumeMove};
+    let (volume, copy) = (InstanceId::new("db.instance-1"), InstanceId::new("db.instance-2"));
+    let (subject, pause) = (BackupSubject::Volume(volume.clone()), Duration::from_secs(2));
+    let (url, schedule, timezone) = ("/mnt".into(), "0 3 * * *".into(), "UTC".into());
+    let policy = BackupPolicy { url, schedule, timezone, keep: KeepRule { daily: 1, weekly: 2, monthly: 3 } };
+    let backup = domain::Backup { id: "4f1c09ab".into(), at: AT, volume: volume.clone(), bytes: 9 };
+    let end = |result| BackupChange::End { subject: subject.clone(), job: "j".into(), result };
+    let backups = [
+        BackupChange::Configure(Some((policy, Sealed::Clear(FileContent::new(b"{}"))))),
+        BackupChange::Track { added: vec![subject.clone()], removed: vec![BackupSubject::Cluster] },
+        BackupChange::Request(vec![subject.clone()]),
+        BackupChange::Start { subject: subject.clone(), agent: agent(1), job: "j".into() },
+        end(Ok(CompletedBackup { backup, pause, is_maintained: true, warning: Some("locked".into()) })),
+        end(Err(VolumeFailure { message: "slow".into(), exceeded_pause: Some(pause) })),
+    ];
+    let moves = [
+        MoveChange::Start(VolumeMove {
+            volume: volume.clone(),
+            from: agent(1),
+            to: agent(2),
+            bytes: 9,
+            reserved: domain::Resources::default(),
+            index: 3,
+            epoch: 1,
+            started_at: AT,
+            copy: Some(copy.clone()),
+            attempts: 1,
+            result: Some(Err("full".into())),
+        }),
+        MoveChange::Copy { volume: volume.clone(), index: 3, copy: copy.clone() },
+        MoveChange::Switch { volume: volume.clone(), copy: copy.clone() },
+        MoveChange::Fail { volume, index: 3, reason: "full".into() },
+        MoveChange::PurgeCopy { agent: agent(2), copy },
+        MoveChange::Drain { agent: agent(1) },
+    ];
+    let backups = backups.into_iter().map(|change| Command::ChangeBackups(Box::new(change)));
+    let moves = moves.into_iter().map(|change| Command::MoveVolume(Box::new(change)));
+    check("entry-volume-jobs.bin", backups.chain(moves).collect());
 }

@@ -64,5 +64,7 @@ mod time_limits;
 #[cfg(not(feature = "sim"))]
 mod tls;
 #[cfg(not(feature = "sim"))]
+mod volume_jobs;
+#[cfg(not(feature = "sim"))]
 mod volumes;
 mod whole_releases;

@@ -12,6 +12,7 @@ use super::http_probe::{self, HttpResponse, HttpTarget};
 use crate::core::effect::Input;
 use crate::core::health_evaluation::ProbeResult;
 use crate::driver::{CheckExit, DriverError, TaskDriver, TaskHandle};
+use crate::volume_holds::VolumeHolds;
 use platformd_core::domain::evidence::RESPONSE_BYTES_MAX;
 use platformd_core::domain::{HealthProtocol, LaunchCheck, TaskId};
 
@@ -41,6 +42,7 @@ pub(crate) struct HealthProbe {
     pub(crate) is_new_task: bool,
     pub(crate) driver: Arc<dyn TaskDriver>,
     pub(crate) permits: Arc<Semaphore>,
+    pub(crate) holds: Arc<VolumeHolds>,
     pub(crate) results: mpsc::Sender<Input>,
 }
 
@@ -122,10 +124,12 @@ impl HealthProbe {
     async fn probe(&self) -> Outcome {
         let Ok(_permit) = self.permits.acquire().await else { return None };
         let limit = self.launch.check.timeout.max(TIMEOUT_MIN);
-        match timeout(limit, self.send_probe(limit)).await {
+        let started_at = Instant::now();
+        let outcome = match timeout(limit, self.send_probe(limit)).await {
             Ok(outcome) => outcome,
             Err(_) => Some(Err(format!("no response within {limit:?}").into())),
-        }
+        };
+        outcome.filter(|result| result.is_ok() || !self.holds.excuses(&self.task, started_at))
     }
 
     async fn send_probe(&self, limit: Duration) -> Outcome {

@@ -106,6 +106,7 @@ fn start(check: HealthCheck, port: Option<u16>, driver: FakeDriver) -> mpsc::Rec
         is_new_task: true,
         driver: Arc::new(driver),
         permits: Arc::new(Semaphore::new(4)),
+        holds: Arc::default(),
         results,
     }));
     inputs

@@ -176,6 +176,10 @@ impl TaskDriver for CombinedDriver {
         }
     }
 
+    fn engine_socket(&self) -> Option<&str> {
+        self.containers.as_ref()?.engine_socket()
+    }
+
     fn images(&self) -> Option<Arc<dyn ImageStore>> {
         self.containers.as_ref()?.images()
     }

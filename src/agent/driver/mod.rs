@@ -24,6 +24,8 @@ pub mod limits;
 #[cfg(not(feature = "sim"))]
 mod output_lines;
 #[cfg(not(feature = "sim"))]
+pub mod pause;
+#[cfg(not(feature = "sim"))]
 pub mod pod;
 #[cfg(not(feature = "sim"))]
 mod pod_output;
@@ -45,6 +47,8 @@ pub(crate) mod task_dir;
 pub mod task_inputs;
 #[cfg(not(feature = "sim"))]
 pub mod volume_archive;
+#[cfg(not(feature = "sim"))]
+mod volume_attributes;
 #[cfg(not(feature = "sim"))]
 pub mod volumes;
 
@@ -81,6 +85,11 @@ pub trait TaskDriver: Send + Sync + 'static {
     /// Fails while the container runtime does not answer. Drivers without a container runtime are always available.
     fn check_available(&self) -> BoxFuture<'_, Result<(), DriverError>> {
         std::future::ready(Ok(())).boxed()
+    }
+
+    /// Where the container runtime listens.
+    fn engine_socket(&self) -> Option<&str> {
+        None
     }
 
     /// `None` without a container runtime.

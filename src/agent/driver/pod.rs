@@ -174,6 +174,10 @@ impl TaskDriver for PodDriver {
         self.driver.check_available()
     }
 
+    fn engine_socket(&self) -> Option<&str> {
+        self.driver.engine_socket()
+    }
+
     fn images(&self) -> Option<Arc<dyn ImageStore>> {
         self.driver.images()
     }

@@ -3,20 +3,22 @@
 //! An archive has one directory per volume, named like its `containerPath`. Owners are numbers.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Component, Path, PathBuf};
 
-use tar::{Archive, Builder, Entry, EntryType};
+use tar::{Archive, Builder, Entry, EntryType, Header};
 
 use super::task_dir::{self, PRIVATE, walk};
+use super::volume_attributes::{self, Attributes};
 use platformd_base::env::fs::{free_bytes, sync_dir};
 use platformd_core::domain::Sorting as _;
 use platformd_core::domain::VOLUME_PATHS_MAX;
 
 /// Beside the volumes, the directory of an unfinished import.
-const STAGING: &str = ".import";
+pub(crate) const STAGING: &str = ".import";
 
 /// Maximum size of the headers of one entry, which are read into memory.
 const HEADER_BYTES_MAX: u64 = 4 << 20;
@@ -25,16 +27,34 @@ const HEADER_BYTES_MAX: u64 = 4 << 20;
 const DIRECTORY_BYTES_MAX: usize = 256 << 20;
 
 /// An import leaves this much of the disk free.
-const FREE_BYTES_MIN: u64 = 64 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// An archive must not bring programs that run as their owner.
-const SET_ID_BITS: u32 = 0o6000;
+pub(crate) const SET_ID_BITS: u32 = 0o6000;
 
 /// Writes all that is below `dir`, except for sockets, pipes and devices. Fails as soon as `is_unused` returns false.
 ///
 /// # Errors
 /// After an error the output lacks the end of an archive, so that [`import`] refuses it.
 pub fn export(dir: &Path, output: impl Write, is_unused: impl Fn() -> bool) -> io::Result<()> {
+    write_archive(dir, output, is_unused, false)
+}
+
+/// As [`export`], and keeps hard links and extended attributes.
+///
+/// # Errors
+/// As [`export`].
+pub fn export_for_move(dir: &Path, output: impl Write, is_unused: impl Fn() -> bool) -> io::Result<()> {
+    write_archive(dir, output, is_unused, true)
+}
+
+fn write_archive(
+    dir: &Path,
+    output: impl Write,
+    is_unused: impl Fn() -> bool,
+    is_move: bool,
+) -> io::Result<()> {
+    let first_names = RefCell::new(BTreeMap::new());
     let mut builder = Builder::new(Closable { output, is_closed: false });
     builder.follow_symlinks(false);
     let builder = RefCell::new(builder);
@@ -45,6 +65,26 @@ pub fn export(dir: &Path, output: impl Write, is_unused: impl Fn() -> bool) -> i
         let name = path.strip_prefix(dir).map_err(io::Error::other)?;
         if path == dir || !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
             return Ok(());
+        }
+        if is_move && metadata.is_file() && metadata.nlink() > 1 {
+            let mut first_names = first_names.borrow_mut();
+            let first =
+                first_names.entry((metadata.dev(), metadata.ino())).or_insert_with(|| name.to_owned());
+            if first != name {
+                let mut header = Header::new_gnu();
+                header.set_metadata(metadata);
+                header.set_entry_type(EntryType::Link);
+                header.set_size(0);
+                return builder
+                    .borrow_mut()
+                    .append_link(&mut header, name, first)
+                    .map_err(|error| at(name, &error));
+            }
+        }
+        if is_move {
+            let records = volume_attributes::read(path).map_err(|error| at(name, &error))?;
+            let records = records.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+            builder.borrow_mut().append_pax_extensions(records)?;
         }
         builder.borrow_mut().append_path_with_name(path, name).map_err(|error| at(name, &error))
     });
@@ -114,6 +154,7 @@ struct Directory {
     path: PathBuf,
     mode: u32,
     owner: (u32, u32),
+    attributes: Attributes,
 }
 
 fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
@@ -133,6 +174,8 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
         let name = entry.path()?.into_owned();
         if let Some(directory) = unpack_entry(root, &name, &mut entry).map_err(|error| at(&name, &error))? {
             directory_bytes += size_of::<Directory>() + directory.path.as_os_str().len();
+            directory_bytes +=
+                directory.attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
             if directory_bytes > DIRECTORY_BYTES_MAX {
                 return Err(invalid("the archive has too many directories"));
             }
@@ -147,7 +190,8 @@ fn unpack(root: &Path, input: impl Read) -> io::Result<()> {
     }
     // Children first, since a mode may forbid access to them.
     directories.order_by(|a, b| b.path.cmp(&a.path));
-    for Directory { path, mode, owner: (user, group) } in directories {
+    for Directory { path, mode, owner: (user, group), attributes } in directories {
+        volume_attributes::write(&path, &attributes)?;
         if is_root {
             lchown(&path, Some(user), Some(group))?;
         }
@@ -164,10 +208,11 @@ fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> i
         EntryType::Directory if path == root => return Ok(None),
         EntryType::Directory => {
             fs::create_dir_all(&path)?;
+            let attributes = volume_attributes::of_entry(entry)?;
             let header = entry.header();
             let id = |id: u64| u32::try_from(id).map_err(|_| invalid("the id of its owner is too large"));
             let owner = (id(header.uid()?)?, id(header.gid()?)?);
-            return Ok(Some(Directory { path, mode: header.mode()? & 0o7777, owner }));
+            return Ok(Some(Directory { path, mode: header.mode()? & 0o7777, owner, attributes }));
         }
         // Tasks get what is at the top, so a link there would give them a directory of the host.
         _ if path == root || path.parent() == Some(root) => {
@@ -182,7 +227,9 @@ fn unpack_entry(root: &Path, name: &Path, entry: &mut Entry<'_, impl Read>) -> i
     if bytes.saturating_add(FREE_BYTES_MIN) > free_bytes(root)? {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little free space"));
     }
-    entry.unpack_in(root).map(|_| None)
+    let attributes = volume_attributes::of_entry(entry)?;
+    entry.unpack_in(root)?;
+    volume_attributes::write(&path, &attributes).map(|()| None)
 }
 
 /// The path of an entry below `root`. Refuses names that leave it or pass through a link.

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream};
+use ring::digest::{self, SHA256};
+use serde::Deserialize;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -18,6 +20,7 @@ use super::{Context, FromMaster, not_found};
 use crate::driver::volume_archive;
 use platformd_base::env;
 use platformd_core::domain::InstanceId;
+use platformd_core::protocol::volume_jobs::{VolumeJobOutput, VolumeJobState};
 
 const EXPORTS_MAX: usize = 4;
 
@@ -39,6 +42,21 @@ impl Default for Transfers {
     }
 }
 
+#[derive(Deserialize)]
+pub(super) struct TransferQuery {
+    /// Set for a move. The digest of the archive becomes the result of this job.
+    job: Option<String>,
+}
+
+impl TransferQuery {
+    fn record(&self, context: &Context, archive: digest::Context) {
+        let digest = archive.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        if let Some(job) = &self.job {
+            context.jobs.record(job, VolumeJobState::Done(VolumeJobOutput::Copied(digest)));
+        }
+    }
+}
+
 fn volume_dir(context: &Context, instance: &InstanceId) -> Option<PathBuf> {
     instance.parse_app().and(context.driver.volumes_dir()).map(|dir| dir.join(instance.as_str()))
 }
@@ -52,12 +70,13 @@ pub(super) async fn export(
     _: FromMaster,
     State(context): State<Context>,
     Path(id): Path<String>,
+    Query(query): Query<TransferQuery>,
 ) -> Response {
     let instance = InstanceId::new(id);
     let Some(dir) = volume_dir(&context, &instance).filter(|dir| dir.is_dir()) else {
         return not_found(format!("volume {instance} is not on this agent"));
     };
-    if context.view.has_live_task(&instance) {
+    if context.view.is_volume_used(&instance) {
         return refuse(StatusCode::CONFLICT, "a task uses the volume; stop it first");
     }
     let Ok(permit) = context.transfers.exports.clone().try_acquire_owned() else {
@@ -65,10 +84,16 @@ pub(super) async fn export(
     };
     let (sender, mut chunks) = mpsc::channel(BUFFERED_CHUNKS);
     env::spawn(env::blocking(move || {
-        let output = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
-        if let Err(error) = volume_archive::export(&dir, output, || !context.view.has_live_task(&instance)) {
-            tracing::warn!(%instance, %error, "failed to export persistent volumes");
-            let _ = sender.blocking_send(Err(error));
+        let mut writer = ChunkWriter(sender.clone(), digest::Context::new(&SHA256));
+        let output = BufWriter::with_capacity(CHUNK_BYTES, &mut writer);
+        let export =
+            if query.job.is_some() { volume_archive::export_for_move } else { volume_archive::export };
+        match export(&dir, output, || !context.view.is_volume_used(&instance)) {
+            Ok(()) => query.record(&context, writer.1),
+            Err(error) => {
+                tracing::warn!(%instance, %error, "failed to export persistent volumes");
+                let _ = sender.blocking_send(Err(error));
+            }
         }
         drop(permit);
     }));
@@ -80,6 +105,7 @@ pub(super) async fn import(
     _: FromMaster,
     State(context): State<Context>,
     Path(id): Path<String>,
+    Query(query): Query<TransferQuery>,
     body: Body,
 ) -> Response {
     let instance = InstanceId::new(id);
@@ -92,19 +118,24 @@ pub(super) async fn import(
     let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS);
     // Reads to the end even after an error, since a client that is still sending would miss the response.
     let receive = async move {
-        let mut body = body.into_data_stream();
+        let (mut body, mut archive) = (body.into_data_stream(), digest::Context::new(&SHA256));
         while let Ok(Some(Ok(chunk))) = timeout(IDLE_TIMEOUT, body.next()).await {
+            archive.update(&chunk);
             let _ = sender.send(chunk).await;
         }
+        archive
     };
+    let view = Arc::clone(&context.view);
     let unpack = env::blocking(move || {
         let imported = volume_archive::import(&dir, ChunkReader { chunks, current: Bytes::new() });
-        context.view.volumes_changed.notify_one();
+        view.volumes_changed.notify_one();
         drop(permit);
         imported
     });
-    match tokio::join!(unpack, receive).0 {
+    let (imported, archive) = tokio::join!(unpack, receive);
+    match imported {
         Ok(()) => {
+            query.record(&context, archive);
             tracing::info!(%instance, "imported persistent volumes");
             StatusCode::OK.into_response()
         }
@@ -117,10 +148,11 @@ pub(super) async fn import(
     }
 }
 
-struct ChunkWriter(mpsc::Sender<io::Result<Bytes>>);
+struct ChunkWriter(mpsc::Sender<io::Result<Bytes>>, digest::Context);
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.update(bytes);
         let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }

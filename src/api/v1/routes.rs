@@ -9,7 +9,8 @@ use crate::route::Scoping::{Filtered, Handler, Open, Path};
 use crate::route::ServedBy::{AnyMaster, LeaderIfReachable, LeaderUnlessStream};
 use crate::route::{BYTES, Dialect, DialectRules, FLAG, Route, STRING, TEXT, Wildcard, by_suffix, route};
 use crate::v1::{
-    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, settings, volumes,
+    apps, authority, certificates, frameworks, join, progress, prometheus, quotas, secrets, settings,
+    volume_backups, volume_moves, volumes,
 };
 use platformd_core::api_types::volumes::TAR;
 
@@ -81,6 +82,19 @@ pub(crate) fn all() -> Vec<Route> {
             .query("app")
             .ok("AutoscaledApps"),
         route("GET /v1/backup", Admin, backup::download, "Download a backup").query("stale").ok(BYTES),
+        route(
+            "GET /v1/backup-target",
+            Admin,
+            volume_backups::show_target,
+            "Show where backups of volumes go",
+        )
+        .query("stale")
+        .ok("BackupTarget"),
+        route("PUT /v1/backup-target", Admin, volume_backups::set_target, "Check a store, and back up to it")
+            .body("BackupTargetRequest")
+            .ok("BackupTarget"),
+        route("DELETE /v1/backup-target", Admin, volume_backups::unset_target, "Turn backups of volumes off")
+            .ok("BackupTarget"),
         route("GET /v1/ca", View, authority::show, "Show the certificate authority")
             .scoped(Open)
             .query("stale")
@@ -387,6 +401,23 @@ pub(crate) fn all() -> Vec<Route> {
         .scoped(Filtered)
         .query("app stale")
         .ok("VersionOutcomes"),
+        route("GET /v1/volume-backups", Admin, volume_backups::list, "List the complete backups of an app")
+            .parameter("app", STRING, "The app or project, which need not exist")
+            .ok("BackupList"),
+        route("POST /v1/volume-backups", Admin, volume_backups::start, "Back up volumes now")
+            .body("BackupRequest")
+            .ok("VolumeList"),
+        route(
+            "POST /v1/volume-restores",
+            Admin,
+            volume_backups::start_restore,
+            "Create a volume from a backup",
+        )
+        .body("BackupRestoreRequest")
+        .ok("BackupRestore"),
+        route("GET /v1/volume-restores/{volume}", Admin, volume_backups::show_restore, "Show such a restore")
+            .parameter("agent", STRING, "Id or host name of the agent that runs it")
+            .ok("BackupRestore"),
         route("GET /v1/volumes", View, volumes::list, "List persistent volumes")
             .scoped(Filtered)
             .query("app stale")
@@ -407,6 +438,15 @@ pub(crate) fn all() -> Vec<Route> {
         route("GET /v1/volumes/{volume}/archive", Admin, volumes::export, "Export a volume as a tar archive")
             .ok(TAR)
             .served_by(AnyMaster),
+        route("GET /v1/volumes/{volume}/move", Admin, volume_moves::show, "Show the latest move of a volume")
+            .query("stale")
+            .ok("VolumeMove"),
+        route("POST /v1/volumes/{volume}/move", Admin, volume_moves::start, "Move a volume to another agent")
+            .parameter("dryRun", FLAG, "Only check the target, and measure the volume")
+            .body("VolumeMoveRequest")
+            .ok("VolumeMove"),
+        route("DELETE /v1/volumes/{volume}/move", Admin, volume_moves::cancel, "Cancel the move of a volume")
+            .ok("VolumeMove"),
         route("POST /v1/volumes/{volume}/restore", Admin, volumes::restore, "Give a volume to an app")
             .body("RestoreRequest")
             .ok("StoredVolume"),

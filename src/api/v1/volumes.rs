@@ -24,19 +24,19 @@ use platformd_master::service::{RestoreMode, check_restore, find_agent, find_vol
 
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-fn bad_request(message: impl Into<String>) -> ApiError {
+pub(super) fn bad_request(message: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, message)
 }
 
-fn parse_app(id: &str) -> Result<AppId, ApiError> {
+pub(super) fn parse_app(id: &str) -> Result<AppId, ApiError> {
     AppId::parse(id).map_err(|error| bad_request(format!("invalid app '{id}': {error}")))
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     serde_json::from_value(parse_body(bytes)?).map_err(invalid)
 }
 
-fn restore_mode(replace: Option<&str>, add: bool) -> Result<RestoreMode, ApiError> {
+pub(super) fn restore_mode(replace: Option<&str>, add: bool) -> Result<RestoreMode, ApiError> {
     match (replace, add) {
         (None, false) => Ok(RestoreMode::IfMissing),
         (None, true) => Ok(RestoreMode::Add),

@@ -18,6 +18,8 @@ pub struct DrainRequest {
     /// Seconds from now, or null for no deadline. If the field is missing, a running drain keeps its deadline.
     #[serde(deserialize_with = "deadline")]
     pub deadline_seconds: DrainDeadline,
+    /// Once set, it holds until the drain ends.
+    pub move_volumes: bool,
 }
 
 fn deadline<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DrainDeadline, D::Error> {

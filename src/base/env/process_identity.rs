@@ -118,6 +118,28 @@ pub fn children_of(parent: i32) -> Vec<i32> {
     all_pids().filter(|pid| stat(*pid).is_some_and(|current| current.parent == parent)).collect()
 }
 
+/// All processes below `root`, each before its children. Omits zombies.
+pub fn descendants_of(root: i32) -> Vec<i32> {
+    let mut others: Vec<(i32, Stat)> = all_pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
+    let (mut pending, mut found) = (vec![root], Vec::new());
+    while let Some(parent) = pending.pop() {
+        for (pid, stat) in others.extract_if(.., |(_, other)| other.parent == parent) {
+            pending.push(pid);
+            found.extend((!stat.is_zombie).then_some(pid));
+        }
+    }
+    found
+}
+
+/// Whether a signal has stopped all threads of the process.
+pub fn is_stopped(pid: i32) -> bool {
+    let Ok(mut threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
+    threads.all(|thread| {
+        let text = thread.and_then(|it| fs::read_to_string(it.path().join("stat"))).unwrap_or_default();
+        text.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(['T', 't', 'Z']))
+    })
+}
+
 /// The process groups of the children of `parent`, without zombies.
 pub fn child_groups(parent: i32) -> BTreeSet<i32> {
     let children = all_pids().filter_map(stat).filter(|child| child.parent == parent && !child.is_zombie);

@@ -125,6 +125,8 @@ metrics! {
     BACKUP_AGE = "platformd_backup_age_seconds" Gauge Seconds Master []
         "Age of the last good scheduled backup; only on the leader, and only if there is one";
     BACKUP_FAILURES = "platformd_backup_failures_total" Counter Count Master [] "Scheduled backups that failed";
+    VOLUME_BACKUP_AGE = "platformd_volume_backup_age_seconds" Gauge Seconds Master ["app", "volume"]
+        "Time since the last complete backup of a volume, or since it should have one; the 1,000 oldest, only on the leader";
     CERTIFICATE_EXPIRY = "platformd_certificate_expiry_days" Gauge Days Master ["source"]
         "Time until the first certificate of an app's host name expires; source is own, acme or cluster";
     DATACENTER_REACHABLE = "platformd_datacenter_reachable" Gauge Count Master ["datacenter"]

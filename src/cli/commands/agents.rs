@@ -58,6 +58,9 @@ pub struct DrainFlags {
     /// in progress, or never]
     #[arg(long, value_name = "TIME", value_parser = drain::parse_deadline, allow_hyphen_values = true)]
     pub deadline: Option<drain::Deadline>,
+    /// Also move their volumes to other agents, one at a time; the apps of a volume are stopped during its copy
+    #[arg(long)]
+    pub move_volumes: bool,
     /// Show progress until no task is left on the agents
     #[arg(long)]
     pub wait: bool,

@@ -50,12 +50,24 @@ pub fn parse_deadline(raw: &str) -> Result<Deadline, String> {
     }
 }
 
+/// Has only the fields that are set, since older masters refuse others.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DrainRequest {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadline_seconds: Option<Option<u128>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    move_volumes: bool,
+}
+
 /// Drains agents; with `--wait` returns when no task is left on them.
 pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), ExitError> {
-    let body = flags.deadline.map(|deadline| match deadline {
-        Deadline::Never => Json::field("deadlineSeconds", None::<u64>),
-        Deadline::After(time) => Json::field("deadlineSeconds", time.as_millis().div_ceil(1000)),
+    let deadline_seconds = flags.deadline.map(|deadline| match deadline {
+        Deadline::Never => None,
+        Deadline::After(time) => Some(time.as_millis().div_ceil(1000)),
     });
+    let request = DrainRequest { deadline_seconds, move_volumes: flags.move_volumes };
+    let body = (flags.deadline.is_some() || flags.move_volumes).then(|| Json::of(&request));
     let mut drains = Vec::new();
     for agent in &flags.agents {
         let started: Agent = send_request(master, Method::POST, &drain_path(agent), body.clone()).await?;

@@ -1,5 +1,7 @@
 //! `platformd volumes`, and what other commands say about the persistent volumes that they affect.
 
+mod backups;
+mod moves;
 mod transfer;
 
 use std::path::PathBuf;
@@ -38,12 +40,49 @@ pub enum VolumesCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
         output: OutputFormat,
     },
-    /// Give a deleted or unclaimed volume to an app
+    /// Back up all volumes and the cluster's state to a store each night; without arguments, show the settings
+    BackupTo {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: backups::TargetFlags,
+    },
+    /// Back up volumes and the cluster's state now
+    Backup {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// An app, a project or a volume [default: all volumes]
+        name: Option<String>,
+        /// Return at once, without waiting for the backups
+        #[arg(short, long)]
+        detach: bool,
+    },
+    /// List the complete backups in the store
+    Backups {
+        #[command(flatten)]
+        master: MasterAddress,
+        /// An app or a project, which need not exist [default: all that have volumes]
+        app: Option<String>,
+        /// Output format
+        #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
+        output: OutputFormat,
+    },
+    /// Move a volume to another agent; its apps are stopped during the copy
+    Move {
+        #[command(flatten)]
+        master: MasterAddress,
+        #[command(flatten)]
+        flags: moves::MoveFlags,
+    },
+    /// Give a deleted or unclaimed volume, or a backup, to an app
     Restore {
         #[command(flatten)]
         master: MasterAddress,
         /// Id of the volume, as 'platformd volumes list' shows it
-        volume: String,
+        #[arg(required_unless_present = "backup")]
+        volume: Option<String>,
+        #[command(flatten)]
+        source: backups::SourceFlags,
         /// App that gets the volume [default: the one that had it]
         #[arg(long)]
         app: Option<String>,
@@ -105,7 +144,18 @@ pub(crate) async fn run(command: VolumesCommand) -> Result<(), ExitError> {
         VolumesCommand::List { master, app, output } => {
             list(&master.connect()?, app.as_deref(), output).await
         }
-        VolumesCommand::Restore { master, volume, app, flags } => {
+        VolumesCommand::BackupTo { master, flags } => backups::set_target(&master.connect()?, flags).await,
+        VolumesCommand::Backup { master, name, detach } => {
+            backups::back_up(&master.connect()?, name, detach).await
+        }
+        VolumesCommand::Backups { master, app, output } => {
+            backups::list(&master.connect()?, app.as_deref(), output).await
+        }
+        VolumesCommand::Move { master, flags } => moves::run(&master.connect()?, flags).await,
+        VolumesCommand::Restore { master, volume: None, source, app, flags } => {
+            backups::restore(&master.connect()?, source, app.unwrap_or_default(), flags).await
+        }
+        VolumesCommand::Restore { master, volume: Some(volume), app, flags, .. } => {
             restore(&master.connect()?, &volume, app, flags).await
         }
         VolumesCommand::Purge { master, volumes, yes } => purge_named(&master.connect()?, volumes, yes).await,
@@ -149,6 +199,8 @@ const COLUMNS: &[Column<VolumeInfo>] = &[
         let at = volume.expires_at.as_deref().and_then(Timestamp::parse);
         at.map(|at| format!("in {}", rounded_to_nearest(at.since(now)))).unwrap_or_default()
     }),
+    column("BACKUP", Width::UnlessEmpty, |volume, now| backups::summary(volume.backup.as_ref(), now)),
+    column("MOVING TO", Width::UnlessEmpty, |volume, _| volume.moving_to.clone().unwrap_or_default()),
 ];
 
 async fn list(master: &MasterClient, app: Option<&str>, format: OutputFormat) -> Result<(), ExitError> {

@@ -51,6 +51,7 @@ pub(super) async fn check(setup: &Setup, master: Result<MasterClient, ExitError>
             return findings;
         }
     }
+    findings.extend(super::volumes::check(&master).await);
     let check = Check("cluster");
     match get(&master, "/v1/status").await {
         Ok(ClusterStatus { problems, brake: None, .. }) if problems.is_empty() => {

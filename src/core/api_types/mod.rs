@@ -29,6 +29,7 @@ pub mod secrets;
 pub mod settings;
 pub mod status;
 pub mod usage;
+pub mod volume_backups;
 pub mod volumes;
 pub mod what_if;
 

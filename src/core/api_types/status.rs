@@ -180,6 +180,13 @@ problem_codes! {
     RunUnreachable = "run_unreachable",
     BrakeOn = "brake_on",
     BackupFailing = "backup_failing",
+    /// The latest backup of a volume, or of the state to the same target, has failed.
+    VolumeBackupFailing = "volume_backup_failing",
+    /// Two scheduled times have come since its latest complete backup.
+    VolumeBackupOverdue = "volume_backup_overdue",
+    /// An app writes to a directory of the host, which no backup has.
+    HostDirectoryUnprotected = "host_directory_unprotected",
+    ResticMissing = "restic_missing",
     SecretsUnreadable = "secrets_unreadable",
     /// A master has a flag that contradicts a setting of the cluster, or lacks one that other masters have.
     SettingDiffers = "setting_differs",

@@ -30,6 +30,12 @@ pub struct VolumeInfo {
     pub directories: Vec<String>,
     /// About when its retention ends.
     pub expires_at: Option<String>,
+    /// `None` if it is not backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::volume_backups::BackupStatus>,
+    /// The host name of the agent to which it is being moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

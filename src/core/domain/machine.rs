@@ -18,6 +18,9 @@ pub struct MachineReport {
     pub name: String,
     /// Why settings do not work on the machine, by their names.
     pub problems: BTreeMap<String, String>,
+    /// Only agents report it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_restic: bool,
 }
 
 impl MachineReport {

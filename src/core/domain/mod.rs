@@ -70,6 +70,7 @@ pub mod task;
 pub mod time;
 pub mod validate;
 pub mod violation;
+pub mod volume_backup;
 
 pub use access::{Access, AccessRole, Denial, Object, Permission, Scope, authorize};
 pub use address::Address;
@@ -146,3 +147,6 @@ pub use stored_volume::{
 pub use task::{Exit, HealthResult, KILL_GRACE, MIN_READY, TaskState, TaskStatus, UpdateId};
 pub use time::{CLOCK_TOLERANCE, SpecVersion, Timestamp, parse_duration};
 pub use violation::Violation;
+pub use volume_backup::{
+    Backup, BackupOptions, BackupPlan, BackupPolicy, BackupStore, CompletedBackup, KeepRule, VolumeFailure,
+};

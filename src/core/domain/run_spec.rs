@@ -104,6 +104,9 @@ pub struct RunSpec {
     /// Only for jobs and their runs: whether a client provides the standard input. Needs [`super::Level::V0_3`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_console: bool,
+    /// Needs [`super::Level::V0_3`] of the masters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::BackupOptions>,
 }
 
 /// A key of the key/value store whose value a task gets in an environment variable.
@@ -159,6 +162,7 @@ impl Default for RunSpec {
             completion: None,
             like: None,
             has_console: false,
+            backup: None,
         }
     }
 }
@@ -166,7 +170,7 @@ impl Default for RunSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecChange {
     Nothing,
-    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions) or [`Residency`] changed.
+    /// Only the number of instances, [`RolloutOptions`](super::RolloutOptions), [`Residency`] or `backup` changed.
     Scale,
     /// Anything else changed, so all instances are replaced.
     Replace,
@@ -199,6 +203,7 @@ impl RunSpec {
         }
         let mut scaled = Self { instances: self.instances, residency: self.residency, ..old.clone() };
         scaled.upgrade.options = self.upgrade.options;
+        scaled.backup.clone_from(&self.backup);
         scaled.checks_name_host = self.checks_name_host;
         scaled.port_origins.clone_from(&self.port_origins);
         if *self == scaled { SpecChange::Scale } else { SpecChange::Replace }

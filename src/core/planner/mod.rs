@@ -36,6 +36,8 @@ mod unhealthy;
 mod unreachable;
 mod unready;
 mod unsuccessful;
+pub mod volume_backups;
+pub mod volume_moves;
 
 pub use advance::advance;
 pub use autoscale::{AutoscaleMemory, autoscale};

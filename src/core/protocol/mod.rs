@@ -21,6 +21,7 @@ mod resolver;
 mod routes;
 mod settings;
 mod traffic;
+pub mod volume_jobs;
 
 use std::fmt;
 use std::time::Duration;

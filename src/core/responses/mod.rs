@@ -7,6 +7,7 @@ pub mod failure;
 pub mod jobs;
 pub mod rollout;
 mod rollout_progress;
+mod volume_backups;
 pub mod volumes;
 
 pub use rollout_progress::{

@@ -1,5 +1,6 @@
 //! Encodes volumes.
 
+use crate::api_types::volume_backups::BackupStatus;
 use crate::api_types::volumes::{VolumeInfo, VolumeList};
 use crate::state::{ClusterState, PersistentVolume};
 
@@ -31,6 +32,11 @@ impl VolumeInfo {
             used_bytes: volume.content.as_ref().map(|content| content.bytes),
             directories: volume.content.iter().flat_map(|content| content.paths.clone()).collect(),
             expires_at: volume.expires_at.map(|at| at.to_string()),
+            backup: BackupStatus::of_volume(state, volume, state.now),
+            moving_to: state
+                .volume_moves
+                .running_move(&volume.instance)
+                .and_then(|row| Some(state.agents.get(&row.to)?.info.hostname.clone())),
         }
     }
 }

@@ -26,6 +26,7 @@ mod rejection;
 mod requirements;
 mod scorer;
 mod view;
+mod volume_move;
 
 pub use cycle::{CycleReport, PLACEMENTS_MAX, PendingApp, placements_per_cycle, run_cycle};
 pub use every_agent::every_agent_targets;
@@ -44,3 +45,4 @@ pub use scorer::ScoreComponent;
 pub use view::{
     IneligibleAgents, IneligibleReason, SchedulingView, agent_status, drain_status, draining_agents,
 };
+pub use volume_move::{check_move_target, choose_move_target, choose_restore_agent};

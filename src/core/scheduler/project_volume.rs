@@ -18,6 +18,8 @@ pub(super) enum Obstacle<'a> {
     Unclaimed(&'a InstanceId),
     /// This instance still writes to the same directory.
     Writer(&'a InstanceId),
+    /// The volume is being moved.
+    Moving,
 }
 
 /// The agent for the instances of `version`, which needs its project's volume. All apps of a project get the same one.
@@ -27,6 +29,9 @@ pub(super) fn agent_for<'a>(
     excluded: &BTreeSet<AgentId>,
 ) -> Result<&'a AgentId, Obstacle<'a>> {
     if let Some(volume) = state.project_volume_for(&version.app) {
+        if state.is_moving(&volume.volume) {
+            return Err(Obstacle::Moving);
+        }
         return state.earlier_writer(version).map_or(Ok(&volume.agent), |row| Err(Obstacle::Writer(&row.id)));
     }
     let project = version.app.project().ok_or(Obstacle::NoCommonAgent)?;
@@ -86,6 +91,7 @@ pub(super) fn note(
              its data after 'platformd volumes purge {0}'.",
             volume.short()
         ),
+        Obstacle::Moving => format!("The volume of {project} is being moved to another agent."),
         Obstacle::Writer(instance) => {
             format!("Instance {instance} must stop first, because it writes to the same directory.")
         }

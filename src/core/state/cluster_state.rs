@@ -101,6 +101,12 @@ pub struct ClusterState {
     /// By project.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub project_volumes: Table<AppId, super::ProjectVolume>,
+    /// Written by `ChangeBackups`.
+    #[serde(skip_serializing_if = "super::VolumeBackups::is_off")]
+    pub volume_backups: super::VolumeBackups,
+    /// Written by `MoveVolume`.
+    #[serde(skip_serializing_if = "super::VolumeMoves::is_empty")]
+    pub volume_moves: super::VolumeMoves,
     /// By role (`SetQuota`).
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub quotas: Table<String, Quota>,
@@ -415,9 +421,11 @@ impl ClusterState {
         self.live_instances_on(agent).filter(move |row| !(is_unreachable && row.expunged))
     }
 
-    /// Whether an agent is draining and no instance has to leave it.
+    /// Whether an agent is draining and no instance or volume has to leave it.
     pub fn is_drained(&self, agent: &AgentId) -> bool {
-        self.drains.contains(agent) && self.instances_to_drain(agent).next().is_none()
+        self.drains.contains(agent)
+            && self.instances_to_drain(agent).next().is_none()
+            && self.volumes_to_drain(agent).is_empty()
     }
 
     /// The task with this id, if it is the latest of its instance.

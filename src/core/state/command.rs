@@ -327,6 +327,11 @@ pub enum Command {
     /// Gives a project a deleted or unclaimed volume, and its present one counts as deleted. Refused while a task uses that
     /// one. With `None`, the project starts with an empty volume. Proposed by `service`, from [`Level::V0_3`] on.
     SetProjectVolume { project: AppId, volume: Option<(AgentId, InstanceId)> },
+    /// Configures, starts or ends backups of volumes. Proposed by `service` and the leader's loop for volumes, from
+    /// [`Level::V0_3`] on, like the next one.
+    ChangeBackups(Box<super::BackupChange>),
+    /// A step in the move of a volume. Refused when the volume or one of its agents has changed.
+    MoveVolume(Box<super::MoveChange>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -520,6 +525,8 @@ impl Command {
             Self::AttachVolume { .. } => "attach_volume",
             Self::AdoptVolume { .. } => "adopt_volume",
             Self::SetProjectVolume { .. } => "set_project_volume",
+            Self::ChangeBackups(_) => "change_backups",
+            Self::MoveVolume(_) => "move_volume",
             Self::MarkInactive { .. } => "mark_inactive",
             Self::ReplaceLost { .. } => "replace_lost_instances",
             Self::Expunge { .. } => "expunge_instances",

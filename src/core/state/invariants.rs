@@ -36,6 +36,10 @@ fn check_usage(state: &ClusterState, broken: &mut Vec<String>) {
         let (sum, _) = sums.entry(&row.agent).or_default();
         sum.disk = sum.disk.plus(row.disk);
     }
+    for row in state.volume_moves.running() {
+        let (sum, _) = sums.entry(&row.to).or_default();
+        *sum = sum.plus(&row.reserved);
+    }
     for (id, agent) in state.agents.iter() {
         let (sum, reserved_part) = sums.remove(id).unwrap_or_default();
         if sum != agent.used {

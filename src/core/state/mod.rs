@@ -42,6 +42,8 @@ mod started_times;
 mod stored_images;
 pub mod table;
 mod tokens;
+mod volume_backups;
+mod volume_moves;
 mod volumes;
 
 pub use apply::{Applied, apply};
@@ -83,4 +85,6 @@ pub use started_times::StartedTimes;
 pub use stored_images::{StoredImage, stored_bytes};
 pub use table::Table;
 pub use tokens::TokenRow;
+pub use volume_backups::{BACKUP_STORE_KEY, BackupChange, BackupRecord, BackupSubject, VolumeBackups};
+pub use volume_moves::{MoveChange, VolumeMove, VolumeMoves};
 pub use volumes::{PersistentVolume, VolumeRow};

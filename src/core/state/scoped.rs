@@ -57,6 +57,8 @@ fn copy_shared_parts(view: &mut ClusterState, new: &ClusterState) {
     view.kv = new.kv.clone();
     // They decide which ports are private. Their routes refuse tokens with a scope.
     view.settings = new.settings.clone();
+    // They are looked up by the volumes of the scope.
+    (view.volume_backups, view.volume_moves) = (new.volume_backups.clone(), new.volume_moves.clone());
     view.history = new.history.without_lists();
 }
 

@@ -7,6 +7,7 @@ use super::{Caller, ClusterService, ServiceError};
 use platformd_core::domain::{
     AgentId, AgentInfo, AppId, Goal, Level, Strategy, TaskState, TaskStatus, Timestamp, Violation,
 };
+use platformd_core::planner::volume_moves::plan_drain_move;
 use platformd_core::scheduler::{Explanation, IneligibleAgents, IneligibleReason, agent_status, explain};
 use platformd_core::state::joins::JoinCommand;
 use platformd_core::state::{
@@ -235,7 +236,8 @@ pub fn drain_progress(
             let (mut apps, mut blocked) = (BTreeMap::new(), BTreeMap::new());
             for row in state.instances_to_drain(agent) {
                 *apps.entry(row.app.clone()).or_default() += 1;
-                if !is_connected || awaits_replacement(row) {
+                let waits_for_move = state.volume_moves.drains.contains(agent) && state.stays_with_data(row);
+                if !is_connected || (awaits_replacement(row) && !waits_for_move) {
                     *blocked.entry(&row.app).or_default() += 1;
                 }
             }
@@ -247,10 +249,26 @@ pub fn drain_progress(
                 };
                 Some(BlockedRelocation { app: app.clone(), instances, reason })
             });
+            let mut blocked: Vec<BlockedRelocation> = blocked.collect();
+            for (at, volume) in state.volumes_to_drain(agent).into_iter().enumerate() {
+                let instances = state.instances_of_volume(&volume.instance, &volume.app);
+                let live = instances.iter().filter(|row| row.is_live()).count();
+                // The data counts as an instance while its tasks are stopped.
+                if live == 0 {
+                    *apps.entry(volume.app.clone()).or_default() += 1;
+                }
+                let is_explained = at < EXPLAINED_APPS_MAX && !state.is_moving(&volume.instance);
+                let reason = is_explained.then(|| plan_drain_move(state, &volume).err()).flatten();
+                blocked.extend(reason.map(|reason| BlockedRelocation {
+                    app: volume.app,
+                    instances: live.max(1),
+                    reason,
+                }));
+            }
             let progress = DrainProgress {
                 drain: **drain,
                 is_overdue: drain.deadline.is_some_and(|deadline| deadline <= now),
-                blocked: blocked.collect(),
+                blocked,
                 apps,
             };
             (agent.clone(), progress)
@@ -273,7 +291,7 @@ fn relocation_obstacle(
 ) -> Option<String> {
     if state.current(app).is_some_and(|app_version| app_version.spec.stays_with_data()) {
         return Some(
-            "persistent volumes stay on the agent; a deadline for the drain stops such instances".to_owned(),
+            "persistent volumes stay on the agent; a deadline for the drain stops such instances, and --move-volumes moves them".to_owned(),
         );
     }
     let explanation = || explain(state, app, ineligible_agents, now, strategy);

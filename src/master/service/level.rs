@@ -24,5 +24,6 @@ fn level(spec: &RunSpec) -> Level {
     let labels = labels.into_iter().chain(spec.has_front_door_labels().then_some(Level::V0_3));
     let judging = spec.upgrade.options.max_error_percent.map(|_| Level::MEASUREMENTS);
     let judging = judging.into_iter().chain(spec.upgrade.options.min_requests().map(|_| Level::V0_3));
+    let judging = judging.chain(spec.backup.as_ref().map(|_| Level::V0_3));
     patterns.chain(labels).chain(judging).fold(spec.needed_capabilities().level, Level::max)
 }

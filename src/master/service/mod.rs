@@ -37,6 +37,7 @@ pub mod status;
 mod stored_images;
 mod tasks;
 mod tokens;
+mod volume_backups;
 mod volumes;
 mod what_if;
 
@@ -69,16 +70,20 @@ pub use platformd_core::api_types::outcome as progress;
 pub use platformd_core::api_types::volumes::{PURGED_VOLUMES_MAX, is_volume_name};
 pub use platformd_core::domain::access::TOKEN_PREFIX;
 pub use platformd_core::domain::{SERVICE_PORTS, StartedRun};
+pub use platformd_core::planner::volume_backups::{is_maintenance_due, plan_backups, store_agents};
+pub use platformd_core::planner::volume_moves::{next_drain_move, plan_move};
 pub use platformd_core::planner::{Definitions, Edit, unsuccessful_versions};
 pub use platformd_core::responses::{
     RolloutProgress, rollback_target, rollout_progress, traffic_share_of_current_version,
 };
+pub use platformd_core::scheduler::choose_restore_agent;
 pub use platformd_core::state::joins::JOIN_TOKEN_PREFIX;
 pub use platformd_core::state::kv::FLAGS_PREFIX;
 pub use rebalance::{MOVES_DEFAULT, MOVES_MAX, MOVES_PER_APP_DEFAULT};
 pub use secrets::{Replace, SecretOutcome, SecretUser, missing_secrets, secret_storage, secret_users};
 pub use tasks::KillMode;
 pub use tokens::token_digest;
+pub use volume_backups::{find_volumes, volume_owner};
 pub use volumes::{RestoreMode, check_restore, find_volume, volume_agent};
 pub use what_if::{ADDED_AGENTS_MAX, AddedAgents, SIMULATIONS_MAX, WhatIf};
 

@@ -75,7 +75,7 @@ fn check_level(state: &ClusterState) -> Result<(), ServiceError> {
     if state.level() < Level::RECOVERY { Err(ServiceError::NeedsLevel(Level::RECOVERY)) } else { Ok(()) }
 }
 
-fn check_can_change(state: &ClusterState) -> Result<(), ServiceError> {
+pub(super) fn check_can_change(state: &ClusterState) -> Result<(), ServiceError> {
     if state.is_braked_after_restore() {
         let text = "Volumes do not change while the brake of a restored cluster is on; run 'platformd brake release' first";
         return Err(ServiceError::Conflict(text.to_owned()));
@@ -316,7 +316,11 @@ impl ClusterService {
         })
     }
 
-    async fn propose_accepted(&self, caller: &Caller, command: Command) -> Result<(), ServiceError> {
+    pub(super) async fn propose_accepted(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<(), ServiceError> {
         let applied = self.propose(caller, vec![command]).await?;
         applied.refusal().map_or(Ok(()), |refusal| Err(refusal.clone().into()))
     }

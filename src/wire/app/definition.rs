@@ -109,6 +109,7 @@ pub(in super::super) fn read_app(
     spec.networks = settings.networks;
     volumes::apply_writer_defaults(&mut fields, &mut spec);
     spec.completion = fields.choice("completion", &COMPLETIONS);
+    spec.backup = volumes::read_backup(&mut fields);
     spec.port_definitions = settings.port_definitions;
     spec.require_ports = settings.require_ports;
     spec.health_checks = health::read_all(&mut fields);
@@ -126,7 +127,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
         cmd, args, user, fetch, instances, cpus, mem, disk, gpus, limits, executor, constraints, placement,
         accepted_resource_roles, role, container, networks, port_definitions, require_ports, backoff,
         health_checks, readiness_checks, dependencies, upgrade, labels, kill_grace, kill_selection,
-        unreachable, tty, residency, pod, completion,
+        unreachable, tty, residency, pod, completion, backup,
         // Written by `inputs`.
         env: _, env_secrets: _, env_keys: _, secrets: _,
         // Set by the masters.
@@ -172,6 +173,7 @@ pub fn canonical(spec: &RunSpec) -> Map<String, Value> {
     put("placement", placement.as_ref().map(placement::write));
     put("taskKillGracePeriodSeconds", kill_grace.map(|grace| json!(grace.as_secs())));
     put("residency", residency.map(volumes::write_residency));
+    put("backup", backup.as_ref().map(volumes::write_backup));
     put(
         "completion",
         COMPLETIONS.iter().find(|(_, it)| Some(*it) == *completion).map(|(name, _)| json!(name)),

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::super::number::scalar;
 use super::super::reader::{Fields, Item, Problems};
 use super::definition::{AMOUNT_MAX, seconds};
+use platformd_core::domain::volume_backup::{BACKUP_PAUSE_SECONDS_MAX, BackupOptions};
 use platformd_core::domain::{
     FileKey, Millionths, Residency, RunSpec, Scalar, TaskLostBehavior, UnreachableStrategy, Volume,
 };
@@ -194,6 +195,25 @@ pub(super) fn write(volume: &Volume) -> Value {
         }
         None => json!({"containerPath": path, "hostPath": host_path, "mode": mode}),
     }
+}
+
+pub(super) fn read_backup(fields: &mut Fields) -> Option<BackupOptions> {
+    let mut inner = fields.object("backup")?;
+    let (enabled, before) = (inner.flag("enabled"), inner.non_empty_text("before"));
+    let pause = inner.integer("pauseSeconds", 0, BACKUP_PAUSE_SECONDS_MAX);
+    inner.finish_strictly();
+    let pause = pause.map(|seconds| std::time::Duration::from_secs(seconds.into()));
+    Some(BackupOptions { enabled, before, pause })
+}
+
+pub(super) fn write_backup(options: &BackupOptions) -> Value {
+    let BackupOptions { enabled, before, pause } = options;
+    let fields = [
+        ("enabled", json!(enabled)),
+        ("before", json!(before)),
+        ("pauseSeconds", json!(pause.map(|pause| pause.as_secs()))),
+    ];
+    fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
 pub(super) fn write_residency(residency: Residency) -> Value {

@@ -42,7 +42,7 @@ make_postgres() {
     home=$(printf '%s\n' /usr/lib/postgresql/*/bin/initdb | sort -V | tail -n 1)
     home=${home%/bin/initdb}
     start_image "$root" postgres
-    add_programs "$root" "$home"/bin/{postgres,initdb,pg_ctl,pg_isready,psql,pg_dump,pgbench} "$home"/lib/{plpgsql,dict_snowball}.so
+    add_programs "$root" "$home"/bin/{postgres,initdb,pg_ctl,pg_isready,psql,pg_dump,pgbench} "$home"/lib/{plpgsql,dict_snowball,amcheck}.so
     tar -c --exclude=man -C / "usr/share/postgresql/${home##*/}" usr/share/zoneinfo/{UTC,Etc} | tar -x -C "$root"
     install -d -o 999 -g 999 -m 1777 "$root"/var/lib/postgresql{,/data} "$root/var/run/postgresql"
     install tests/peers/compose/postgres-entrypoint.sh "$root/usr/local/bin/docker-entrypoint.sh"

@@ -57,7 +57,7 @@ pub(super) type LogStream = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> 
 
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
-    socket: String,
+    pub(super) socket: String,
     /// Set after the first response of the engine.
     docker: Arc<OnceLock<Docker>>,
     /// API version of requests. Each ping negotiates it, since the engine may have been upgraded.

@@ -24,6 +24,7 @@ mod load;
 mod name_server;
 mod ownership;
 mod parameters;
+pub(super) mod pause;
 mod project_network;
 mod pull;
 mod pull_progress;
@@ -443,6 +444,10 @@ impl TaskDriver for DockerDriver {
             self.engine.check_progress().await.map_err(|error| error.into_driver_error("the engine hangs"))
         }
         .boxed()
+    }
+
+    fn engine_socket(&self) -> Option<&str> {
+        Some(&self.engine.socket)
     }
 
     fn images(&self) -> Option<Arc<dyn ImageStore>> {

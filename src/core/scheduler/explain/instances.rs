@@ -324,6 +324,9 @@ fn on_unreachable_agents(state: &ClusterState, app: &AppId, live: &[&InstanceRow
 
 /// Reports pending instances that can only run on the agent that has their persistent volumes.
 fn awaiting_volumes(state: &ClusterState, app: &AppId) -> Option<String> {
+    if let Some(row) = state.volume_moves.running().find(|row| row.volume.uuid(app).is_some()) {
+        return Some(format!("Volume {} is being moved to another agent.", row.volume.short()));
+    }
     let tasks: Vec<&TaskRow> = state.app_instances(app).filter_map(InstanceRow::returning_task).collect();
     let task = tasks.first()?;
     let instances = pluralize(tasks.len(), "instance waits", "instances wait");

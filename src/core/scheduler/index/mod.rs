@@ -200,6 +200,10 @@ impl PlacementIndex {
             let Some((task, app_version)) = row.returning_task().zip(state.app_version_of(row)) else {
                 continue;
             };
+            if state.is_moving(id) {
+                report.add_pending(&row.app, 1);
+                continue;
+            }
             let delay = state.launch_delay(&row.app, row.version).map(|delay| delay.until());
             if let Some(until) = delay.filter(|until| *until > now) {
                 report.check_at(until);

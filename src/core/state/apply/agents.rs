@@ -197,6 +197,7 @@ pub(super) fn activate(state: &mut ClusterState, agent: &AgentId, record: &mut R
         return;
     }
     record.agent_event(row, AgentChange::Activated);
+    state.volume_moves.drains.remove(agent);
     for id in live_ids(state, agent) {
         if let Some(row) = state.instances.get_mut(&id) {
             row.relocation_reason = None;
@@ -217,6 +218,7 @@ pub(super) fn remove(state: &mut ClusterState, agent: &AgentId, record: &mut Rec
         return record.refuse(Refusal::AgentInUse(agent.clone()));
     }
     record.agent_event(row, AgentChange::Removed);
+    super::volume_moves::forget_agent(state, agent);
     super::project_volumes::forget_deleted(state, agent, |_| true);
     state.drains.remove(agent);
     state.agents.remove(agent);

@@ -63,6 +63,7 @@ pub(super) fn correct(state: &mut ClusterState, to: Timestamp, record: &mut Reco
     correct_instances(state, correction);
     correct_schedules(state, to);
     correct_runs(state, correction);
+    update_rows(&mut state.volume_backups.records, |record| record.correct_times(to));
     update_rows(&mut state.agents, |row| {
         if let AgentAvailability::Unreachable { since } = &mut row.availability {
             correction.move_start(since);

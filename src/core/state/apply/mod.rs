@@ -18,6 +18,7 @@ mod project_volumes;
 mod rollouts;
 mod secrets;
 mod tasks;
+mod volume_moves;
 mod volumes;
 
 use std::sync::Arc;
@@ -214,6 +215,10 @@ fn apply_one(state: &mut ClusterState, command: &Command, record: &mut Recorder)
         Command::SetProjectVolume { project, volume } => {
             project_volumes::set(state, project, volume.as_ref(), record);
         }
+        Command::ChangeBackups(change) => {
+            state.change_backups(change).unwrap_or_else(|refusal| record.refuse(refusal));
+        }
+        Command::MoveVolume(change) => volume_moves::apply(state, change, record),
         Command::MarkInactive { instances } => instances::mark_inactive(state, instances, record),
         Command::ReplaceLost { instances } => instances::replace_lost(state, instances, record),
         Command::Expunge { instances } => instances::expunge(state, instances, record),

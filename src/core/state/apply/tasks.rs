@@ -43,6 +43,9 @@ pub(super) fn launch_one(
     {
         return Err(stale());
     }
+    if state.awaited_move(instance).is_some() {
+        return Err(stale());
+    }
     let returning = instance.returning_task().cloned();
     if returning.as_ref().is_some_and(|task| task.agent != placement.agent) {
         return Err(stale());

@@ -10,6 +10,7 @@ mod masters;
 mod notices;
 mod settings;
 mod stored_images;
+mod volume_backups;
 
 use std::collections::BTreeMap;
 
@@ -224,6 +225,7 @@ fn other_problems(state: &ClusterState, facts: &LeaderFacts, now: Timestamp) -> 
     problems.extend(notices::unused_keys(state, &facts.masters));
     problems.extend(settings::problems(state, facts));
     problems.extend(stored_images::problems(state, &facts.lacking_blobs, now));
+    problems.extend(volume_backups::problems(state, now));
     problems
         .extend(facts.backup_problem.clone().map(|message| of_master(ProblemCode::BackupFailing, message)));
     problems.extend(facts.failing_receivers.iter().map(|(receiver, reason)| {

@@ -241,7 +241,8 @@ pub(super) fn unreadable_secrets(state: &ClusterState, is_locked: bool) -> Optio
     let is_lost = |row: &SettingRow| row.secret.as_ref().is_some_and(|it| state.has_lost_key_of(it));
     if lost == 0 && state.settings.values().any(|row| is_lost(row)) {
         return Some(
-            "log-sink or a registry login was lost with an earlier data key; set them again".to_owned(),
+            "log-sink, backup-to or a registry login was lost with an earlier data key; set them again"
+                .to_owned(),
         );
     }
     (lost > 0).then(|| {

@@ -11,7 +11,8 @@ import { icon } from '../status.js';
 
 /**
  * @typedef {{ id: string, app: string, agent: string, hostname: string, status: string, reservedBytes: number | null,
- *   usedBytes: number | null, expiresAt: string | null }} Volume
+ *   usedBytes: number | null, expiresAt: string | null, backup?: Backup, movingTo?: string }} Volume
+ * @typedef {{ latest: { at: string } | null, isInProgress: boolean, isOverdue: boolean, failure: string | null }} Backup
  * @typedef {import('../router.js').Context<{ volumes?: Volume[], volumesOmitted: number }>} Context
  */
 
@@ -35,6 +36,13 @@ const shortName = ({ id, hostname }) => `${shortId(id)}@${hostname}`;
 /** @param {number | null} bytes */
 const size = (bytes) => (bytes === null ? '–' : formatBytes(bytes));
 
+/** @param {Volume} volume */
+function lastBackup({ backup, status }) {
+  if (!backup) return ['inUse', 'stopped'].includes(status) ? html`<a href="docs/volume-backups">off</a>` : '–';
+  const { latest, isInProgress, isOverdue, failure } = backup, note = isInProgress ? 'running' : failure ? 'failing' : isOverdue && 'overdue';
+  return html`<span title="${failure ?? ''}">${(failure || isOverdue || !latest) && icon('warning')} ${latest ? `${formatDuration(secondsSince(latest.at))} ago` : 'never'}${note && html`<span class="soft">, ${note}</span>`}</span>`;
+}
+
 /**
  * @param {Volume} volume
  * @param {Context} context
@@ -44,7 +52,8 @@ function row(volume, { cluster }) {
   return html`<tr key="${fullName(volume)}"><th scope="row" class="mono">${icon(shape)} ${shortId(id)}</th>
     <td class="breaks">${cluster.apps.has(app) ? html`<a data-row href="${linkTo('apps', app)}">${app}</a>` : app}</td>
     <td class="wide"><a href="${linkToAgent(agent)}">${hostname}</a></td>
-    <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}</td>
+    <td>${label}${expiresAt && html`<span class="soft">, kept for ${formatDuration(-secondsSince(expiresAt))}</span>`}${volume.movingTo && html`<span class="soft">, moving to ${volume.movingTo}</span>`}</td>
+    <td class="wide">${lastBackup(volume)}</td>
     <td class="wide number">${size(reservedBytes)}</td><td class="wide number">${size(usedBytes)}</td>
     <td class="number">${may('admin') && ['deleted', 'unclaimed'].includes(status) && html`
       <button class="quiet" data-do="restoreVolume" data-name="${fullName(volume)}">Restore</button><button class="quiet" data-do="purgeVolume" data-name="${fullName(volume)}">Purge</button>`}</td></tr>`;
@@ -64,7 +73,7 @@ export const volumesView = {
     if (!volumes) return html`${head}${placeholder(context)}`;
     if (!volumes.length) return html`${head}<div class="empty"><h2>No volumes yet</h2><p>A <a href="docs/volumes">persistent volume</a> keeps the data of an instance on its agent, across crashes, upgrades and restarts.</p></div>`;
     const found = volumes.filter((it) => `${it.app} ${shortName(it)}`.toLowerCase().includes(search.toLowerCase())).sort((a, b) => order.indexOf(a.status) - order.indexOf(b.status));
-    return html`${head}<table class="volumes">${tableHead('Volume', 'App', ['Agent', 'wide'], 'Status', ['Reserved', 'wide number'], ['Used', 'wide number'], '')}
+    return html`${head}<table class="volumes">${tableHead('Volume', 'App', ['Agent', 'wide'], 'Status', ['Last backup', 'wide'], ['Reserved', 'wide number'], ['Used', 'wide number'], '')}
       <tbody>${found.slice(0, ROWS).map((volume) => row(volume, context))}</tbody></table>${moreRows(found.length, ROWS, 'volume')}
       <p class="lede">The used space is measured while no task uses a volume.${volumesOmitted > 0 && ` Agents have ${volumesOmitted} more volumes than they report.`}</p>`;
   },

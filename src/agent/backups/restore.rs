@@ -1,0 +1,84 @@
+//! Creates a volume from a backup, completely or not at all.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use super::restic::{Call, Restic, Snapshot};
+use crate::driver::task_dir::{self, PRIVATE, walk};
+use crate::driver::volume_archive::{FREE_BYTES_MIN, SET_ID_BITS};
+use platformd_base::env;
+use platformd_base::env::fs::{free_bytes, sync_dir};
+use platformd_core::domain::{AppId, VOLUME_PATHS_MAX, format_size};
+
+/// Beside the volumes, the directory of an unfinished restore.
+pub(super) const STAGING: &str = ".restore";
+
+/// Only one restore may run per parent of `dir`.
+pub(super) async fn run(restic: &Restic<'_>, app: &AppId, id: &str, dir: &Path) -> Result<(), String> {
+    let snapshots = restic.snapshots().await?.unwrap_or_default();
+    let found: Vec<_> =
+        snapshots.iter().filter_map(Snapshot::backup).filter(|it| it.id.starts_with(id)).collect();
+    let [backup] = found.as_slice() else {
+        return Err(format!("{app} has no backup '{id}'; 'platformd volumes backups {app}' lists them"));
+    };
+    let parent = dir.parent().ok_or("invalid volume")?;
+    let staging = std::path::absolute(parent.join(STAGING)).map_err(|error| error.to_string())?;
+    let target = staging.to_str().ok_or("the path of the data directory is not UTF-8")?;
+    let restored = async {
+        remove(&staging).await?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o711).create(parent);
+        let created = created.and_then(|()| fs::DirBuilder::new().mode(PRIVATE).create(&staging));
+        let free = created
+            .and_then(|()| free_bytes(parent))
+            .map_err(|error| format!("cannot create {target}: {error}"))?;
+        if backup.bytes.saturating_add(FREE_BYTES_MIN) > free {
+            let (needed, free) = (format_size(backup.bytes), format_size(free));
+            return Err(format!("the backup has {needed}, and the disk {free} free; choose another agent"));
+        }
+        // Without a lock, it works beside a backup, and after one that has left its lock behind.
+        restic
+            .run(&["restore", "--no-lock", "--verify", "--target", target, &backup.id], Call::default())
+            .await?;
+        let (staging, dir) = (staging.clone(), dir.to_owned());
+        env::blocking(move || finish(&staging, &dir)).await.map_err(|error| error.to_string())
+    };
+    let restored = restored.await;
+    if restored.is_err() {
+        let _repeated_by_the_next = remove(&staging).await;
+    }
+    restored
+}
+
+async fn remove(dir: &Path) -> Result<(), String> {
+    let dir = dir.to_owned();
+    env::blocking(move || task_dir::remove(&dir)).await.map_err(|error| error.to_string())
+}
+
+/// Applies the rules of an import, since any agent can write to the repository.
+fn finish(staging: &Path, dir: &Path) -> io::Result<()> {
+    let top: Vec<fs::FileType> =
+        fs::read_dir(staging)?.map(|entry| entry?.file_type()).collect::<Result<_, _>>()?;
+    if !(1..=VOLUME_PATHS_MAX).contains(&top.len()) || !top.iter().all(fs::FileType::is_dir) {
+        return Err(io::Error::other(format!(
+            "expected 1 to {VOLUME_PATHS_MAX} directories at the top of the backup"
+        )));
+    }
+    walk(staging, |path, metadata| {
+        let (kind, mode) = (metadata.file_type(), metadata.permissions().mode());
+        if kind.is_block_device() || kind.is_char_device() {
+            return fs::remove_file(path);
+        }
+        if kind.is_file() {
+            let _usually_missing = rustix::fs::lremovexattr(path, "security.capability");
+            if mode & SET_ID_BITS != 0 {
+                fs::set_permissions(path, Permissions::from_mode(mode & !SET_ID_BITS))?;
+            }
+        }
+        Ok(())
+    })?;
+    rustix::fs::syncfs(File::open(staging)?)?;
+    fs::rename(staging, dir)?;
+    sync_dir(dir.parent().unwrap_or(dir))
+}

@@ -1,0 +1,92 @@
+//! Decides which backups start, and on which agents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::domain::{AgentId, Level, ParsedSchedule, Timestamp};
+use crate::state::{AgentAvailability, AgentRow, BackupChange, BackupRecord, BackupSubject, ClusterState};
+
+/// A failed backup is repeated after this time, until it has failed [`ATTEMPTS_MAX`] times in a row. Further attempts would
+/// pause apps far from the time that their users have chosen.
+const RETRY_DELAY: Duration = Duration::from_secs(3600);
+const ATTEMPTS_MAX: u32 = 3;
+
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Maximum number of backups at a time, in the whole cluster.
+const RUNNING_MAX: usize = 32;
+
+/// At most one backup runs on each agent, and in each repository.
+pub fn plan_backups(
+    state: &ClusterState,
+    now: Timestamp,
+    new_job: &mut dyn FnMut() -> String,
+) -> Vec<BackupChange> {
+    let backups = &state.volume_backups;
+    let Some(schedule) = backups.policy.as_ref().and_then(|policy| policy.parse_schedule().ok()) else {
+        return Vec::new();
+    };
+    let volumes = state.backed_up_volumes(None).into_iter();
+    let mut subjects: BTreeMap<BackupSubject, (Option<AgentId>, Option<Duration>)> = volumes
+        .map(|(volume, plan)| {
+            (BackupSubject::Volume(volume.instance), (Some(volume.agent), plan.pause_limit))
+        })
+        .collect();
+    subjects
+        .insert(BackupSubject::Cluster, (store_agents(state).first().map(|row| row.info.id.clone()), None));
+
+    let added: Vec<BackupSubject> =
+        subjects.keys().filter(|it| !backups.records.contains(*it)).cloned().collect();
+    let gone =
+        backups.records.iter().filter(|(it, record)| !subjects.contains_key(it) && record.running.is_none());
+    let removed: Vec<BackupSubject> = gone.map(|(subject, _)| subject.clone()).collect();
+    let mut changes = Vec::new();
+    if !added.is_empty() || !removed.is_empty() {
+        changes.push(BackupChange::Track { added, removed });
+    }
+
+    let running =
+        backups.records.iter().filter_map(|(it, record)| Some((record.running.clone()?.0, it.app())));
+    let (mut agents, mut repositories): (BTreeSet<_>, BTreeSet<_>) = running.unzip();
+    for (subject, (agent, pause_limit)) in subjects {
+        let Some((agent, record)) = agent.zip(backups.records.get(&subject)) else { continue };
+        let is_moving = matches!(&subject, BackupSubject::Volume(volume) if state.is_moving(volume));
+        let is_free = agents.len() < RUNNING_MAX && !agents.contains(&agent) && !is_moving;
+        let is_wanted =
+            || record.is_requested || (!record.is_suspended(pause_limit) && is_due(record, &schedule, now));
+        if is_free && is_wanted() && repositories.insert(subject.app()) {
+            agents.insert(agent.clone());
+            changes.push(BackupChange::Start { subject, agent, job: new_job() });
+        }
+    }
+    changes
+}
+
+fn is_due(record: &BackupRecord, schedule: &ParsedSchedule, now: Timestamp) -> bool {
+    let latest = record.started_at.unwrap_or(record.since);
+    let is_retry = (1..ATTEMPTS_MAX).contains(&record.failures) && now.since(latest) >= RETRY_DELAY;
+    is_retry || schedule.next_after(latest).is_some_and(|due| due <= now)
+}
+
+/// Whether the second scheduled time has come since the latest complete backup.
+pub fn is_backup_overdue(record: &BackupRecord, schedule: &ParsedSchedule, now: Timestamp) -> bool {
+    let first = schedule.next_after(record.unprotected_since());
+    first.and_then(|at| schedule.next_after(at)).is_some_and(|second| second <= now)
+}
+
+pub fn is_maintenance_due(record: &BackupRecord, now: Timestamp) -> bool {
+    now.since(record.maintained_at.unwrap_or(record.since)) >= MAINTENANCE_INTERVAL
+}
+
+/// The agents that can work on any repository, the best first. Those with volumes get the password anyway.
+pub fn store_agents(state: &ClusterState) -> Vec<&AgentRow> {
+    let rows = state.agents.values().map(|row| &**row);
+    let mut rows: Vec<&AgentRow> = rows
+        .filter(|row| row.availability == AgentAvailability::Registered && row.info.level >= Level::V0_3)
+        .collect();
+    rows.sort_by_cached_key(|row| {
+        let lacks_restic = row.machine.as_ref().is_some_and(|machine| machine.lacks_restic);
+        (lacks_restic, state.volumes_on(&row.info.id).next().is_none(), !row.can_run_tasks())
+    });
+    rows
+}

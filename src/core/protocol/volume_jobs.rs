@@ -1,0 +1,95 @@
+//! Work on volumes that the leader gives to an agent over HTTP.
+//!
+//! `PUT /v1/volume-jobs/ID` starts a [`VolumeJob`] unless the agent knows the id, and `GET` asks about it. Both respond with
+//! its [`VolumeJobState`]. So a job outlives the leader, and the next one finds its result. Agents keep jobs only in memory.
+
+use serde::{Deserialize, Serialize};
+
+use crate::domain::{
+    AppId, Backup, BackupPlan, BackupStore, CompletedBackup, FileContent, InstanceId, KeepRule, Timestamp,
+    VolumeFailure,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeJob {
+    /// Looks at the machine. Writes `new_marker` to `directory` if that has no marker.
+    Probe {
+        directory: Option<String>,
+        new_marker: Option<String>,
+    },
+    /// Opens the repository of the cluster's state, which may be missing. With `write`, creates it or writes to it.
+    Open {
+        store: BackupStore,
+        write: bool,
+    },
+    List {
+        store: BackupStore,
+        app: AppId,
+    },
+    BackUp(Box<BackupJob>),
+    /// Creates `volume` from the backup of `app` whose id starts with `backup`.
+    Restore {
+        store: BackupStore,
+        app: AppId,
+        backup: String,
+        volume: InstanceId,
+    },
+    Measure {
+        volume: InstanceId,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupJob {
+    pub store: BackupStore,
+    /// The backups with one id are a series, to which `keep` applies.
+    pub volume: InstanceId,
+    pub source: BackupSource,
+    pub keep: KeepRule,
+    /// The volumes of this repository that still exist. The backups of others expire by their age.
+    pub existing: Vec<InstanceId>,
+    /// The leader's time.
+    pub now: Timestamp,
+    /// Whether to prune and check the repository.
+    pub maintain: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupSource {
+    Volume {
+        app: AppId,
+        plan: BackupPlan,
+    },
+    /// The file of `platformd backup save`.
+    Cluster(FileContent),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeJobState {
+    Running,
+    Done(VolumeJobOutput),
+    Failed(VolumeFailure),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeJobOutput {
+    Nothing,
+    Probed(VolumeProbe),
+    /// Oldest first.
+    Listed(Vec<Backup>),
+    BackedUp(CompletedBackup),
+    /// What a copy of the volume needs of a disk, in bytes.
+    Measured(u64),
+    /// The SHA-256 of the archive that the agent has sent or received for a move. The job has the id of the copy.
+    Copied(String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeProbe {
+    pub has_restic: bool,
+    /// On the disk of the volumes.
+    pub free_bytes: u64,
+    pub marker: Option<String>,
+    /// Whether the directory is on the disk of the volumes.
+    pub shares_disk: bool,
+}

@@ -1,0 +1,235 @@
+//! What the cluster knows about the backups of its volumes. The backups themselves are listed only by their repositories.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, PersistentVolume, Refusal, Sealed, SettingChange, Table};
+use crate::domain::{
+    AgentId, AppId, AppVersion, BackupPlan, BackupPolicy, CompletedBackup, InstanceId, Timestamp,
+    VolumeFailure, VolumeStatus,
+};
+
+/// The row of the settings that has the sealed [`crate::domain::BackupStore`].
+pub const BACKUP_STORE_KEY: &str = "backup-to";
+
+/// After this many exceeded pauses in a row, the schedule leaves a volume alone.
+const EXCEEDED_PAUSES_MAX: u32 = 2;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeBackups {
+    pub policy: Option<BackupPolicy>,
+    pub records: Table<BackupSubject, BackupRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BackupSubject {
+    /// The state of the cluster.
+    Cluster,
+    Volume(InstanceId),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupRecord {
+    /// Since when it is to be backed up.
+    pub since: Timestamp,
+    /// Whether a user waits for a backup that has not started.
+    pub is_requested: bool,
+    /// The agent and the id of its job.
+    pub running: Option<(AgentId, String)>,
+    /// Of the latest attempt.
+    pub started_at: Option<Timestamp>,
+    /// The latest complete backup, with the start of its attempt.
+    pub complete: Option<(Timestamp, CompletedBackup)>,
+    pub maintained_at: Option<Timestamp>,
+    /// Of the latest attempt that has ended.
+    pub failure: Option<VolumeFailure>,
+    /// In a row, like the next one.
+    pub failures: u32,
+    pub exceeded_pauses: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// `None` turns backups off. With another URL, nothing counts as backed up.
+    Configure(Option<(BackupPolicy, Sealed)>),
+    Track {
+        added: Vec<BackupSubject>,
+        removed: Vec<BackupSubject>,
+    },
+    Request(Vec<BackupSubject>),
+    /// Ignored while the subject is being backed up or moved.
+    Start {
+        subject: BackupSubject,
+        agent: AgentId,
+        job: String,
+    },
+    /// Ignored unless this job runs.
+    End {
+        subject: BackupSubject,
+        job: String,
+        result: Result<CompletedBackup, VolumeFailure>,
+    },
+}
+
+impl VolumeBackups {
+    pub fn is_off(&self) -> bool {
+        self.policy.is_none()
+    }
+
+    pub fn of_volume(&self, volume: &InstanceId) -> Option<&BackupRecord> {
+        self.records.get(&BackupSubject::Volume(volume.clone())).map(|record| &**record)
+    }
+}
+
+impl BackupSubject {
+    /// The app or project whose repository has its backups.
+    pub fn app(&self) -> Option<AppId> {
+        match self {
+            Self::Cluster => None,
+            Self::Volume(volume) => volume.parse_app(),
+        }
+    }
+}
+
+impl BackupRecord {
+    /// Changes after this time are in no backup.
+    pub fn unprotected_since(&self) -> Timestamp {
+        self.complete.as_ref().map_or(self.since, |(at, _)| *at)
+    }
+
+    /// Whether the latest pauses were exceeded, and `limit` is no longer than theirs.
+    pub fn is_suspended(&self, limit: Option<Duration>) -> bool {
+        let exceeded = self.failure.as_ref().and_then(|failure| failure.exceeded_pause);
+        self.exceeded_pauses >= EXCEEDED_PAUSES_MAX && limit.is_some() && limit <= exceeded
+    }
+
+    pub(super) fn correct_times(&mut self, to: Timestamp) {
+        let complete = self.complete.as_mut().map(|(at, _)| at);
+        for at in [Some(&mut self.since), self.started_at.as_mut(), self.maintained_at.as_mut(), complete] {
+            at.into_iter().for_each(|at| *at = to.min(*at));
+        }
+    }
+
+    fn end(&mut self, result: &Result<CompletedBackup, VolumeFailure>) {
+        self.running = None;
+        self.failure = result.as_ref().err().cloned();
+        match result {
+            Ok(completed) => {
+                self.complete = Some((self.started_at.unwrap_or(self.since), completed.clone()));
+                self.maintained_at =
+                    self.started_at.filter(|_| completed.is_maintained).or(self.maintained_at);
+                (self.failures, self.exceeded_pauses) = (0, 0);
+            }
+            Err(failure) => {
+                self.failures = self.failures.saturating_add(1);
+                self.exceeded_pauses =
+                    failure.exceeded_pause.map_or(0, |_| self.exceeded_pauses.saturating_add(1));
+            }
+        }
+    }
+}
+
+impl ClusterState {
+    /// The current versions of the apps that have a volume of `owner`, which is an app or a project.
+    pub fn apps_of_volume<'a>(&'a self, owner: &'a AppId) -> Vec<&'a AppVersion> {
+        let resident = self.current(owner).filter(|current| current.spec.is_resident());
+        resident.into_iter().chain(self.apps_needing_volume(owner)).collect()
+    }
+
+    /// `None` if no app has the volume, or all have opted out.
+    pub fn backup_plan(&self, volume: &PersistentVolume) -> Option<BackupPlan> {
+        if !matches!(volume.status, VolumeStatus::InUse | VolumeStatus::Stopped) {
+            return None;
+        }
+        let mut apps = self.apps_of_volume(&volume.app);
+        apps.retain(|it| it.spec.is_resident() || it.spec.project_volumes().next().is_some());
+        let enabled = || apps.iter().filter(|it| it.spec.is_backed_up());
+        enabled().next()?;
+        let included: BTreeSet<&str> =
+            enabled().flat_map(|it| it.spec.project_volumes()).map(|(name, _)| name).collect();
+        let mounted = apps.iter().flat_map(|it| it.spec.project_volumes()).map(|(name, _)| name);
+        let excluded: BTreeSet<&str> = mounted.filter(|name| !included.contains(name)).collect();
+        let writes = |it: &AppVersion| {
+            it.spec.is_resident() || it.spec.written_directories().any(|it| included.contains(it))
+        };
+        let pause =
+            |it: &AppVersion| Some(it.spec.backup_pause()).filter(|pause| writes(it) && !pause.is_zero());
+        let before = |it: &&AppVersion| Some((it.app.to_string(), it.spec.backup.as_ref()?.before.clone()?));
+        Some(BackupPlan {
+            excluded: excluded.into_iter().map(str::to_owned).collect(),
+            before: enabled().filter_map(before).collect(),
+            unpaused: apps.iter().filter(|it| pause(it).is_none()).map(|it| it.app.to_string()).collect(),
+            has_unpaused_writer: apps.iter().any(|it| writes(it) && pause(it).is_none()),
+            pause_limit: apps.iter().filter_map(|it| pause(it)).min(),
+        })
+    }
+
+    /// The volumes that are to be backed up. Without `app`, visits all instances.
+    pub fn backed_up_volumes(&self, app: Option<&AppId>) -> Vec<(PersistentVolume, BackupPlan)> {
+        let volumes = self.persistent_volumes(app).into_iter();
+        volumes.filter_map(|volume| self.backup_plan(&volume).map(|plan| (volume, plan))).collect()
+    }
+
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<(), Refusal> {
+        let now = self.now;
+        match change {
+            BackupChange::Configure(None) => {
+                self.volume_backups = VolumeBackups::default();
+                self.change_setting(BACKUP_STORE_KEY, &SettingChange::Unset, None)?;
+            }
+            BackupChange::Configure(Some((policy, store))) => {
+                let setting = SettingChange::Set { text: policy.url.clone(), secret: Some(store.clone()) };
+                self.change_setting(BACKUP_STORE_KEY, &setting, None)?;
+                if self.volume_backups.policy.replace(policy.clone()).is_none_or(|old| old.url != policy.url)
+                {
+                    self.volume_backups.records = Table::default();
+                    return self.change_backups(&BackupChange::Request(vec![BackupSubject::Cluster]));
+                }
+            }
+            _ if self.volume_backups.is_off() => {}
+            BackupChange::Track { added, removed } => {
+                for subject in removed {
+                    self.volume_backups.records.remove(subject);
+                }
+                added.iter().for_each(|subject| self.track_backups(subject));
+            }
+            BackupChange::Request(subjects) => {
+                for subject in subjects {
+                    self.track_backups(subject);
+                    self.volume_backups
+                        .records
+                        .get_mut(subject)
+                        .into_iter()
+                        .for_each(|it| it.is_requested = true);
+                }
+            }
+            BackupChange::Start { subject, agent, job } => {
+                let is_moving = matches!(subject, BackupSubject::Volume(volume) if self.is_moving(volume));
+                let record = self.volume_backups.records.get_mut(subject);
+                if let Some(record) = record.filter(|record| record.running.is_none() && !is_moving) {
+                    record.running = Some((agent.clone(), job.clone()));
+                    (record.is_requested, record.started_at) = (false, Some(now));
+                }
+            }
+            BackupChange::End { subject, job, result } => {
+                let record = self.volume_backups.records.get_mut(subject);
+                if let Some(record) = record.filter(|it| it.running.as_ref().is_some_and(|(_, id)| id == job))
+                {
+                    record.end(result);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn track_backups(&mut self, subject: &BackupSubject) {
+        if !self.volume_backups.records.contains(subject) {
+            let record = BackupRecord { since: self.now, ..BackupRecord::default() };
+            self.volume_backups.records.insert(subject.clone(), record);
+        }
+    }
+}
