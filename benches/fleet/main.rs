@@ -1,7 +1,7 @@
 //! Measures masters end to end: from POST of a large app until the API shows all instances as running.
 //!
 //! Three real masters; simulated agents in one process. `cargo bench --bench fleet` runs a small size.
-//! docs/operations/sizing.md lists the commands for larger ones.
+//! docs/reference/performance.md lists the commands for larger ones.
 
 #![allow(
     clippy::disallowed_methods,

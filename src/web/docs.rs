@@ -33,6 +33,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "" "README.md"
             "concepts" "docs/concepts.md"
             "getting-started" "docs/getting-started.md"
+            "tutorial" "docs/tutorial.md"
             "limitations" "docs/limitations.md"
         },
     ),
@@ -77,12 +78,14 @@ const GROUPS: &[(&str, &[Page])] = &[
             "tls" "docs/operations/tls.md"
             "access" "docs/operations/access.md"
             "maintenance" "docs/operations/maintenance.md"
+            "masters" "docs/operations/masters.md"
             "backup" "docs/operations/backup.md"
             "disaster-recovery" "docs/operations/disaster-recovery.md"
             "notifications" "docs/operations/notifications.md"
             "monitoring" "docs/operations/monitoring.md"
             "troubleshooting" "docs/operations/troubleshooting.md"
             "sizing" "docs/operations/sizing.md"
+            "by-hand" "docs/operations/by-hand.md"
         },
     ),
     (
@@ -122,6 +125,7 @@ const GROUPS: &[(&str, &[Page])] = &[
             "scheduler-api" "docs/reference/scheduler-api.md"
             "mesos-api" "docs/reference/mesos-api.md"
             "reliability" "docs/reference/reliability.md"
+            "performance" "docs/reference/performance.md"
             "compatibility" "docs/reference/compatibility.md"
             "glossary" "docs/reference/glossary.md"
             "changes" "CHANGELOG.md"
@@ -146,7 +150,6 @@ const MOVED: &[(&str, &str)] = &[
     ("gaps", "limitations"),
     ("http-status", "http-api"),
     ("operations", "maintenance"),
-    ("performance", "sizing"),
     ("scheduler", "placement"),
 ];
 

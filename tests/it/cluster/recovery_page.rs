@@ -1,4 +1,4 @@
-//! Executes the page on backup and recovery, while requests pass through the proxies.
+//! Executes the pages on backup and recovery, while requests pass through the proxies.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,15 +14,23 @@ use serde_json::{Value, json};
 use super::harness::{Cluster, Process, apply, eventually, get, http};
 use crate::spawned::{free_addresses, platformd};
 
-const PAGE: &str = include_str!("../../../docs/operations/backup.md");
+const PAGES: &str = concat!(
+    include_str!("../../../docs/operations/backup.md"),
+    include_str!("../../../docs/operations/masters.md"),
+    include_str!("../../../docs/operations/by-hand.md"),
+);
+/// Takes the place of the first master's unit.
+const FIRST_MASTER: &str =
+    "platformd master --data-dir /var/lib/platformd/master --http 10.0.0.1:8080 --cluster 10.0.0.1:5050";
 const PROXIES: [&str; 2] = ["127.0.0.1", "127.0.0.2"];
 
 /// Runs the commands below a heading. Each must succeed, and print the lines that follow it, apart from numbers.
 fn follow(cluster: &mut Cluster, heading: &str) {
-    let section = PAGE.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let section = PAGES.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let block = section.split("```text\nm").nth(1).unwrap().split("\n```").next().unwrap();
     let mut steps: Vec<(usize, &str, Vec<&str>)> = Vec::new();
-    let block = format!("m{block}");
+    let block = format!("m{block}").replace("$ sudo ", "$ ");
+    let block = block.replace("systemctl start platformd-master", FIRST_MASTER);
     for line in block.lines() {
         match line.split_once("$ platformd ") {
             Some((machine, command)) => {
@@ -214,7 +222,7 @@ fn recovers_and_restores_without_restarting_a_task_or_failing_a_request() {
     follow(&mut cluster, "Recover from one master");
     assert_eq!(wait_for_reports(&cluster), [""; 0]);
     follow(&mut cluster, "Release the brake");
-    follow(&mut cluster, "Add masters");
+    follow(&mut cluster, "Add masters by hand");
     assert_eq!(tasks(&cluster), before);
 
     (0..3).for_each(|n| cluster.wipe_master(n));
@@ -222,7 +230,7 @@ fn recovers_and_restores_without_restarting_a_task_or_failing_a_request() {
     follow(&mut cluster, "Restore a backup");
     assert_eq!(wait_for_reports(&cluster), ["/new", "/old", "/web"]);
     // This gives a cluster that ignores the brake the time to act.
-    follow(&mut cluster, "Add masters");
+    follow(&mut cluster, "Add masters by hand");
     query(db, "INSERT INTO t VALUES (4)").unwrap();
     assert_eq!(tasks(&cluster), before);
     load.end();
