@@ -1,0 +1,68 @@
+#!/bin/bash
+# Runs the commands of docs/tutorial.md, and the example at the top of README.md, on three machines with Docker engines of their own.
+#
+# It cannot run step 1, the installation of the package, because the machines share /usr: package.sh and systemd.sh cover that. Nor
+# does it run `doctor`, whose findings depend on this host. A script stands in for systemd, Pebble for Let's Encrypt, rclone for S3,
+# receiver.py for the chat, and images of Debian's programs for the public ones.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+# shellcheck source=tests/peers/common.bash
+source tests/peers/common.bash
+# shellcheck source=tests/peers/compose/hosts.bash
+source tests/peers/compose/hosts.bash
+# shellcheck source=tests/peers/backups.bash
+source tests/peers/backups.bash
+# shellcheck source=tests/peers/full/tutorial.bash
+source tests/peers/full/tutorial.bash
+if [ "${1:-}" != inside ]; then
+    install_outside_services
+    install_and_isolate tests/peers/full/tutorial.sh
+fi
+tour=(/usr/bin/python3 "$PWD/tests/peers/full/shop/tour.py")
+# The first command that has no machine in its prompt follows this text.
+second_part='^Run all further commands on'
+
+tutorial() {
+    sed -e 's/10\.0\.0\./198.51.100./g' -e "s|https://s3.example|http://$store_address|" \
+        -e "s|https://chat.example.com|http://$chat_address|" docs/tutorial.md
+}
+# shellcheck disable=SC2016 # These are the fences of Markdown.
+yaml_of() { sed -n '/^```yaml/,/^```$/{/```/d;p}' "$1"; }
+follow_on_first_machine() { on 1 env --chdir "$1" HOME="$dir/ann" "${tour[@]}" "$2" || fail "$2 differs"; } # DIRECTORY PAGE
+
+# A file in the shared home directory carries each token to the next machine.
+create_cluster() {
+    # shellcheck disable=SC2016 # The shell on the machine expands it.
+    tutorial | sed -E -e "/$second_part/q" -e 's/--join master$/& >token/' -e 's/ TOKEN / $(cat token) /' \
+        -e "s/^(m[123])[$] (.*)/$ \1 '\2'/" >"$dir/cluster.md"
+    "${tour[@]}" "$dir/cluster.md" || fail "the creation of the cluster differs"
+    quietly platformd settings set acme-directory "https://$acme_address/dir"
+    quietly platformd settings set acme-ca-file "$dir/pebble.pem"
+}
+
+run_shop() {
+    yaml_of docs/tutorial.md >"$dir/ann/examples/compose/compose.override.yaml"
+    write_credentials "$dir/ann/s3.env"
+    tutorial | sed -n "/$second_part/,\$p" >"$dir/shop.md"
+    follow_on_first_machine "$dir/ann" "$dir/shop.md"
+    expect "each machine runs one instance" "1 1 1" "$(for number in 1 2 3; do container "$number" /shop/web | wc -l; done | xargs)"
+    wait_for 60 "the chat hears of the rollback" grep -q "No module named 'oss'" "$dir/messages"
+    echo "ok: the chat has the reason of the rollback"
+    expect "plain HTTP is redirected" https://shop.example.com/ "$(on 1 curl -s -o /dev/null -w '%{redirect_url}' http://shop.example.com)"
+}
+
+# The README's commands after init and join, with the Dockerfile of examples/build.
+run_readme() {
+    yaml_of README.md >"$dir/ann/examples/build/compose.yaml"
+    sed -E -e '/^## /q' -e '/^m[123][$] /d' -e 's/^[$] (.*CMD .*platformd deploy [.]).*/$ ! { \1; }/' README.md >"$dir/readme.md"
+    DB_PASSWORD=only-for-this-example follow_on_first_machine "$dir/ann/examples/build" "$dir/readme.md"
+}
+
+start_tutorial_machines
+start_acme_server
+start_chat
+start_store
+create_cluster
+run_shop
+run_readme
+echo "all checks passed"
