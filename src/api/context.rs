@@ -2,6 +2,7 @@
 
 pub(super) mod access_control;
 mod audit_log;
+pub(crate) mod deliveries;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ pub struct ApiState {
     /// The agents that the leader cannot reach, each with the address that it has tried.
     pub unreached_agents: watch::Sender<std::collections::BTreeMap<AgentId, String>>,
     /// By receiver of notifications.
-    pub deliveries: watch::Sender<std::collections::BTreeMap<String, crate::v1::notifier::Delivery>>,
+    pub deliveries: watch::Sender<std::collections::BTreeMap<String, deliveries::Delivery>>,
     pub web: Arc<dyn WebContent>,
 }
 

@@ -28,10 +28,9 @@ use platformd_core::api_types::definitions::{
     DefinitionList, DeployRequest, DeployResponse, Preview, Started, VersionList, VersionOutcome, Warning,
 };
 use platformd_core::domain::{AppId, DeploymentId};
-use platformd_core::planner::Definitions;
 use platformd_core::state::ClusterState;
 use platformd_master::keyring::Plaintext;
-use platformd_master::service::{Caller, ServiceError, unsuccessful_versions};
+use platformd_master::service::{Caller, Definitions, ServiceError, unsuccessful_versions};
 
 /// Maximum number of secrets that one request sets.
 const SECRETS_MAX: usize = 256;

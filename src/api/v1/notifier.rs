@@ -11,11 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::status::facts;
 use super::webhook::Webhook;
+use crate::context::deliveries::Delivery;
 use crate::context::{ApiState, Context};
 use platformd_base::env::blocking;
 use platformd_core::api_types::notifications::Notification;
-use platformd_core::domain::Timestamp;
-use platformd_core::state::{ClusterState, Receiver, ReceiverKind};
+use platformd_core::domain::ReceiverKind;
+use platformd_core::state::{ClusterState, Receiver};
 use platformd_master::service::notifications::{ProblemWatch, next_notification};
 use platformd_master::service::status::cluster_status;
 
@@ -24,28 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// This master's latest attempt to reach a receiver.
-#[derive(Clone, Debug)]
-pub struct Delivery {
-    /// The `changed_at` of the receiver then.
-    version: Timestamp,
-    pub(super) at: Timestamp,
-    ended: Instant,
-    pub(super) failure: Option<String>,
-    /// In a row.
-    failures: u32,
-}
-
-impl ApiState {
-    pub(super) fn last_delivery(&self, receiver: &Receiver<'_>) -> Option<Delivery> {
-        self.deliveries
-            .borrow()
-            .get(receiver.name)
-            .filter(|it| it.version == receiver.row.changed_at)
-            .cloned()
-    }
-}
 
 /// Sends a message, or else a heartbeat, and remembers the outcome.
 pub(super) fn deliver(

@@ -12,7 +12,8 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::extract::{JsonBytes, Query};
 use platformd_core::api_types::notifications::{ReceiverInfo, ReceiverList, ReceiverRequest};
-use platformd_core::state::{Receiver, ReceiverKind};
+use platformd_core::domain::ReceiverKind;
+use platformd_core::state::Receiver;
 use platformd_master::service::notifications::{find_receiver, test_notification};
 
 pub(super) async fn list(

@@ -12,7 +12,7 @@ use crate::output::terminal::escape_line;
 use crate::output::{now, print};
 use crate::{ExitError, MasterAddress, OutputFormat, exit_code};
 use platformd_core::api_types::notifications::{ReceiverInfo, ReceiverList, ReceiverRequest};
-use platformd_core::state::ReceiverKind;
+use platformd_core::domain::ReceiverKind;
 
 const PATH: &str = "/v1/receivers";
 /// Masters have the same limit.

@@ -9,7 +9,6 @@ use futures_util::stream::FuturesUnordered;
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{interval, timeout};
 
 use super::exec::KEEP_ALIVE_INTERVAL;
@@ -18,6 +17,7 @@ use crate::client::http::{MasterClient, encode_segment, send, upgrade};
 use crate::client::marathon::Task;
 use crate::output::{print, print_note};
 use crate::{ExitError, MasterAddress, apps, exit_code, groups};
+use platformd_base::env::net::{TcpListener, TcpStream};
 use platformd_base::transport::Connection;
 use platformd_core::domain::{AppId, TaskId};
 use platformd_core::protocol::{EXEC_PROTOCOL, ExecInput, ExecOutput, ExecRequest};
@@ -154,11 +154,11 @@ async fn forward(
     master: &MasterClient,
     target: &Target,
     port: u16,
-    mut client: TcpStream,
+    client: TcpStream,
 ) -> Result<(), ExitError> {
     let (mut sender, mut receiver) = connect(master, target, port).await?.split();
     let _best_effort = client.set_nodelay(true);
-    let (mut reader, mut writer) = client.split();
+    let (mut reader, mut writer) = tokio::io::split(client);
     let sending = async {
         let (mut keep_alive, mut is_open) = (interval(KEEP_ALIVE_INTERVAL), true);
         loop {

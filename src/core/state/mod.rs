@@ -70,7 +70,7 @@ pub use kv::{
 };
 pub use project_volumes::ProjectVolume;
 pub use quotas::{QuotaExceeded, RoleLimit};
-pub use receivers::{Notified, ProblemKey, Receiver, ReceiverKind};
+pub use receivers::{Notified, ProblemKey, Receiver};
 pub use refusal::Refusal;
 pub use requests::{RequestResult, RequestRow};
 pub use rows::{

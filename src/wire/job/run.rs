@@ -139,10 +139,14 @@ fn check(fields: &Fields, spec: &RunSpec) {
     for (name, _) in is_set.iter().filter(|(_, is_set)| *is_set && spec.like.is_some()) {
         fields.violation(name, "must not be set together with like");
     }
-    let docker = spec.like.as_ref().and_then(|_| spec.with_plain_app().container?.docker);
-    let container =
-        docker.map(|docker| Container { docker: Some(docker), ..spec.container.clone().unwrap_or_default() });
-    let spec = &RunSpec { container: container.or_else(|| spec.container.clone()), ..spec.clone() };
+    let mut spec = spec.clone();
+    if spec.like.is_some() {
+        // The job's own secrets and volumes keep their names and places, so that errors point to them.
+        let RunSpec { cpus, container, .. } = spec.with_plain_app();
+        spec.cpus = cpus;
+        spec.container.get_or_insert_default().docker = container.and_then(|it| it.docker);
+    }
+    let spec = &spec;
     validate::job(spec).into_iter().chain(validate::docker_parameters([], spec)).for_each(report);
 }
 

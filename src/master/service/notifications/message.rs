@@ -1,5 +1,7 @@
 //! Decides what a webhook is told next, and words it. This module is pure.
 
+use std::collections::BTreeSet;
+
 use super::ProblemWatch;
 use platformd_core::api_types::notifications::{AllowedMentions, Change, ChangeKind, Notification};
 use platformd_core::api_types::status::ProblemCode;
@@ -22,7 +24,7 @@ pub fn next_notification(
     receiver: &Receiver<'_>,
 ) -> Option<(Notification, Notified)> {
     let known = receiver.row.notified.as_ref();
-    let (mut problems, resolved): (std::collections::BTreeSet<ProblemKey>, _) =
+    let (mut problems, resolved): (BTreeSet<ProblemKey>, _) =
         known.iter().flat_map(|it| it.problems.clone()).partition(|key| watch.is_open(key));
     let mut changes = Vec::new();
     for (key, problem, count) in watch.open() {

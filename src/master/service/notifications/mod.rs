@@ -7,7 +7,8 @@ pub use self::message::{next_notification, test_notification};
 pub use self::watch::ProblemWatch;
 use super::{Caller, ClusterService, ServiceError};
 use platformd_base::store::View;
-use platformd_core::state::{ClusterState, Notified, Receiver, ReceiverKind, SettingChange, SettingRow};
+use platformd_core::domain::ReceiverKind;
+use platformd_core::state::{ClusterState, Notified, Receiver, SettingChange, SettingRow};
 
 const RECEIVERS_MAX: usize = 10;
 const NAME_BYTES_MAX: usize = 253;
