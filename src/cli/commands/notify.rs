@@ -39,6 +39,7 @@ pub enum NotifyCommand {
         #[command(flatten)]
         master: MasterAddress,
         /// URL, which is stored as a secret [default: ask for it, or read the standard input]
+        #[arg(id = "receiver_url", value_name = "URL")]
         url: Option<String>,
         /// Name of the receiver; an existing one gets the new URL [default: the host of the URL]
         #[arg(long)]
