@@ -43,6 +43,7 @@ start_shop_cluster() {
 check_receivers() {
     touch "$messages"
     /usr/bin/python3 "$fixtures/receiver.py" 198.51.100.254 9000 "$messages" 2>"$dir/receiver.out" &
+    pids+=($!)
     wait_for 30 "the receiver listens" curl -fsS "$hook/ready"
     expect_part "only admins add receivers" "role admin" "$(failure_of deployer notify add "$hook/mine")"
     quietly platformd notify add "$hook/hangs" --name dead
@@ -103,6 +104,7 @@ check_migration_across_kill() {
     wait_for 60 "status shows the dead receiver" has_problem receiver_failing
     PLATFORMD_TOKEN=$token platformd port-forward shop/db 15432:5432 >"$dir/forward.log" 2>&1 &
     forward=$!
+    pids+=("$forward")
     wait_for 30 "the port is forwarded" grep -q Forwarding "$dir/forward.log"
     expect "psql works through the forwarded port" "CREATE TABLE" "$(sql 'CREATE TABLE runs (id int)')"
     expect "also with a long result" 3000001 "$(sql "SELECT repeat('x', 3000000)" | wc -c)"

@@ -107,7 +107,7 @@ async fn names_file_and_line_of_each_problem_and_deploys_nothing() {
     master.deploy(broken_rule).await.expect(2, &["error: <stdin>:7: /apps(0)/constraints(1)"]);
     master.run("deploy good.json good.json", "").await.expect(2, &["'/good' is defined more than once"]);
     for (text, problem) in [
-        ("services:\n  web:\n    build: .\n", "<stdin>:3: build: images are not built"),
+        ("services:\n  web:\n    build: ./missing\n", "<stdin>:3: web: the directory"),
         ("id: a\ncmd: x\n---\napiVersion: v1\nkind: Service\n", "<stdin>:4: this is a Kubernetes manifest"),
         ("id: a\nrun: {cmd: x}\n", "'platformd job deploy'"),
         ("# nothing yet\n", "defines nothing"),
