@@ -86,7 +86,8 @@ def start_prometheus():
     entry = re.compile(r" +- url: .*\n.*refresh_interval.*\n")
     config = entry.sub(lambda found: "".join(found[0].replace(":8080", f":{port}") for port in http_ports), config)
     (directory / "prometheus.yml").write_text(config)
-    (directory / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text()).replace("[1m]", "[5s]"))
+    alerts = re.sub(r"for: \w+", "for: 2s", (EXAMPLE / "alerts.yml").read_text())
+    (directory / "alerts.yml").write_text(alerts.replace("[1m]", "[5s]").replace("50 * 3600", "2"))
     start("prometheus", "prometheus", f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data",
           f"--web.listen-address=127.0.0.1:{prometheus_port}")
 
@@ -157,6 +158,14 @@ def break_apps():
     assert not innocent & set(firing()), firing()
 
 
+def miss_backups():
+    (directory / "store").mkdir()
+    api("PUT", "/v1/backup-target", {"url": f"{directory}/store", "password": "only-for-this-test", "schedule": "0 3 29 2 *"})
+    volumes = [{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]
+    api("PUT", "/v2/apps/db", {**SMALL, "cmd": "sleep 60", "container": {"type": "MESOS", "volumes": volumes}})
+    expect(("PlatformdVolumeBackupOld", "/db"))
+
+
 def query_dashboards():
     for path in sorted(EXAMPLE.glob("dashboards/*.json")):
         dashboard = json.loads(path.read_text())
@@ -193,6 +202,7 @@ try:
     start_cluster()
     start_good_apps()
     break_apps()
+    miss_backups()
     query_dashboards()
     break_machines()
     untested = set(re.findall(r"alert: (\w+)", (EXAMPLE / "alerts.yml").read_text())) - fired
