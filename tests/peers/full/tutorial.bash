@@ -15,7 +15,7 @@ start_tutorial_machines() {
     local number
     start_hosts 3
     # shellcheck disable=SC2016 # The script expands it.
-    printf '%s\n' '#!/bin/sh' 'SUDO_UID=1000 SUDO_GID=1000 exec "$@"' >"$dir/bin/sudo"
+    printf '%s\n' '#!/bin/sh' 'case $1 in --preserve-env*) shift ;; esac' 'SUDO_UID=1000 SUDO_GID=1000 exec "$@"' >"$dir/bin/sudo"
     for number in 1 2 3; do
         echo "198.51.100.2 shop.example.com site.example.com" >>"$dir/machine-$number/etc/hosts"
         cat >"$dir/bin/m$number" <<SCRIPT

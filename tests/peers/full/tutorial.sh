@@ -28,7 +28,7 @@ tutorial() {
 }
 # shellcheck disable=SC2016 # These are the fences of Markdown.
 yaml_of() { sed -n '/^```yaml/,/^```$/{/```/d;p}' "$1"; }
-follow_on_first_machine() { on 1 env --chdir "$1" HOME="$dir/ann" "${tour[@]}" "$2" || fail "$2 differs"; } # DIRECTORY PAGE
+follow_on_first_machine() { on 1 env --chdir "$1" HOME="$dir/ann" "${tour[@]}" "${@:2}" || fail "$2 differs"; } # DIRECTORY PAGE [HOOK]
 
 # A file in the shared home directory carries each token to the next machine.
 create_cluster() {
@@ -44,7 +44,9 @@ run_shop() {
     yaml_of docs/tutorial.md >"$dir/ann/examples/compose/compose.override.yaml"
     write_credentials "$dir/ann/s3.env"
     tutorial | sed -n "/$second_part/,\$p" >"$dir/shop.md"
-    follow_on_first_machine "$dir/ann" "$dir/shop.md"
+    # A reader is slower than the rollback, which blocks the next deployment while it runs.
+    follow_on_first_machine "$dir/ann" "$dir/shop.md" \
+        "platformd logs --previous shop/web=timeout 60 sh -c 'while platformd status | grep -q \"deployment running\"; do sleep 0.2; done'"
     expect "each machine runs one instance" "1 1 1" "$(for number in 1 2 3; do container "$number" /shop/web | wc -l; done | xargs)"
     wait_for 60 "the chat hears of the rollback" grep -q "No module named 'oss'" "$dir/messages"
     echo "ok: the chat has the reason of the rollback"
