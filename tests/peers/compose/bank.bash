@@ -1,5 +1,5 @@
 # A PostgreSQL at port 5432 of the cluster under pgbench, with backups to S3, after hosts.bash and backups.bash.
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2034,SC2154
 repository=$PWD store_address=198.51.100.254:9000
 export PGHOST=198.51.100.2 PGUSER=shop PGPASSWORD=only-for-this-example PGCONNECT_TIMEOUT=60
 

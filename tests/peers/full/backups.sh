@@ -17,7 +17,8 @@ source tests/peers/backups.bash
 source tests/peers/compose/bank.bash
 if [ "${1:-}" != inside ]; then
     install_backup_programs
-    for PART in ${*:-page backups moves}; do (export PART && install_and_isolate tests/peers/full/backups.sh); done
+    [ $# != 0 ] || set -- page backups moves
+    for PART in "$@"; do (export PART && install_and_isolate tests/peers/full/backups.sh); done
     exit
 fi
 
