@@ -43,11 +43,11 @@ fn parse_host(text: &str) -> Result<String, String> {
 }
 
 /// An empty text, which is what an unset variable leaves, does not open the port.
-fn parse_network(text: &str) -> Result<String, &'static str> {
-    let is_valid = text == "all" || parse_networks(text).is_ok_and(|networks| !networks.is_empty());
+fn parse_network(text: &str) -> Result<String, String> {
+    let is_valid = text == "all" || !parse_networks(text)?.is_empty();
     is_valid
         .then(|| text.trim().to_owned())
-        .ok_or("expected an address, a network such as 10.0.0.0/8, or 'all'")
+        .ok_or_else(|| "expected an address, a network such as 10.0.0.0/8, or 'all'".to_owned())
 }
 
 impl HostFlags {

@@ -198,8 +198,17 @@ fn is_email(text: &str) -> bool {
 pub fn parse_networks(list: &str) -> Result<Vec<IpNet>, String> {
     let network = |text: &str| {
         let parsed = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-        parsed
-            .ok_or_else(|| format!("{text:?} is not a network; expected a list such as 10.0.0.0/24,10.0.1.7"))
+        let network = parsed.ok_or_else(|| {
+            format!("{text:?} is not a network; expected a list such as 10.0.0.0/24,10.0.1.7")
+        })?;
+        // One digit is missing, as in 192.168.1.5/2.
+        if network.prefix_len() < 8 && network != network.trunc() {
+            return Err(format!(
+                "{text:?} means all of {}; check the number after the slash",
+                network.trunc()
+            ));
+        }
+        Ok(network)
     };
     let parts = list.split(',').map(str::trim).filter(|part| !part.is_empty());
     let networks: Vec<IpNet> = parts.map(network).collect::<Result<_, _>>()?;

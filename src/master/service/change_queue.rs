@@ -13,6 +13,7 @@ use super::groups::{Edits, GroupEdit};
 use super::{
     DEPLOYMENTS_MAX, Definitions, Edit, ServiceError, StartedDeployment, WriteOptions, authorization,
 };
+use crate::keyring::Keyring;
 use platformd_base::env::{self, Clock, random_uuid};
 use platformd_base::store::{StateStore, View};
 use platformd_core::domain::validate::SPEC_BYTES_MAX;
@@ -87,6 +88,7 @@ pub(super) struct ChangeQueue {
     waiting: Mutex<VecDeque<WaitingRequest>>,
     /// First and last service port that is assigned automatically.
     pub(super) service_ports: (u16, u16),
+    keyring: Keyring,
     /// Held while a log entry is planned and recorded.
     pub(super) planning_lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -98,8 +100,13 @@ impl ChangeQueue {
             clock,
             waiting: Mutex::default(),
             service_ports: super::SERVICE_PORTS,
+            keyring: Keyring::default(),
             planning_lock: Arc::default(),
         }
+    }
+
+    pub(super) fn with(self, service_ports: (u16, u16), keyring: Keyring) -> Self {
+        Self { service_ports, keyring, ..self }
     }
 
     /// Returns once the change is recorded or refused.
@@ -138,9 +145,9 @@ impl ChangeQueue {
     async fn record_entry(self: Arc<Self>, _lock: OwnedMutexGuard<()>) {
         let waiting = std::mem::take(&mut *self.waiting());
         let (view, now) = (self.store.snapshot(), Timestamp::from_millis(self.clock.now_millis()));
-        let service_ports = self.service_ports;
+        let (service_ports, keyring) = (self.service_ports, self.keyring.clone());
         let is_quick = waiting.len() <= 1 && waiting.iter().all(|it| it.change.change.is_small(&view));
-        let plan = move || plan_entry(&view, now, service_ports, waiting);
+        let plan = move || plan_entry(&view, now, service_ports, &keyring, waiting);
         let PlannedEntry { commands, requests, mut rest } =
             if is_quick { plan() } else { env::blocking(plan).await };
         let applied = if commands.is_empty() {
@@ -208,6 +215,7 @@ fn plan_entry(
     view: &View,
     now: Timestamp,
     service_ports: (u16, u16),
+    keyring: &Keyring,
     waiting: VecDeque<WaitingRequest>,
 ) -> PlannedEntry {
     let (mut state, started_at) = (ClusterState::clone(view), Instant::now());
@@ -226,7 +234,7 @@ fn plan_entry(
             }
             Ok(Some(earlier)) => (None, Ok(earlier)),
             Err(error) => (None, Err(error)),
-            Ok(None) => match plan_request(&mut state, &request, now, service_ports) {
+            Ok(None) => match plan_request(&mut state, &request, now, service_ports, keyring) {
                 Ok((commands, started)) => {
                     let command = entry.commands.len();
                     bytes += commands.iter().map(codec::command_bytes).sum::<usize>();
@@ -252,6 +260,7 @@ fn plan_request(
     request: &WaitingRequest,
     now: Timestamp,
     service_ports: (u16, u16),
+    keyring: &Keyring,
 ) -> Result<(Vec<Command>, StartedDeployment), ServiceError> {
     if state.deployments.len() >= DEPLOYMENTS_MAX {
         return Err(ServiceError::TooManyDeployments(DEPLOYMENTS_MAX));
@@ -268,14 +277,10 @@ fn plan_request(
         }
         Change::Undo(edits) => edits.clone(),
     };
-    let planned = plan(
-        access,
-        &state.with_secrets(change.secrets()),
-        &edits,
-        instances_to_kill,
-        version,
-        service_ports,
-    )?;
+    let with_secrets = state.with_secrets(change.secrets());
+    let planned = plan(access, &with_secrets, &edits, instances_to_kill, version, service_ports)?;
+    super::passwords::check_new_uses(&with_secrets, keyring, &planned.changes)?;
+    drop(with_secrets);
     // Not a part of `plan`, since a dry run may name images that are yet to be pushed.
     for version in planned.changes.iter().filter_map(|change| change.content.as_ref()) {
         super::stored_images::check(state, state.current(&version.app).map(|it| &it.spec), &version.spec)?;

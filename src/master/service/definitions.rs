@@ -68,6 +68,7 @@ impl ClusterService {
         let edits = Edits::of_definitions(state, definitions);
         let planned =
             plan(&caller.access, state, &edits, &InstancesToKill::new(), version, self.service_ports())?;
+        super::passwords::check_new_uses(state, &self.keyring, &planned.changes)?;
         let affected = planned.plan.affected_apps();
         let locks = state
             .deployments

@@ -142,15 +142,15 @@ impl ClusterService {
     /// Without it, secrets are stored in the clear.
     #[must_use]
     pub fn with_keyring(self, keyring: Keyring) -> Self {
-        Self { keyring, ..self }
+        let service_ports = self.service_ports();
+        Self { keyring, ..self }.with_service_ports(service_ports)
     }
 
     /// Sets the first and the last service port that is assigned automatically.
     #[must_use]
     pub fn with_service_ports(self, service_ports: (u16, u16)) -> Self {
-        let mut changes = ChangeQueue::new(Arc::clone(&self.store), Arc::clone(&self.clock));
-        changes.service_ports = service_ports;
-        Self { changes: Arc::new(changes), ..self }
+        let changes = ChangeQueue::new(Arc::clone(&self.store), Arc::clone(&self.clock));
+        Self { changes: Arc::new(changes.with(service_ports, self.keyring.clone())), ..self }
     }
 
     pub fn service_ports(&self) -> (u16, u16) {

@@ -1,6 +1,7 @@
 //! Keeps mistakes with the secrets of `PLATFORMD_{n}_BASIC_AUTH` from closing a site.
 
 use super::ServiceError;
+use crate::keyring::Keyring;
 use platformd_core::domain::{AppId, RunSpec, Violation, parse_password_file};
 use platformd_core::state::{AppChange, ClusterState};
 
@@ -25,6 +26,29 @@ pub(super) fn missing_secret<'a>(
         );
         Some((&version.app, Violation::new(format!("/labels/PLATFORMD_{index}_BASIC_AUTH"), message)))
     })
+}
+
+/// Refuses a change that begins to use a secret without usable passwords. `state` has the secrets of the same request.
+pub(super) fn check_new_uses(
+    state: &ClusterState,
+    keyring: &Keyring,
+    changes: &[AppChange],
+) -> Result<(), ServiceError> {
+    for version in changes.iter().filter_map(|change| change.content.as_deref()) {
+        let is_used =
+            |name: &str| state.current(&version.app).is_some_and(|it| has_passwords_in(&it.spec, name));
+        for (_, name) in version.spec.password_secrets().filter(|(_, name)| !is_used(name)) {
+            let sealed = state.secrets.get(&name).and_then(|row| state.secret_value(&name, row.revision));
+            let value = sealed.and_then(|sealed| keyring.open_secret(state, &name, sealed).ok());
+            if let Some(error) = value.and_then(|value| parse_password_file(value.expose()).err()) {
+                let app = &version.app;
+                return Err(ServiceError::Invalid(format!(
+                    "Secret '{name}' cannot protect {app}, because {error}."
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a value without usable passwords for a secret that protects a port.

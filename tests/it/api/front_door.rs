@@ -35,6 +35,7 @@ async fn rejects_labels_that_would_not_protect_or_redirect() {
         (("1_BASIC_AUTH", "users"), "needs the mode http"),
         (("2_ALLOW_FROM", "10.0.0.0/8"), "there is no port 2"),
         (("0_ALLOW_FROM", "10.0.0.0/8,office"), "addresses or networks"),
+        (("0_ALLOW_FROM", "192.168.1.5/2"), "addresses or networks"),
         (("0_PROTECTED_PATHS", "/admin"), "protects nothing by itself"),
         (("0_PROTECTED_PATHS", "admin"), "is not a path"),
         (("0_STICKY", "yes"), "expected true or false"),
@@ -88,6 +89,18 @@ async fn lists_redirects_and_keeps_the_secret_of_a_protected_host_usable() {
     assert!(refused.contains("bcrypt") && !refused.contains("hunter2"), "{refused}");
     assert!(api.delete("/v1/secrets/users").await.expect_status(409).text.contains("/web"));
     assert!(!api.get("/v1/endpoints").await.text.contains("$2"));
+}
+
+#[tokio::test]
+async fn refuses_to_protect_an_app_with_unusable_passwords() {
+    let api = api();
+    set_users(&api, "ann:$apr1$salt$hash").await.expect_status(201);
+    let web = app("/web", &[("0_BASIC_AUTH", "users")]);
+    let dry_run = json!({"definitions": [web], "dryRun": true});
+    for refused in [api.post("/v2/apps", web).await, api.post("/v1/definitions", dry_run).await] {
+        let text = refused.expect_status(422).text;
+        assert!(text.contains("bcrypt") && !text.contains("salt"), "{text}");
+    }
 }
 
 #[tokio::test]
