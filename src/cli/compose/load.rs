@@ -150,7 +150,7 @@ fn search(
     };
     match first_of(FILE_NAMES) {
         Some(file) => Some([file].into_iter().chain(first_of(OVERRIDE_NAMES)).collect()),
-        None => reader.refuse(place, "the directory has no compose.yaml or docker-compose.yml; name a file"),
+        None => reader.refuse(place, "the directory has no compose.yaml or docker-compose.yml, and no definitions in platformd/; name a file"),
     }
 }
 

@@ -58,6 +58,10 @@ impl Directory {
             return Ok(Self::default());
         };
         let mut documents = Documents::of_definitions(&files_in(&dir)?)?;
+        documents.refuse(|value| {
+            (value.get("autoscale").is_some() && value.get("id").is_some())
+                .then_some("a policy has no \"id\"; put a line with --- between it and the other definition")
+        })?;
         let (mut paths, mut lists) = (Vec::new(), Vec::from_iter(project.map(|_| "definitions")));
         for value in &mut documents.values {
             let list = list_of(value);
@@ -130,9 +134,12 @@ fn move_into(project: &AppId, list: &str, value: &mut Value) {
         if let Some(Value::String(name)) =
             name.filter(|name| name.as_str().is_some_and(|it| !it.starts_with('/')))
         {
-            // A service is named as in the Compose file.
-            let is_service = list != "definitions" && !name.contains('/');
-            *name = format!("{project}/{}", if is_service { id_segment(name) } else { name.clone() });
+            *name = match list {
+                "definitions" => format!("{project}/{name}"),
+                // As on the command line: `shop/web`, or a service as the Compose file names it.
+                _ if name.contains('/') => format!("/{name}"),
+                _ => format!("{project}/{}", id_segment(name)),
+            };
         }
     };
     let job = |name: Option<&mut Value>| {

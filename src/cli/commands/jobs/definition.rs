@@ -15,7 +15,7 @@ use crate::client::metronome::Schedule;
 use crate::commands::job_console::Console;
 use crate::documents::{Documents, Scope, print_warnings};
 use crate::output::print;
-use crate::{ExitError, exit_code, groups, local_images};
+use crate::{ExitError, apps, exit_code, groups, local_images};
 use platformd_core::domain::Timestamp;
 
 /// Id of the schedules that `job schedule` creates.
@@ -39,7 +39,10 @@ impl TaskFlags {
     /// Sends the local image, if there is one, and names it in `image`. Finds the app of `like`.
     pub(super) async fn resolved(mut self, master: &MasterClient) -> Result<Self, ExitError> {
         if let Some(name) = &self.like {
-            self.like = Some(groups::resolve_app(master, name).await?.to_string());
+            let app = groups::resolve_app(master, name).await?;
+            // Its error suggests similar names.
+            apps::find(master, &app).await?;
+            self.like = Some(app.to_string());
         }
         if let Some(local) = self.local_image.take() {
             self.image = Some(local_images::push(master, &local, None).await?);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::ProblemWatch;
 use platformd_core::api_types::notifications::{AllowedMentions, Change, ChangeKind, Notification};
 use platformd_core::api_types::status::ProblemCode;
-use platformd_core::domain::ActionKind;
+use platformd_core::domain::{ActionKind, TaskState};
 use platformd_core::state::{
     ClusterState, DeploymentOutcome, EndedDeployment, Notified, ProblemKey, Receiver,
 };
@@ -46,7 +46,7 @@ pub fn next_notification(
         known.map_or(ended.at >= receiver.row.changed_at, |known| index > known.index)
     };
     let ended = state.ended_deployments.iter().filter(|((index, _), ended)| is_new(*index, ended));
-    changes.extend(ended.filter_map(|(_, ended)| describe(ended)));
+    changes.extend(ended.filter_map(|(_, ended)| describe(state, ended)));
     (!changes.is_empty()).then(|| (notification(state, changes), Notified { problems, index: state.index }))
 }
 
@@ -64,16 +64,24 @@ pub fn test_notification(state: &ClusterState, receiver: &Receiver<'_>) -> Notif
 }
 
 /// `None` for a deployment that has only changed numbers of instances, as autoscalers do all day.
-fn describe(ended: &EndedDeployment) -> Option<Change> {
+fn describe(state: &ClusterState, ended: &EndedDeployment) -> Option<Change> {
     let deployment = &ended.deployment;
     let only = |kind: ActionKind| deployment.actions().all(|action| action.kind == kind);
+    // An app without checks counts as deployed as soon as its process has started.
+    let failure = deployment.changes.iter().find_map(|change| {
+        let failure = state.apps.get(&change.app)?.last_failure.as_ref();
+        failure.filter(|it| Some(it.version) == change.after && it.state != TaskState::Finished)
+    });
     let (code, message) = match &ended.outcome {
         DeploymentOutcome::Failed { reason } => ("failed", format!("the deployment has failed: {reason}")),
         _ if only(ActionKind::Scale) => return None,
         DeploymentOutcome::Cancelled => ("cancelled", "the deployment was cancelled or replaced".to_owned()),
         DeploymentOutcome::Succeeded if deployment.is_rollback => ("rolled_back", "rolled back".to_owned()),
         DeploymentOutcome::Succeeded if only(ActionKind::Stop) => ("succeeded", "deleted".to_owned()),
-        DeploymentOutcome::Succeeded => ("succeeded", "deployed".to_owned()),
+        DeploymentOutcome::Succeeded => {
+            let remark = failure.map(|it| format!(", but an instance has failed: {}", it.message));
+            ("succeeded", format!("deployed{}", remark.unwrap_or_default()))
+        }
     };
     let mut apps: Vec<String> =
         deployment.changes.iter().take(APPS_NAMED_MAX).map(|it| it.app.to_string()).collect();

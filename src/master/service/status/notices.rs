@@ -84,6 +84,17 @@ pub(super) fn unused_keys(state: &ClusterState, masters: &[KnownMaster]) -> Vec<
 
 pub(super) fn failing_jobs(state: &ClusterState, now: Timestamp) -> Vec<Problem> {
     let notices = state.jobs.values().filter_map(|job| {
+        let like = job
+            .definition
+            .spec
+            .like
+            .as_ref()
+            .filter(|_| job.schedules.iter().any(|row| row.schedule.enabled));
+        if let Some(like) = like.filter(|like| state.current(&like.app).is_none()) {
+            let message =
+                format!("cannot run, because its app {} does not exist; change or delete the job", like.app);
+            return Some(Problem::new(ProblemCode::JobFailing, Subject::Job(job.id.to_string()), message));
+        }
         let (what, since) = failed_runs(state, job, now).or_else(|| retrying_run(state, job, now))?;
         let message = format!("{what}; 'platformd job logs {}' shows its output", job.id);
         let problem = Problem::new(ProblemCode::JobFailing, Subject::Job(job.id.to_string()), message);

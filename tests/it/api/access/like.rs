@@ -41,6 +41,16 @@ async fn run_follows_its_app_within_the_rights_of_the_creator() {
 }
 
 #[tokio::test]
+async fn status_names_a_scheduled_job_whose_app_is_gone() {
+    let ann = Client::admin();
+    ann.run(container("/shop/web")).await;
+    let job = with(like("/shop/web"), "/schedules", json!([{"id": "nightly", "cron": "0 3 * * *"}]));
+    ann.post("/v1/jobs", job).await.expect_status(201);
+    ann.api.ask("DELETE", "/v2/apps/shop/web?force=true", &[("authorization", ANN)]).await.expect_status(200);
+    assert!(ann.get("/v1/status").await.text.contains("its app /shop/web does not exist"));
+}
+
+#[tokio::test]
 async fn deployer_gets_nothing_of_an_app_that_it_could_not_submit() {
     let ann = Client::admin();
     let shop = ann.shop_deployer().await;
