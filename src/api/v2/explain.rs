@@ -57,7 +57,7 @@ pub(super) async fn show(
                 .into_iter()
                 .filter(|name| view.keeps_earlier_secret(current, name));
             explanation.notes.extend(earlier.map(|name| {
-                format!("instances keep an earlier value of secret {name}; 'platformd restart {app}' gives them the current one")
+                format!("instances keep an earlier value of secret {name} since a rollback; correct the secret, or try its current value again with 'platformd restart {app}'")
             }));
         }
         let mut body = serde_json::json!(Explanation {
