@@ -22,7 +22,7 @@ use crate::store::StateStore;
 /// What the given file or directory has.
 pub(super) enum Given {
     /// With warnings.
-    Apps(Definition, Vec<String>),
+    Apps(Box<Definition>, Vec<String>),
     Project(Box<LoadedProject>),
 }
 
@@ -67,7 +67,7 @@ pub(super) fn read(path: &Path) -> Result<Given, ExitError> {
         let text = format!("{}: no app found; expected an object with \"id\" or \"apps\"", path.display());
         return Err(ExitError::new(exit_code::USAGE, text));
     }
-    Ok(Given::Apps(Definition { definitions, documents }, warnings))
+    Ok(Given::Apps(Box::new(Definition { definitions, documents }), warnings))
 }
 
 /// Deploys a Compose project through the API at `http`, and waits for its services. Fails only if the project is
