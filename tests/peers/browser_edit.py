@@ -54,6 +54,7 @@ PROCESS = {
     "killSelection": "OLDEST_FIRST",
     "unreachableStrategy": "disabled",
     "residency": {"taskLostBehavior": "RELAUNCH_AFTER_TIMEOUT", "relaunchEscalationTimeoutSeconds": 99},
+    "backup": {"before": "sync", "pauseSeconds": 20},
     "executor": "",
 }
 CONTAINER = {

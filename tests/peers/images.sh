@@ -12,7 +12,8 @@ source tests/peers/compose/hosts.bash
 source tests/peers/compose/builds.bash
 [ "${1:-}" = inside ] || install_and_isolate_builds tests/peers/images.sh
 
-start_machines_with_engines 0
+# shellcheck disable=SC2119 # No machine has containerd's image store.
+start_machines_with_engines
 start_three_masters
 check_builds
 check_scopes

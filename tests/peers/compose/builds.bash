@@ -22,7 +22,7 @@ install_and_isolate_builds() { # install_and_isolate_builds SCRIPT
     isolated_script=$1 isolate dockerd docker
 }
 
-start_machines_with_engines() { # start_machines_with_engines NUMBER...: these have containerd's image store; 0 for none
+start_machines_with_engines() { # start_machines_with_engines [NUMBER...]: these have containerd's image store
     local number
     unset DOCKER_CONTEXT PLATFORMD_URL "${!COMPOSE_@}"
     export DOCKER_CONFIG=$dir/.docker
