@@ -108,7 +108,8 @@ fn head(path: &str) -> Request<()> {
 
 async fn open(client: &SendRequest<Bytes>, path: &str, bytes: usize) -> Result<RecvStream, h2::Error> {
     let (response, mut stream) = client.clone().ready().await?.send_request(head(path), false)?;
-    stream.send_data(vec![7; bytes].into(), true)?;
+    // The proxy may have answered the head already, and closed the stream.
+    let _ = stream.send_data(vec![7; bytes].into(), true);
     Ok(timeout(DEADLINE, response).await.unwrap()?.into_body())
 }
 
