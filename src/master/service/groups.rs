@@ -80,11 +80,12 @@ impl ClusterService {
         edit.authorize(caller)?;
         let (state, access) = (self.store.snapshot(), caller.access.clone());
         let version = next_version(&state, Timestamp::from_millis(self.clock.now_millis()));
-        let service_ports = self.service_ports();
+        let (service_ports, keyring) = (self.service_ports(), self.keyring.clone());
         let work = move || {
             let edits = Edits::of_group(&state, &edit)?;
-            plan(&access, &state, &edits, &InstancesToKill::new(), version, service_ports)
-                .map(|planned| planned.plan)
+            let planned = plan(&access, &state, &edits, &InstancesToKill::new(), version, service_ports)?;
+            super::passwords::check_new_uses(&state, &keyring, &planned.changes)?;
+            Ok(planned.plan)
         };
         env::blocking(work).await
     }

@@ -97,7 +97,8 @@ async fn refuses_to_protect_an_app_with_unusable_passwords() {
     set_users(&api, "ann:$apr1$salt$hash").await.expect_status(201);
     let web = app("/web", &[("0_BASIC_AUTH", "users")]);
     let dry_run = json!({"definitions": [web], "dryRun": true});
-    for refused in [api.post("/v2/apps", web).await, api.post("/v1/definitions", dry_run).await] {
+    let of_group = api.put("/v2/groups?dryRun=true", json!({"apps": [web]})).await;
+    for refused in [api.post("/v2/apps", web).await, api.post("/v1/definitions", dry_run).await, of_group] {
         let text = refused.expect_status(422).text;
         assert!(text.contains("bcrypt") && !text.contains("salt"), "{text}");
     }
