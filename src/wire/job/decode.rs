@@ -75,7 +75,7 @@ fn not_valid(error: AppError) -> AppError {
     AppError::NotValid(violations.into_iter().map(explain).collect())
 }
 
-fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<DecodedJob> {
+pub(super) fn read_job(body: &Value, now: Timestamp, problems: &Problems) -> Option<DecodedJob> {
     let mut fields = Fields::open(body, "", problems)?;
     if !problems.fits("", fields.size(&[])) {
         return None;

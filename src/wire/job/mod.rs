@@ -5,6 +5,8 @@ mod encode;
 mod explain;
 mod run;
 mod skipped;
+#[cfg(test)]
+mod tests;
 
 pub use decode::{DecodedJob, decode_job, decode_schedule};
 pub use encode::{
