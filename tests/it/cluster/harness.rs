@@ -70,8 +70,16 @@ impl Cluster {
         };
         (0..masters).for_each(|n| cluster.start_master(n));
         (0..agents).for_each(|n| cluster.start_agent(n));
+        cluster.wait_for_masters();
         cluster.wait_for_agents(agents);
         cluster
+    }
+
+    /// A majority answers requests before the last master has learned that it is a member.
+    fn wait_for_masters(&self) {
+        for http in &self.http {
+            eventually("every master is ready", || get(http, "/ready").filter(|answer| answer.status == 200));
+        }
     }
 
     pub fn start_master(&mut self, n: usize) {

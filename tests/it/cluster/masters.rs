@@ -137,10 +137,6 @@ fn logs_outage_of_master_once() {
         cluster.masters[leader].as_ref().unwrap().text().matches(text).count()
     };
     // Masters that start late are also reported.
-    eventually("all masters respond", || {
-        (cluster.http.iter().all(|http| get(http, "/ready").is_some_and(|answer| answer.status == 200)))
-            .then_some(())
-    });
     let before = [lines(&cluster, "does not respond"), lines(&cluster, "responds again")];
     cluster.masters[standby].as_mut().unwrap().kill();
     eventually("the outage is logged", || (lines(&cluster, "does not respond") > before[0]).then_some(()));
