@@ -35,10 +35,9 @@ pub(super) const INPUTS_MAX: usize = 1024;
 const CONNECTION_EVENTS_MAX: usize = 64;
 /// Interval of the checks for used ports, for the container runtime and for disk pressure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Time to stop all tasks at shutdown, in addition to their longest kill grace period.
-const SHUTDOWN_MARGIN: Duration = Duration::from_secs(5);
-/// Time at shutdown to report and remove the stopped tasks.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to stop, report and remove all tasks at shutdown, in addition to their longest kill grace period. A busy Docker
+/// engine needs several seconds for each container and network.
+const SHUTDOWN_MARGIN: Duration = Duration::from_secs(30);
 
 pub(super) struct EventLoop {
     pub(super) core: AgentCore,
@@ -122,11 +121,15 @@ impl EventLoop {
                 }
                 LoopEvent::ShutdownRequested | LoopEvent::ShutdownTimedOut => break,
             }
-            shutdown_deadline = shutdown_deadline.map(|deadline| self.adjust_shutdown_deadline(deadline));
+            if shutdown_deadline.is_some() && self.is_shutdown_complete() {
+                break;
+            }
         }
         let live_tasks = self.core.live_task_count();
         if self.stop_tasks_on_shutdown && live_tasks > 0 {
             tracing::warn!(tasks = live_tasks, "shut down while tasks were still running");
+        } else if self.stop_tasks_on_shutdown && !self.core.has_no_tasks() {
+            tracing::warn!("shut down before all stopped tasks were removed; the next start removes them");
         }
         connection.abort();
         let _ = connection.await;
@@ -134,17 +137,10 @@ impl EventLoop {
         self.view.set_disconnected();
     }
 
-    /// Once all tasks have ended, waits up to [`CLEANUP_TIMEOUT`] until the leader acknowledges it and they are removed.
-    /// Without a leader, this happens after the next start of the agent.
-    fn adjust_shutdown_deadline(&self, deadline: Instant) -> Instant {
-        let now = Instant::now();
-        if self.core.live_task_count() > 0 {
-            deadline
-        } else if self.core.has_no_tasks() || !self.core.is_registered() {
-            now
-        } else {
-            deadline.min(now + CLEANUP_TIMEOUT)
-        }
+    /// A task is removed only after the leader has acknowledged its end. Without a leader, this happens after the next
+    /// start of the agent.
+    fn is_shutdown_complete(&self) -> bool {
+        self.core.has_no_tasks() || (self.core.live_task_count() == 0 && !self.core.is_registered())
     }
 
     async fn next_event(

@@ -6,6 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use platformd::domain::AppId;
 use platformd::testkit::image::{TestImage, docker};
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Cluster, Process, Response, eventually, get, http, running, task_ports};
 use super::readiness::run;
+use crate::docker_proxy::{DockerProxy, REMOVE, STOP};
 use crate::spawned::free_addresses;
 
 /// The image has bash, which resolves names and opens connections.
@@ -292,30 +294,29 @@ fn explains_why_agents_cannot_provide_the_network_and_refuses_equal_addresses() 
     assert!(refused.status == 422 && refused.body.contains("give it another id"), "{}", refused.body);
 }
 
+fn start_dev(state: &str, more: &[&str]) -> Process {
+    let resources = format!("cpus:4;mem:2048;{}", task_ports());
+    let addresses = ["--http", "127.0.0.1:0", "--cluster", "127.0.0.1:0", "--dns", &free_addresses(1)[0]];
+    Process::start(
+        &[["dev", "--data-dir", state, "--resources", &resources].as_slice(), &addresses, more].concat(),
+    )
+}
+
+#[track_caller]
+fn check_clean_stop(dev: &mut Process, state: &str) {
+    dev.signal(Signal::INT);
+    assert_eq!(dev.wait().code(), Some(0));
+    assert_eq!(networks(state), 0, "a network is left");
+    assert!(!Path::new(state).join("proxy.firewall").exists());
+}
+
 #[test]
 fn dev_connects_its_agents_through_the_proxy_or_else_with_aliases() {
     let Some(image) = image("dev") else { return };
     for (proxy, uses_aliases) in [("127.0.0.1", false), ("off", true)] {
         let dir = tempfile::tempdir().unwrap();
-        let (state, dns) = (dir.path().join("state").display().to_string(), free_addresses(1).remove(0));
-        let resources = format!("cpus:4;mem:2048;{}", task_ports());
-        let mut dev = Process::start(&[
-            "dev",
-            "--http",
-            "127.0.0.1:0",
-            "--cluster",
-            "127.0.0.1:0",
-            "--data-dir",
-            &state,
-            "--agents",
-            "2",
-            "--proxy",
-            proxy,
-            "--dns",
-            &dns,
-            "--resources",
-            &resources,
-        ]);
+        let state = dir.path().join("state").display().to_string();
+        let mut dev = start_dev(&state, &["--agents", "2", "--proxy", proxy]);
         let api = &dev.word_after("API      http://");
         let mut web = server(&image, "/shop/web", "web", 0);
         web["constraints"] = json!([["hostname", "IS", "localhost"]]);
@@ -325,10 +326,29 @@ fn dev_connects_its_agents_through_the_proxy_or_else_with_aliases() {
             (fetch(&web, "db", 81), networks(&state))
         }));
         let text = dev.text();
-        assert_eq!(dev.stop(Signal::INT), Some(0));
+        check_clean_stop(&mut dev, &state);
         assert_eq!(results.unwrap(), ("db".to_owned(), 1), "{text}");
         assert_eq!(text.contains("Docker's aliases"), uses_aliases, "{text}");
-        assert_eq!(networks(&state), 0);
-        assert!(!Path::new(&state).join("proxy.firewall").exists());
+    }
+}
+
+#[test]
+fn dev_waits_for_a_slow_engine_to_remove_its_containers_and_networks() {
+    let Some(image) = image("slow") else { return };
+    for call in [REMOVE, STOP] {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state").display().to_string();
+        let engine = DockerProxy::start(dir.path().join("docker.sock"));
+        let socket = engine.path().to_str().unwrap();
+        let mut dev = start_dev(&state, &["--agents", "1", "--proxy", "off", "--docker-socket", socket]);
+        let api = &dev.word_after("API      http://");
+        let mut web = server(&image, "/shop/web", "web", 0);
+        web["constraints"] = json!([]);
+        deploy(api, &[web]);
+        let filter = format!("name={}", container(api, "/shop/web"));
+        assert_eq!(networks(&state), 1);
+        engine.before(call, || std::thread::sleep(Duration::from_secs(9)));
+        check_clean_stop(&mut dev, &state);
+        assert_eq!(docker(&["ps", "--all", "--quiet", "--filter", &filter]).unwrap().trim(), "");
     }
 }
