@@ -64,6 +64,8 @@ SCRIPT
 # Fails unless every message is JSON, has its app, and has the severity of its stream.
 check() { # check NAME MESSAGES_OF_LONG_LINE
     wait_for 60 "last line of $1" grep -q '"message":"last"' "$dir/$1.txt"
+    # Lines keep their order only within a stream.
+    wait_for 60 "line on stderr of $1" grep -q '"message":"error"' "$dir/$1.txt"
     python3 - "$dir/$1.txt" "$1" "$2" <<'PYTHON'
 import json
 import sys
@@ -78,7 +80,8 @@ for line in open(file, encoding="utf-8", errors="replace"):
     texts[document["stream"]].append(document["message"])
 *parts, last = texts["stdout"]
 assert "".join(parts) == '0123456"€12345678x' * 2000, f"{name}: the long line is damaged"
-assert (len(parts), last, texts["stderr"]) == (int(count), "last", ["error"]), f"{name}: {len(parts)} parts"
+found = (len(parts), last, texts["stderr"])
+assert found == (int(count), "last", ["error"]), f"{name}: parts, last line and stderr are {found}"
 PYTHON
 }
 

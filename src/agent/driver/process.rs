@@ -242,6 +242,8 @@ impl ProcessDriver {
             if let Some(launch) = records::read::<LaunchRecord>(&dir, records::LAUNCH) {
                 launch.cgroups.remove();
             }
+            // Tells readers of the output that files may be missing from now on.
+            let _may_be_missing = std::fs::remove_file(dir.join(records::LOCK));
             task_dir::remove(&dir)
         })
         .await
@@ -315,10 +317,11 @@ impl TaskDriver for ProcessDriver {
     ) -> BoxFuture<'a, Result<OutputStream, DriverError>> {
         async move {
             let dir = self.task_dir(&handle.task)?;
-            if !dir.join(records::LAUNCH).exists() {
+            let read = process_output::read(dir.clone(), range).await;
+            // Checked after the files are open, since a removal that has begun may have left only some of them.
+            if !dir.join(records::LOCK).exists() {
                 return Err(DriverError::Missing);
             }
-            let read = process_output::read(dir, range).await;
             read.map_err(|error| DriverError::Failed(format!("cannot read the output: {error}")))
         }
         .boxed()

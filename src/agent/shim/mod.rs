@@ -28,6 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::command::run_command;
 use self::oom::{OomKills, OomWatch};
+use self::output::RotatingFile;
 use self::records::{ExitRecord, LaunchRecord, RunRecord};
 use self::user::User;
 use crate::driver::Ended;
@@ -200,11 +201,12 @@ fn supervise(dir: &Path, launch: &LaunchRecord, mut child: Child) -> Result<(), 
 
 /// Copies output in a thread. The receiver gets a message when both pipes are closed.
 fn copy_output(dir: &Path, child: &mut Child, bytes_max: u64) -> Option<mpsc::Receiver<()>> {
-    let (stdout, stderr) = (child.stdout.take()?, child.stderr.take()?);
+    // The files must exist when the agent learns of the start: a short task may be removed before a reader looks again.
+    let stdout = (child.stdout.take()?, RotatingFile::new(dir.join("stdout"), bytes_max));
+    let stderr = (child.stderr.take()?, RotatingFile::new(dir.join("stderr"), bytes_max));
     let (done, ended) = mpsc::channel();
-    let dir = dir.to_owned();
     let copier = move || {
-        output::copy(&dir, stdout, stderr, bytes_max);
+        output::copy(stdout, stderr);
         let _ = done.send(());
     };
     thread::Builder::new().name("output".to_owned()).stack_size(THREAD_STACK_BYTES).spawn(copier).ok()?;

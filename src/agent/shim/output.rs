@@ -18,11 +18,10 @@ pub const OUTPUT_BYTES_MAX: u64 = 10 << 20;
 /// Half the capacity of a pipe.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Returns once all writers have closed both pipes.
-pub(crate) fn copy(dir: &Path, stdout: impl Read + AsFd, stderr: impl Read + AsFd, bytes_max: u64) {
+/// Copies each pipe to its file. Returns once all writers have closed both pipes.
+pub(crate) fn copy(stdout: (impl Read + AsFd, RotatingFile), stderr: (impl Read + AsFd, RotatingFile)) {
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut stdout = Some((stdout, RotatingFile::new(dir.join("stdout"), bytes_max)));
-    let mut stderr = Some((stderr, RotatingFile::new(dir.join("stderr"), bytes_max)));
+    let (mut stdout, mut stderr) = (Some(stdout), Some(stderr));
     while stdout.is_some() || stderr.is_some() {
         let (out, err) =
             wait_until_readable(stdout.as_ref().map(|(pipe, _)| pipe), stderr.as_ref().map(|(pipe, _)| pipe));

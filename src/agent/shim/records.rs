@@ -3,7 +3,7 @@
 //! | file | written by | content |
 //! |---|---|---|
 //! | `launch` | agent | command, environment, user, limits |
-//! | `lock` | shim | locked while the shim runs |
+//! | `lock` | shim | locked while the shim runs; deleted before all other files |
 //! | `run` | shim | ids of the shim and of the running task |
 //! | `stopping` | agent | empty; exists during the grace period of a stop |
 //! | `exit` | shim | how the task ended, or why it was not started |

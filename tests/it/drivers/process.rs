@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
+use rustix::fs::{CWD, Mode, mkfifoat};
 use tokio_util::sync::CancellationToken;
 
 use platformd::agent::driver::cgroup::Cgroups;
 use platformd::agent::driver::combined::CombinedDriver;
 use platformd::agent::driver::process::{ProcessDriver, ProcessSettings};
-use platformd::agent::driver::{DriverError, OutputRange, TaskDriver, TaskHandle};
+use platformd::agent::driver::{DriverError, OutputRange, OutputStream, TaskDriver, TaskHandle};
 use platformd::domain::{AgentId, Process, Scalar, TaskId, TaskLaunch, Volume};
 
 use super::suite::{self, TestRuntime, clean_up, driver_suite, eventually, start, wait_for_end, within};
@@ -332,6 +334,62 @@ async fn rotates_task_output_without_running_agent() {
     assert!(newest.len() <= 10_000 && !before.is_empty() && before.len() <= 10_000);
     assert_eq!(read(dir.join("stderr")), "over\n");
     clean_up(&runtime.driver(), &handle).await;
+}
+
+const BOTH_STREAMS: &str = "echo out; echo err >&2";
+
+/// Expects the output of [`BOTH_STREAMS`].
+async fn assert_both_streams(output: OutputStream) {
+    let mut lines = within(output.try_concat()).await.unwrap();
+    lines.sort_by_key(|line| line.is_stderr);
+    assert_eq!(lines.iter().map(|line| &line.text).collect::<Vec<_>>(), ["out\n", "err\n"]);
+}
+
+#[tokio::test]
+async fn follower_gets_both_streams_of_short_task_on_slow_disk() {
+    let runtime = Processes::new();
+    let (driver, launch) = (runtime.driver(), runtime.launch(BOTH_STREAMS));
+    let dir = runtime.task_dir(&TaskHandle::of_launch(&launch));
+    std::fs::create_dir(&dir).unwrap();
+    // The shim cannot open this pipe, and so cannot create `stderr`, until the thread has opened it.
+    let (pipe, marks) = (runtime.dir.path().join("pipe"), dir.join("stderr.marks"));
+    mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR).unwrap();
+    std::os::unix::fs::symlink(&pipe, &marks).unwrap();
+    let slow_disk = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(1));
+        std::fs::File::options().read(true).write(true).open(pipe).unwrap()
+    });
+    let handle = start(&driver, &launch).await;
+    eventually("the shim creates stdout", || dir.join("stdout").exists().then_some(())).await;
+    std::fs::remove_file(marks).unwrap();
+    let range = OutputRange { follow: true, ..OutputRange::default() };
+    let output = within(driver.output(&handle, range)).await.unwrap();
+    wait_for_end(&driver, &handle).await;
+    clean_up(&driver, &handle).await;
+    assert_both_streams(output).await;
+    slow_disk.join().unwrap();
+}
+
+#[tokio::test]
+async fn output_is_whole_or_missing_while_task_is_removed() {
+    let runtime = Processes::new();
+    let driver = runtime.driver();
+    let handle = start(&driver, &runtime.launch(BOTH_STREAMS)).await;
+    wait_for_end(&driver, &handle).await;
+    // These files lengthen the time in which only some of the others exist.
+    for number in 0..3_000 {
+        std::fs::write(runtime.task_dir(&handle).join(number.to_string()), "").unwrap();
+    }
+    assert_both_streams(driver.output(&handle, OutputRange::default()).await.unwrap()).await;
+    let reading = async {
+        loop {
+            match driver.output(&handle, OutputRange::default()).await {
+                Err(DriverError::Missing) => return,
+                output => assert_both_streams(output.unwrap()).await,
+            }
+        }
+    };
+    tokio::join!(within(reading), clean_up(&driver, &handle));
 }
 
 #[tokio::test]
