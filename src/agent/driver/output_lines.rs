@@ -77,7 +77,23 @@ pub(super) async fn read_lines(
         lines.retain(|line| line.at.is_none() || line.at >= range.since);
         lines
     };
-    join(read_parts(OutputRange { follow: range.follow, tail, since })).map_ok(select).boxed()
+    let lines = join(read_parts(OutputRange { follow: range.follow, tail, since })).map_ok(select);
+    end_after_tail(lines.boxed(), range)
+}
+
+/// Omits the lines that were written after the beginning of the tail was found, unless `range` follows the output.
+pub(super) fn end_after_tail(output: OutputStream, range: OutputRange) -> OutputStream {
+    let Some(tail) = range.tail.filter(|_| !range.follow) else { return output };
+    let next = |(mut output, left): (OutputStream, usize)| async move {
+        if left == 0 {
+            return io::Result::Ok(None);
+        }
+        let Some(mut lines) = output.try_next().await? else { return Ok(None) };
+        lines.truncate(left);
+        let left = left - lines.len();
+        Ok(Some((lines, (output, left))))
+    };
+    stream::try_unfold((output, usize::try_from(tail).unwrap_or(usize::MAX)), next).boxed()
 }
 
 /// Finds a number of parts that contains the last `count` lines (`None` for all parts), and the number of earlier lines in
@@ -193,5 +209,19 @@ mod tests {
         let longer = format!("{}\n", "€".repeat(LINE_BYTES_MAX));
         let lines = read(&[part(1, false, &longer)], OutputRange::default()).await;
         assert_eq!((lines.len(), lines.concat()), (4, longer));
+    }
+
+    #[tokio::test]
+    async fn tail_omits_later_lines_unless_it_follows() {
+        for (follow, expected) in [(false, 1), (true, 2)] {
+            // The output has one more line each time it is read.
+            let written = std::cell::Cell::new(0);
+            let read_parts = |_| {
+                written.set(written.get() + 1);
+                stream::iter((0..written.get()).map(|at| Ok(vec![part(at, false, "tick\n")]))).boxed()
+            };
+            let output = read_lines(read_parts, OutputRange { follow, tail: Some(1), since: None }).await;
+            assert_eq!(output.try_concat().await.unwrap().len(), expected);
+        }
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
-use super::output_lines::LineJoiner;
+use super::output_lines::{LineJoiner, end_after_tail};
 use super::{OutputLine, OutputRange, OutputStream};
 use crate::shim::output::{MARK_BYTES, Mark, marks_path, rotated_path};
 use crate::shim::records;
@@ -51,7 +51,7 @@ pub(super) async fn read(dir: PathBuf, range: OutputRange) -> io::Result<OutputS
             }
         }
     });
-    Ok(parts.boxed())
+    Ok(end_after_tail(parts.boxed(), range))
 }
 
 /// Merges the lines of both streams.
@@ -290,6 +290,17 @@ mod tests {
         assert_eq!(read_all(dir.path(), range(None, since)).await, "err 4\nerr 4b\nout 5\n");
         assert_eq!(read_all(dir.path(), range(Some(1), since)).await, "out 5\n");
         assert_eq!(read_all(&dir.path().join("missing"), range(None, None)).await, "");
+    }
+
+    #[tokio::test]
+    async fn tail_omits_later_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut out = RotatingFile::new(dir.path().join("stdout"), 1_000);
+        write(&mut out, 1, "first\nlast\n");
+        let range = OutputRange { tail: Some(1), ..OutputRange::default() };
+        let parts = read(dir.path().to_owned(), range).await.unwrap();
+        write(&mut out, 2, "later\n");
+        assert_eq!(parts.map(|part| text(&part.unwrap())).collect::<String>().await, "last\n");
     }
 
     #[tokio::test]
