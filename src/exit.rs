@@ -3,7 +3,7 @@
 use crate::agent::{AgentError, DataDirError};
 use crate::cli::{ExitError, disk_advice, exit_code};
 use crate::raft::StartError;
-use crate::raft::backup::{FileError, RestoreError};
+use crate::raft::backup::RestoreError;
 use crate::settings::BadSetting;
 use crate::telemetry;
 
@@ -51,20 +51,6 @@ impl IntoExit for AgentError {
             }
             AgentError::DataDir(_) => ExitError::new(exit_code::DATA, format!("failed to {text}")),
         }
-    }
-}
-
-impl IntoExit for FileError {
-    fn into_exit(self) -> ExitError {
-        let advice = match &self {
-            FileError::Write { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-                "; create its directory".to_owned()
-            }
-            FileError::Write { source, .. } => format!("; {}", disk_advice(source)),
-            FileError::Read { .. } => "; expected a file from 'platformd backup save'".to_owned(),
-            FileError::Format { .. } | FileError::Occupied { .. } => String::new(),
-        };
-        ExitError::new(exit_code::FAILED, format!("{self}{advice}"))
     }
 }
 

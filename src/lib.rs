@@ -3,8 +3,8 @@
 //!
 //! This library serves only the tests and benchmarks of platformd. Any release may change it.
 
-// On other systems, the error in `main.rs` is then the only one.
-#![cfg(target_os = "linux")]
+// The client alone is all in its own crate.
+#![cfg(all(target_os = "linux", feature = "servers"))]
 // Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 

@@ -2,15 +2,17 @@
 
 use std::process::ExitCode;
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("platformd runs only on Linux; build and run it in a Linux virtual machine or container");
+#[cfg(not(unix))]
+compile_error!(
+    "platformd runs on Linux, and its client also on macOS; on Windows, use the Linux build in WSL"
+);
 
 // Allocation speed matters: a leader allocates a few small objects for every message of every agent.
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "servers"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-#[cfg(all(target_os = "linux", not(feature = "sim")))]
+#[cfg(all(target_os = "linux", feature = "servers", not(feature = "sim")))]
 fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().skip(1).collect();
     // One shim runs per process task: start it before anything else uses memory.
@@ -47,7 +49,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[cfg(all(target_os = "linux", not(feature = "sim")))]
+#[cfg(all(target_os = "linux", feature = "servers", not(feature = "sim")))]
 fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitError> {
     use platformd::commands;
     use platformd::daemon::Stop;
@@ -57,7 +59,13 @@ fn start(arguments: &[std::ffi::OsString]) -> Result<(), platformd::cli::ExitErr
     commands::run(commands::parse()?, &stop)
 }
 
-#[cfg(any(not(target_os = "linux"), feature = "sim"))]
+#[cfg(all(unix, not(all(target_os = "linux", feature = "servers"))))]
+fn main() -> ExitCode {
+    let ran = platformd_cli::program::alone::run(env!("VERSION_WITH_COMMIT"), std::env::args_os().collect());
+    ran.map_or_else(|error| error.report(), |()| ExitCode::SUCCESS)
+}
+
+#[cfg(any(not(unix), feature = "sim"))]
 fn main() -> ExitCode {
     ExitCode::FAILURE // The simulator uses the library only; see tests/sim.
 }

@@ -5,6 +5,7 @@
 // Tests may panic. clippy's allow-...-in-tests settings do not cover `cfg(all(test, ...))`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing))]
 
+pub mod backup_file;
 pub mod env;
 pub mod store;
 pub mod telemetry;

@@ -13,8 +13,10 @@ use futures_util::future::LocalBoxFuture;
 
 pub use self::secret_argument::SecretArgument;
 use self::task_flags::{parse_cpus, parse_mem};
+#[cfg(target_os = "linux")]
+use super::commands::lock;
 use super::commands::{
-    autoscale, changes, deploy, events, exec, files, import, kv, lock, logs, ps, status, top, update, volumes,
+    autoscale, changes, deploy, events, exec, files, import, kv, logs, ps, status, top, update, volumes,
 };
 use super::{ExitError, MasterAddress, OutputFormat};
 use platformd_core::domain::parse_duration;
@@ -266,6 +268,7 @@ pub enum AppCommand {
     ///
     /// Waits until the lock is free. Ends the command if the lock is lost, for example because no master can be reached.
     /// Exits with the exit code of the command.
+    #[cfg(target_os = "linux")]
     Lock {
         #[command(flatten)]
         master: MasterAddress,
@@ -581,6 +584,7 @@ pub(crate) fn run(
         }),
         AppCommand::Volumes(command) => Box::pin(volumes::run(command)),
         AppCommand::Kv(command) => Box::pin(kv::run(command)),
+        #[cfg(target_os = "linux")]
         AppCommand::Lock { master, flags } => {
             Box::pin(async move { lock::lock(&master.connect()?, &flags).await })
         }

@@ -23,6 +23,7 @@ pub(super) mod job_run;
 pub mod jobs;
 pub mod join_tokens;
 pub(super) mod kv;
+#[cfg(target_os = "linux")]
 pub(super) mod lock;
 pub mod login;
 pub(super) mod logs;
@@ -33,6 +34,7 @@ pub(super) mod ps;
 pub mod quotas;
 pub mod registries;
 pub(super) mod run;
+pub mod save_backup;
 pub mod secrets;
 pub mod settings;
 pub(super) mod status;

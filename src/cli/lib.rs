@@ -23,6 +23,7 @@ mod groups;
 mod local_images;
 mod old_masters;
 pub mod output;
+pub mod program;
 
 pub use self::args::{
     AppCommand, EventFlags, FollowFlags, ImportFlags, LogFlags, LogRange, PortFlag, RunFlags, UpdateFlags,

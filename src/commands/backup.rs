@@ -2,32 +2,23 @@
 
 pub mod secrets;
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use self::secrets::{KeyFiles, Purpose};
-use crate::cli::client::http::{MasterClient, get_stream};
+use crate::cli::commands::save_backup::{self, NO_VOLUMES, SaveFlags};
 use crate::cli::output::screen::confirm;
 use crate::cli::output::table::{count_of, rounded};
 use crate::cli::output::{now, print};
-use crate::cli::{ExitError, MasterAddress, exit_code};
+use crate::cli::{ExitError, exit_code};
 use crate::domain::Timestamp;
-use crate::env::text::is_standard_stream;
 use crate::exit::IntoExit;
-use crate::raft::backup::{self, BACKUP_BYTES_MAX, Backup, FormatError, Restored, Survivor};
+use crate::raft::backup::{self, Backup, Restored, Survivor};
 use crate::state::ClusterState;
 use crate::state::invariants::broken_invariants;
 
-/// Longest wait for the next part of a backup.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Maximum number of broken invariants that are printed.
 const INVARIANTS_MAX: usize = 10;
-
-const NO_VOLUMES: &str = "Volumes are not in a backup: their data stays on the agents.\n";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum RecoveryCommand {
@@ -50,16 +41,7 @@ pub enum RecoveryCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum BackupCommand {
-    /// Save the state of a running cluster to a file, without the data in volumes
-    Save {
-        #[command(flatten)]
-        master: MasterAddress,
-        /// File to write, or '-' for the standard output; an earlier backup in it is replaced
-        file: PathBuf,
-        /// Save the copy of the master in --url, which works without a leader but may lack the latest changes
-        #[arg(long)]
-        stale: bool,
-    },
+    Save(SaveFlags),
     /// Check a backup and show what it holds
     Verify {
         /// File with the backup, or '-' for the standard input
@@ -89,9 +71,7 @@ pub struct DataDir {
 
 pub async fn run(command: RecoveryCommand) -> Result<(), ExitError> {
     match command {
-        RecoveryCommand::Backup(BackupCommand::Save { master, file, stale }) => {
-            save(&master.connect()?, &file, stale).await
-        }
+        RecoveryCommand::Backup(BackupCommand::Save(flags)) => save_backup::run(flags).await,
         RecoveryCommand::Backup(BackupCommand::Verify { file, keys }) => verify(&file, &keys),
         RecoveryCommand::Backup(BackupCommand::Restore { file, dir, keys }) => {
             restore(&file, &dir.checked()?, &keys)
@@ -120,54 +100,8 @@ impl DataDir {
     }
 }
 
-async fn save(master: &MasterClient, file: &Path, stale: bool) -> Result<(), ExitError> {
-    let is_piped = is_standard_stream(file) || file == Path::new("/dev/stdout");
-    if is_piped && std::io::stdout().is_terminal() {
-        return Err(ExitError::new(exit_code::USAGE, "cannot write a backup to a terminal; name a file"));
-    }
-    let bytes = download(master, stale).await?;
-    backup::check(&bytes).map_err(|problem| not_saved(master, &format!("the response {problem}")))?;
-    if is_piped {
-        // A reader that ends early has no backup, so that is an error, too.
-        let mut output = std::io::stdout().lock();
-        let written = output.write_all(&bytes).and_then(|()| output.flush());
-        return written
-            .map_err(|error| not_saved(master, &format!("cannot write to the standard output: {error}")));
-    }
-    backup::write(file, &bytes).map_err(IntoExit::into_exit)?;
-    print(&format!("Saved {} to {}.\n{NO_VOLUMES}", count_of(bytes.len() as u64, "byte"), file.display()))
-}
-
-async fn download(master: &MasterClient, stale: bool) -> Result<Vec<u8>, ExitError> {
-    let mut response = get_stream(master, if stale { "/v1/backup?stale=true" } else { "/v1/backup" }).await?;
-    let status = response.status;
-    if status == hyper::StatusCode::NOT_FOUND {
-        return Err(not_saved(master, "it has no backups; check --url, or upgrade the masters"));
-    }
-    if !status.is_success() {
-        let advice = if status.is_server_error() && !stale { " (--stale needs no leader)" } else { "" };
-        let error =
-            response.read(master).await?.check(master).err().map(|error| error.message).unwrap_or_default();
-        return Err(ExitError::new(exit_code::FAILED, format!("{error}{advice}")));
-    }
-    let mut bytes = Vec::new();
-    while bytes.len() as u64 <= BACKUP_BYTES_MAX {
-        match timeout(PART_TIMEOUT, response.next_chunk()).await {
-            Ok(Ok(Some(part))) => bytes.extend_from_slice(&part),
-            Ok(Ok(None)) => return Ok(bytes),
-            Ok(Err(error)) => return Err(not_saved(master, &format!("{error:#}; try again"))),
-            Err(_) => return Err(not_saved(master, "the transfer has stalled; try again")),
-        }
-    }
-    Err(not_saved(master, &format!("the response {}", FormatError::TooLarge)))
-}
-
-fn not_saved(master: &MasterClient, why: &str) -> ExitError {
-    ExitError::new(exit_code::FAILED, format!("nothing was saved from master {}: {why}", master.url))
-}
-
 fn verify(file: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
-    let mut backup = Backup::load(file).map_err(IntoExit::into_exit)?;
+    let mut backup = Backup::load(file)?;
     print(&describe_backup(&backup))?;
     if print_broken_invariants(&backup.state)? {
         let text = "the file is intact, but the state in it is inconsistent; please report this with the lines above";
@@ -178,7 +112,7 @@ fn verify(file: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
 }
 
 fn restore(file: &Path, dir: &Path, keys: &KeyFiles) -> Result<(), ExitError> {
-    let mut backup = Backup::load(file).map_err(IntoExit::into_exit)?;
+    let mut backup = Backup::load(file)?;
     let (description, created_at) = (describe_backup(&backup), backup.created_at);
     // The cluster ran with this state, and there may be no other.
     print_broken_invariants(&backup.state)?;

@@ -4,20 +4,18 @@
 
 pub mod backup;
 pub mod doctor;
-mod help;
 pub mod install;
 #[cfg(test)]
 mod tests;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::Subcommand;
 
 use crate::agent::AllowSource;
-use crate::cli::args::other_tools;
-use crate::cli::output::print_bytes;
-use crate::cli::{ClientCommand, ExitError, disk_advice, exit_code};
+use crate::cli::program::{Arguments, ManualCommand};
+use crate::cli::{ClientCommand, ExitError, exit_code};
 use crate::daemon::{self, Stop};
 use crate::settings::{
     AgentFlags, AgentSettings, DevFlags, DevSettings, MasterFlags, MasterSettings, ProxyFlags, SettingsFile,
@@ -34,24 +32,6 @@ pub enum Command {
     Agent(AgentSettings),
     Dev(DevSettings),
     Local(LocalCommand),
-}
-
-#[derive(Debug, Parser)]
-#[command(
-    name = "platformd",
-    version = env!("VERSION_WITH_COMMIT"),
-    about = "Run containers and processes on a cluster of your own machines",
-    after_help = "Start with 'platformd dev': a whole cluster on this machine.\n\
-                  Every master serves the documentation, for example at http://localhost:8080/ui/docs/.",
-    max_term_width = 100,
-    arg_required_else_help = true
-)]
-struct Arguments {
-    /// Read settings from a TOML file: tables master, agent and dev, with flags as keys
-    #[arg(long, global = true, env = "PLATFORMD_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(subcommand)]
-    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -76,13 +56,8 @@ pub enum LocalCommand {
     Install(install::InstallCommand),
     #[command(flatten)]
     Recovery(backup::RecoveryCommand),
-    /// Print completions for a shell, such as: source <(platformd completions bash)
-    Completions { shell: clap_complete::Shell },
-    /// Write a man page for each command, such as: platformd man /usr/local/share/man/man1
-    Man {
-        /// Directory, which must exist
-        dir: PathBuf,
-    },
+    #[command(flatten)]
+    Manual(ManualCommand),
     /// Forward traffic from service ports to instances; started by agents
     #[command(hide = true)]
     Proxy(ProxyFlags),
@@ -105,12 +80,7 @@ pub fn parse() -> Result<Command, ExitError> {
 
 /// [`parse`] for other arguments; the first is the program's name.
 pub fn parse_from(arguments: impl IntoIterator<Item = OsString>) -> Result<Command, ExitError> {
-    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    other_tools::add_default_list_subcommand(&mut arguments);
-    let matches = command().try_get_matches_from(&arguments);
-    let parsed = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
-    let parsed =
-        parsed.map_err(|error| other_tools::usage_error(arguments.get(1..).unwrap_or_default(), &error))?;
+    let parsed = Arguments::<CliCommand>::parse(command(), arguments.into_iter().collect())?;
     let file = match parsed.command {
         // The proxy must start even if the file has become invalid, and `doctor` reports that.
         CliCommand::Local(LocalCommand::Proxy(_) | LocalCommand::Install(_)) => SettingsFile::default(),
@@ -156,8 +126,7 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
             LocalCommand::Recovery(command) => {
                 daemon::main_runtime()?.block_on(Box::pin(backup::run(command)))
             }
-            LocalCommand::Completions { shell } => print_completions(shell),
-            LocalCommand::Man { dir } => write_man_pages(&dir),
+            LocalCommand::Manual(manual) => manual.run(self::command()),
             LocalCommand::Proxy(flags) => daemon::serve_proxy(flags, stop),
             LocalCommand::Hello { port } => crate::hello::serve(port).map_err(|error| {
                 ExitError::new(
@@ -169,30 +138,12 @@ pub fn run(command: Command, stop: &Stop) -> Result<(), ExitError> {
     }
 }
 
-/// Prints a script that completes commands and flags in `shell`.
-fn print_completions(shell: clap_complete::Shell) -> Result<(), ExitError> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), "platformd", &mut script);
-    print_bytes(&script)
-}
-
-/// Writes a man page for each command to `dir`.
-fn write_man_pages(dir: &Path) -> Result<(), ExitError> {
-    let written = clap_mangen::generate_to(command(), dir);
-    written.map_err(|error| {
-        let text = format!("cannot write man pages to {}: {error}; {}", dir.display(), disk_advice(&error));
-        ExitError::new(exit_code::FAILED, text)
-    })
-}
-
 /// Commands that users run until a signal stops them.
 const SERVERS: [&str; 3] = ["master", "agent", "dev"];
 
 /// The command tree. The help of servers explains environment variables once instead of listing them for each flag.
 fn command() -> clap::Command {
-    let command = Arguments::command();
-    let template = help::template(&command);
-    command.help_template(template).mut_subcommands(|command| {
+    Arguments::<CliCommand>::tree(env!("VERSION_WITH_COMMIT")).mut_subcommands(|command| {
         if !SERVERS.contains(&command.get_name()) {
             return command;
         }

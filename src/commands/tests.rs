@@ -22,7 +22,7 @@ fn defines_valid_command_tree() {
 
 #[test]
 fn maps_every_setting_to_environment_variable() {
-    for subcommand in Arguments::command().get_subcommands() {
+    for subcommand in command().get_subcommands() {
         for argument in subcommand.get_arguments().filter(|argument| !argument.is_positional()) {
             let Some(long) = argument.get_long() else { continue };
             let is_setting = SERVERS.contains(&subcommand.get_name()) && long != "config"
@@ -162,4 +162,19 @@ fn explains_arguments_of_other_tools() {
         assert!(error.code == exit_code::USAGE && error.message.contains(expected), "{line}: {error}");
     }
     parse("platformd run --memory 1g busybox").unwrap();
+}
+
+#[test]
+fn lists_each_command_once_in_one_line() {
+    let mut command = command();
+    command.build();
+    let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+    let mut expected: Vec<&str> = visible.map(clap::Command::get_name).collect();
+    let lines = crate::cli::program::help::GROUPS.iter().flat_map(|(_, commands)| *commands);
+    let mut listed: Vec<&str> = lines.clone().map(|(name, _)| *name).collect();
+    expected.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, expected);
+    assert_eq!(lines.filter(|(_, summary)| summary.len() > 64).count(), 0);
+    assert!(!command.render_help().to_string().contains("(Linux)"));
 }

@@ -96,6 +96,7 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 
 /// Allocates the first `bytes` of a file without changing its size, so that they can be written on a full disk. Does nothing
 /// on file systems that cannot, and in the simulator.
+#[cfg(target_os = "linux")]
 pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     #[cfg(not(feature = "sim"))]
     return match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes) {

@@ -13,8 +13,9 @@ pub mod injected_bugs;
 pub mod net;
 pub mod open_files;
 pub mod private_file;
-#[cfg(not(feature = "sim"))]
+#[cfg(all(target_os = "linux", not(feature = "sim")))]
 pub mod process;
+#[cfg(target_os = "linux")]
 pub mod process_identity;
 pub mod tasks;
 pub mod text;

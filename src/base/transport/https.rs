@@ -31,7 +31,7 @@ impl HttpsConnector {
     pub fn new(ca_file: Option<&Path>) -> io::Result<Self> {
         match ca_file {
             Some(file) => Self::trusting(&read_pem_file(file, CA_FILE_BYTES_MAX).map_err(io::Error::other)?),
-            None => Self::with_roots(rustls_native_certs::load_native_certs().certs),
+            None => Self::with_roots(system_certificates()?),
         }
     }
 
@@ -59,6 +59,20 @@ impl HttpsConnector {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         self.0.connect(name, stream).await
     }
+}
+
+#[cfg(not(target_os = "macos"))]
+fn system_certificates() -> io::Result<Vec<CertificateDer<'static>>> {
+    Ok(rustls_native_certs::load_native_certs().certs)
+}
+
+/// The file lacks what users have added to their keychains.
+#[cfg(target_os = "macos")]
+fn system_certificates() -> io::Result<Vec<CertificateDer<'static>>> {
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty());
+    let file = named.as_ref().map_or(Path::new("/etc/ssl/cert.pem"), Path::new);
+    let certificates = read_pem_file(file, CA_FILE_BYTES_MAX).and_then(|text| pem::certificates(&text));
+    certificates.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
 }
 
 /// Why a client has ended a handshake.

@@ -7,6 +7,7 @@ mod file;
 mod restore;
 mod survivor;
 
-pub use file::{BACKUP_BYTES_MAX, Backup, FileError, FormatError, check, encode, read, write};
+pub use file::{Backup, encode};
+pub use platformd_base::backup_file::{BACKUP_BYTES_MAX, FileError, FormatError, check, read, write};
 pub use restore::{RestoreError, Restored, restore};
 pub use survivor::{Contents, Survivor};
