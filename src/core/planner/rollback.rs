@@ -151,6 +151,7 @@ pub fn rollout_failure(
     let counts = rollout_counts(state, app, now);
     if matches!(rollout.phase, RolloutPhase::Canary | RolloutPhase::Baking) {
         let new = state.app_instances(app).filter(|row| row.is_counted() && !state.is_outdated(row));
+        let new = new.filter(|row| !restarts_after_failure(state, rollout, row));
         let starting: Vec<Timestamp> = new.filter_map(|row| grace_period_end(row, now)).collect();
         let lost =
             counts.new.saturating_sub(counts.new_ready + u32::try_from(starting.len()).unwrap_or(u32::MAX));
@@ -207,6 +208,16 @@ fn slow_start(state: &ClusterState, app: &AppId) -> Option<String> {
          upgradeStrategy.deadlineSeconds",
         task.hostname
     ))
+}
+
+/// Whether the previous task of an instance has failed in this phase. The scheduler may replace a failed task before the
+/// planner has seen it.
+fn restarts_after_failure(state: &ClusterState, rollout: &Rollout, row: &InstanceRow) -> bool {
+    let previous = row.task.as_ref().filter(|task| task.is_live()).and_then(|task| task.id.previous());
+    let Some((previous, failures)) = previous.zip(state.failures.get(&rollout.deployment)) else {
+        return false;
+    };
+    row.pending_since >= rollout.phase_since && failures.tasks.iter().any(|failed| failed.task == previous)
 }
 
 /// End of the grace period of an instance that is starting, or whose task ended for an external reason such as a
