@@ -107,7 +107,8 @@ def check_version(fault: str) -> None:
     mode, name = "grpc" if fault.startswith("grpc") else "http", f"fault-{fault}"
     # The canary ends after 30 s, so a later verdict would let the version pass.
     strategy = {"upgradeStrategy": {"canary": {"share": 10, "seconds": 30}}}
-    deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 none", mode) | strategy)
+    # Without a check that can time out: an upgrade skips its canary while no old instance is healthy.
+    deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 none", mode) | strategy | {"healthChecks": []})
     with channel_to(f"{name}.test") as channel, load(lambda: call(channel, 2) if mode == "grpc" else get(f"{name}.test", 2)):
         started_at = time.monotonic()
         output = deploy(an_app(name, f"exec {PROGRAM} {mode} $PORT0 {fault}", mode) | strategy, code=6)
