@@ -78,6 +78,8 @@ class Browser:
                     raise
             time.sleep(0.1)
         self.save("failure")
+        shown = self.call("POST", "/execute/sync", {"script": "return document.body.innerText", "args": []})
+        print("the page shows:", " ".join(shown.split())[:1500], flush=True)
         raise SystemExit(f"error: {'missing' if is_there else 'still there'} after {seconds} s: {path}; see failure.png")
 
     def text(self, text, **options):
@@ -94,7 +96,7 @@ class Browser:
                     raise
 
     def press(self, text, within="//main"):
-        self.click(f"{within}//*[self::a or self::button][starts-with(normalize-space(), {json.dumps(text)})]")
+        self.click(f"{within}//*[self::a or self::button][not(@disabled)][starts-with(normalize-space(), {json.dumps(text)})]")
 
     def fill(self, label, value):
         field = self.wait(f"//*[@id=//label[normalize-space()={json.dumps(label)}]/@for]")
@@ -147,12 +149,15 @@ def deploy_and_roll_back(browser, master):
     browser.press("Edit", within="//main//*[@role='navigation']")
     browser.fill("Environment", "GREETING=good evening")
     browser.press("Deploy")
+    # The form does not show the failed upgrade either.
+    browser.wait("//main//h2[.='Your changes']", is_there=False)
     browser.text("The upgrade to", is_there=False)
     browser.wait(f"{HEALTHY}[.='healthy']")
     browser.wait(RUNNING)
     greeting = lambda: send("GET", f"{master}/v2/apps/shop/web")["app"]["env"].get("GREETING")
     assert greeting() == "good evening", greeting()
     browser.press("Versions")
+    browser.wait("//main//ol/li[1]//small[.='env']")
     browser.click("//main//ol/li[2]/button")
     browser.save("versions")
     browser.press("Roll back to")
