@@ -103,9 +103,10 @@ fn peers_run_side_by_side_and_print_whole_output() {
 #[test]
 fn peers_fail_if_one_script_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let mut peers = start_peers(dir.path(), &["exit 3", "true", "true"]);
+    let mut peers = start_peers(dir.path(), &["echo the cause; exit 3", "true", "true"]);
     assert_eq!(peers.wait().code(), Some(1), "{}", peers.text());
     assert!(peers.text().contains(&format!("error: failed: {}/0", dir.path().display())), "{}", peers.text());
+    assert_eq!(peers.text().matches("the cause").count(), 2, "repeated at the end: {}", peers.text());
 }
 
 #[test]

@@ -3,6 +3,8 @@
 # full/backups.sh has containers, PostgreSQL and more faults. Exits with 77 without Debian's packages or conda-forge.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+# Volumes need a disk: on tmpfs, writes through mmap do not move the times of a file.
+export TMPDIR=/var/tmp
 # shellcheck source=tests/peers/common.bash
 source tests/peers/common.bash
 # shellcheck source=tests/peers/backups.bash

@@ -52,7 +52,7 @@ wait_for() { # wait_for SECONDS WHAT COMMAND...
 
 # Runs a command while no other script runs one under the same name. Installers share caches and databases.
 exclusively() { # exclusively NAME COMMAND...
-    { flock 9 && "${@:2}" 9>&-; } 9>>"${TMPDIR:-/tmp}/platformd-test-$UID-$1.lock"
+    { flock 9 && "${@:2}" 9>&-; } 9>>"/tmp/platformd-test-$UID-$1.lock"
 }
 
 # Installs packages of Debian unless CHECK succeeds, and fails if it still does not. CHECK runs under the lock, too, because
