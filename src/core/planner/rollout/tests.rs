@@ -1,5 +1,7 @@
 //! Upgrades from start to end: phases, failures and rollbacks.
 
+mod crashes;
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -321,27 +323,6 @@ fn returns_requests_to_kept_instances_when_new_ones_fail() {
     cluster.settle();
     assert!(cluster.counted_instances("/web").iter().all(|id| !old.contains(id)));
     assert!(cluster.state.deployments.is_empty());
-}
-
-#[test]
-fn rolls_back_crash_even_if_the_instance_restarts_before_the_next_plan() {
-    let canary = Some(Canary { share: 10, duration: Some(30 * SECOND), min_requests: None });
-    for options in [
-        RolloutOptions { canary, ..Default::default() },
-        RolloutOptions { bake: Some(30 * SECOND), ..Default::default() },
-    ] {
-        let (mut cluster, old) = running(&web(1));
-        cluster.deploy(&web(1).cmd("new").rollout(options));
-        let new = start_new(&mut cluster, &old);
-        cluster.settle();
-        cluster.report_state(&new[0], TaskState::Failed);
-        cluster.advance_time(2 * SECOND);
-        cluster.place();
-        assert!(cluster.row(&new[0]).is_live());
-        cluster.plan();
-        let reason = "only 0 of 1 new instances are still ready".to_owned();
-        assert_eq!(last_outcome(&cluster), DeploymentOutcome::Failed { reason });
-    }
 }
 
 fn pause_or_resume(deployment: &DeploymentId, is_paused: bool) -> Command {
