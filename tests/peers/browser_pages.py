@@ -66,12 +66,14 @@ def send_requests(port):
 
 
 def start_apps(pages, port):
-    check = {"protocol": "HTTP", "path": "/health", "intervalSeconds": 2, "timeoutSeconds": 1}
+    check = {"protocol": "HTTP", "path": "/health", "intervalSeconds": 2}
     web = {"cmd": SAMPLE_APP, "instances": 2, "portDefinitions": [{"port": port}], "healthChecks": [check]}
     strategy = {"minReadySeconds": 0, "canary": {"share": 50}}
     pages.api("PUT", "/v2/apps/shop/web", {**SMALL, **web, "upgradeStrategy": strategy})
     chatter = f'echo "{HOSTILE}"; for n in 1 2 3 4 5 6; do echo "line $n"; sleep 0.3; done; printf "ERROR \\033[1;32mgave\\033[0m up\\n"; exec sleep 1000'
     pages.api("PUT", "/v2/apps/shop/worker", {**SMALL, "cmd": chatter, "instances": 2, "upgradeStrategy": {"minReadySeconds": 1}})
+    # Earlier requests would get 503, and count as errors of the app.
+    until("healthy instances", lambda: pages.api("GET", "/v2/apps/shop/web")["app"]["tasksHealthy"] == 2)
     threading.Thread(target=send_requests, args=[port], daemon=True).start()
 
 

@@ -103,17 +103,19 @@ def start_cluster():
     until("three agents", lambda: api("GET", "/v1/status")["agents"].get("ready") == 3)
 
 
-def server(port, metrics, **others):
-    check = {"protocol": "HTTP", "path": "/health", "intervalSeconds": 2, "timeoutSeconds": 1, "maxConsecutiveFailures": 0}
+def start_server(app, port, metrics, **others):
+    """Waits for the deployment, because earlier requests get 503, which counts as an error of the app."""
+    check = {"protocol": "HTTP", "path": "/health", "intervalSeconds": 2, "maxConsecutiveFailures": 0}
     ports = [{"port": port, "name": "metrics" if metrics else "http"}]
-    return {**SMALL, "cmd": SAMPLE_APP, "portDefinitions": ports, "healthChecks": [check], **others}
+    # The slow start exposes requests that are sent too early.
+    api("PUT", f"/v2/apps{app}", {**SMALL, "cmd": f"sleep 2; {SAMPLE_APP}", "portDefinitions": ports, "healthChecks": [check], **others})
+    until(f"the deployment of {app}", lambda: not any(app in it["affectedApps"] for it in api("GET", "/v2/deployments")))
 
 
-def send_requests():
+def send_requests(port):
     while True:
-        for port in [good_port, bad_port]:
-            with contextlib.suppress(OSError):
-                urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=5).close()
+        with contextlib.suppress(OSError):
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=5).close()
         time.sleep(0.1)
 
 
@@ -130,20 +132,20 @@ def run_job(name, command):
 
 
 def start_good_apps():
-    api("PUT", "/v2/apps/web", server(good_port, True, upgradeStrategy={"minReadySeconds": 0}))
+    start_server("/web", good_port, True, upgradeStrategy={"minReadySeconds": 0})
     run_job("report", "true")
-    threading.Thread(target=send_requests, daemon=True).start()
+    threading.Thread(target=send_requests, args=[good_port], daemon=True).start()
     until("all targets", lambda: has_value('sum(up{cluster="dc1"})', 7) and has_value("count(up)", 7))
     until("the app's own metric", lambda: has_value('sample_answer{app="/web"}', 42))
-    until("the end of the deployment", lambda: not api("GET", "/v2/deployments"))
     until("no alerts", lambda: not firing())
     print("found 3 masters, 3 agents and an app; no alert fires")
 
 
 def break_apps():
     api("PUT", "/v2/apps/web", {"cmd": "exit 1", "backoffSeconds": 0})
-    api("PUT", "/v2/apps/errors", server(bad_port, False, env={"FAIL": "1"}))
-    api("PUT", "/v2/apps/stuck", server(stuck_port, False, env={"HANG": "1"}))
+    start_server("/errors", bad_port, False, env={"FAIL": "1"})
+    threading.Thread(target=send_requests, args=[bad_port], daemon=True).start()
+    start_server("/stuck", stuck_port, False, env={"HANG": "1"})
     for _ in range(5):
         threading.Thread(target=give_up_requests, daemon=True).start()
     api("PUT", "/v2/apps/crash", {**SMALL, "cmd": "exit 1", "backoffSeconds": 2, "backoffFactor": 1})
