@@ -88,11 +88,7 @@ pub async fn start(settings: RaftSettings, clock: Arc<dyn Clock>) -> Result<Raft
     let log_reader = log.reader();
 
     let address_book = Arc::new(AddressBook::default());
-    let clients = ClientFactory {
-        address_book: Arc::clone(&address_book),
-        security: settings.security.clone(),
-        timing,
-    };
+    let clients = ClientFactory::new(Arc::clone(&address_book), settings.security.clone(), timing);
     let raft = Raft::new(dir.node, config, clients, log, state_machine.with_disk(disk.clone())).await;
     let raft = raft.map_err(|error| {
         published.too_new().map_or_else(|| StartError::Raft(error.to_string()), StartError::TooNew)

@@ -9,7 +9,7 @@
 //! * Upgrades of masters: `level`, `way_back`
 //! * Leader election, lease and leadership transfer: `leadership`, `leader_contact`, `leader_loss`, `handle`
 //! * Write-ahead log, snapshots, state machine: `log_store`, `wal`, `disk_space`, `snapshots`, `state_machine`
-//! * Communication between masters: `network`, `pipeline`, `snapshot_transfer`, `server`, `messages`, `records`
+//! * Communication between masters: `network`, `pipeline`, `log_loss`, `snapshot_transfer`, `server`, `messages`, `records`
 //!
 //! This crate is a part of platformd, and serves only its binary and tests. Any release may change it.
 
@@ -29,6 +29,7 @@ mod leader_loss;
 mod leadership;
 mod level;
 mod local_node;
+mod log_loss;
 mod log_store;
 mod membership;
 mod membership_status;

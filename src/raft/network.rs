@@ -5,6 +5,7 @@
 //!
 //! openraft's limits for a request are shorter than a round trip may be, so [`RaftTiming::lease`] replaces them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use sync_wrapper::SyncWrapper;
 use tokio::time::{Instant, timeout};
 
 use super::address_book::AddressBook;
+use super::log_loss::LogLoss;
 use super::messages::{AppendReply, Reply, ReplyEnvelope, Request, RequestEnvelope};
 use super::settings::RaftTiming;
 use super::snapshots::SnapshotFile;
@@ -41,16 +43,23 @@ type Responses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>;
 
 /// Creates a [`Client`] for each peer.
 pub(crate) struct ClientFactory {
-    pub(crate) address_book: Arc<AddressBook>,
-    pub(crate) security: Security,
-    pub(crate) timing: RaftTiming,
+    address_book: Arc<AddressBook>,
+    security: Security,
+    timing: RaftTiming,
+    /// By the id of the peer.
+    log_losses: BTreeMap<u64, Arc<LogLoss>>,
 }
 
 impl ClientFactory {
-    fn client(&self, target: u64, node: &MasterNode, is_heartbeat: bool) -> Client {
+    pub(crate) fn new(address_book: Arc<AddressBook>, security: Security, timing: RaftTiming) -> Self {
+        Self { address_book, security, timing, log_losses: BTreeMap::new() }
+    }
+
+    fn client(&mut self, target: u64, node: &MasterNode, is_heartbeat: bool) -> Client {
         let address_book = Arc::clone(&self.address_book);
         let (security, reply_timeout) = (self.security.clone(), self.timing.lease());
-        let peer = Peer { target, reply_timeout, recorded: node.clone(), address_book, security };
+        let log_loss = Arc::clone(self.log_losses.entry(target).or_default());
+        let peer = Peer { target, reply_timeout, recorded: node.clone(), address_book, security, log_loss };
         Client { peer, session: None, outage: is_heartbeat.then(Outage::default) }
     }
 }
@@ -76,6 +85,7 @@ pub(crate) struct Peer {
     recorded: MasterNode,
     address_book: Arc<AddressBook>,
     security: Security,
+    log_loss: Arc<LogLoss>,
 }
 
 impl Peer {
@@ -86,6 +96,14 @@ impl Peer {
 
     pub(crate) async fn connect(&self) -> io::Result<Connection> {
         self.security.dial(&self.address(), Purpose::Masters).await
+    }
+
+    /// Call it for every reply to a heartbeat or to log entries that were sent with `vote`.
+    pub(crate) fn on_append_reply(&self, vote: Vote, reply: &AppendReply) {
+        if self.log_loss.record(vote.leader_id().term, reply) {
+            let master = self.address();
+            tracing::warn!(master, "master has lost the end of its log; sending it again. Check its disk");
+        }
     }
 }
 
@@ -202,20 +220,16 @@ impl RaftNetworkV2<TypeConfig> for Client {
         if let Some(outage) = &mut self.outage {
             outage.on_request(&self.peer);
         }
+        let vote = rpc.vote;
         let reply = self.call(Request::Append(rpc.into())).await?;
         if let Some(outage) = &mut self.outage {
             outage.on_reply(&self.peer);
-            // A heartbeat names the last entry that the follower has acknowledged.
-            if matches!(reply, Reply::Append(AppendReply::Conflict(_))) {
-                let master = self.peer.address();
-                tracing::warn!(
-                    master,
-                    "master has lost the end of its log; sending it again. Check its disk"
-                );
-            }
         }
         match reply {
-            Reply::Append(reply) => Ok(reply.into()),
+            Reply::Append(reply) => {
+                self.peer.on_append_reply(vote, &reply);
+                Ok(reply.into())
+            }
             other => Err(unreachable(&unexpected(&other))),
         }
     }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::messages::{AppendReply, AppendRequest, Request, RequestEnvelope};
 use super::network::{Peer, unreachable};
 use super::records::entry_bytes;
-use super::types::TypeConfig;
+use super::types::{TypeConfig, Vote};
 use platformd_base::env;
 use platformd_base::transport::{ConnectionReceiver, ConnectionSender};
 
@@ -50,6 +50,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
     let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
+    let vote = first.vote;
     let (mut sender, receiver) = peer.connect().await.map_err(|error| unreachable(&error))?.split();
     let begin = async {
         sender
@@ -62,7 +63,7 @@ where
     begun.map_err(|error| unreachable(&error))?;
     let progress = Arc::new(Progress { sent: AtomicU64::new(1), ..Progress::default() });
     let sending = AbortOnDrop(env::spawn(forward(input, sender, Arc::clone(&progress))));
-    let acks = Acknowledgements { receiver, limit, progress, received: 0, _sending: sending };
+    let acks = Acknowledgements { peer, vote, receiver, limit, progress, received: 0, _sending: sending };
     Ok(Box::pin(stream::unfold(Some(acks), next)))
 }
 
@@ -82,6 +83,9 @@ where
 }
 
 struct Acknowledgements {
+    peer: Peer,
+    /// The same for all batches of a stream.
+    vote: Vote,
     receiver: ConnectionReceiver,
     /// Longest wait for an acknowledgement.
     limit: Duration,
@@ -123,6 +127,7 @@ async fn next(acks: Option<Acknowledgements>) -> Option<(Item, Option<Acknowledg
     let mut acks = acks?;
     match acks.receive().await {
         Ok(Some(reply)) => {
+            acks.peer.on_append_reply(acks.vote, &reply);
             let result = AppendResult::from(reply);
             let rest = result.is_ok().then_some(acks);
             Some((Ok(result), rest))

@@ -85,17 +85,41 @@ fn elects_a_leader_with_syncs_of_300_ms() {
 fn follower_that_lost_the_end_of_its_log_catches_up() {
     let mut cluster = Cluster::start(3, 0, "process");
     let leader = cluster.leader();
-    let (api, follower) = (cluster.http[leader].clone(), (leader + 1) % 3);
+    let (api, follower, third) = (cluster.http[leader].clone(), (leader + 1) % 3, (leader + 2) % 3);
+    let wait_for_key = |cluster: &Cluster, master: usize, key: &str| {
+        eventually(&format!("master {master} has {key}"), || {
+            has_key(&cluster.http[master], key).then_some(())
+        });
+    };
+    let warnings = |cluster: &Cluster, master: usize| {
+        let text = cluster.masters[leader].as_ref().unwrap().text();
+        let losses = text.lines().filter(|line| line.contains("has lost the end of its log"));
+        losses.filter(|line| line.contains(&cluster.cluster[master])).count()
+    };
     put_key(&api, "first", "1");
-    eventually("the follower has the first key", || has_key(&cluster.http[follower], "first").then_some(()));
-    let bytes = segment(&cluster, follower).metadata().unwrap().len();
-    (0..30).for_each(|n| put_key(&api, &format!("key{n}"), "1"));
-    eventually("the follower has all keys", || has_key(&cluster.http[follower], "key29").then_some(()));
-    cluster.masters[follower] = None;
-    cut(&segment(&cluster, follower), bytes);
-    cluster.start_master(follower);
-    eventually("it has them again", || has_key(&cluster.http[follower], "key29").then_some(()));
-    cluster.masters[leader].as_ref().unwrap().wait_for_text("has lost the end of its log");
+    (0..3).for_each(|master| wait_for_key(&cluster, master, "first"));
+
+    // An idle leader finds the loss with a heartbeat. One with entries to send may find it with those.
+    for (round, is_idle) in [true, false, false, false].into_iter().enumerate() {
+        let bytes = segment(&cluster, follower).metadata().unwrap().len();
+        // A follower may show a key before it has acknowledged it. Without the third master, each write waits for that.
+        cluster.masters[third] = None;
+        (0..30).for_each(|n| put_key(&api, &format!("{round}/{n}"), "1"));
+        let last = format!("{round}/29");
+        cluster.start_master(third);
+        wait_for_key(&cluster, third, &last);
+
+        let before = warnings(&cluster, follower);
+        cluster.masters[follower] = None;
+        cut(&segment(&cluster, follower), bytes);
+        if !is_idle {
+            put_key(&api, &format!("{round}/missed"), "1");
+        }
+        cluster.start_master(follower);
+        wait_for_key(&cluster, follower, &last);
+        eventually("the leader warns", || (warnings(&cluster, follower) > before).then_some(()));
+    }
+    assert_eq!(warnings(&cluster, third), 0);
 }
 
 #[test]
