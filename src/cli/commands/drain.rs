@@ -1,6 +1,7 @@
 //! `platformd agents drain` and `activate`.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use hyper::Method;
@@ -62,6 +63,29 @@ struct DrainRequest {
 
 /// Drains agents; with `--wait` returns when no task is left on them.
 pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), ExitError> {
+    let mut interrupt = pin!(tokio::signal::ctrl_c());
+    let drains = tokio::select! {
+        // The first poll installs the handler, which must precede the requests.
+        biased;
+        _ = &mut interrupt, if flags.wait => {
+            let text = "interrupted; the drain may have started; 'platformd agents list' shows it";
+            return Err(ExitError::new(exit_code::FAILED, text));
+        }
+        drains = start(master, flags) => drains?,
+    };
+    let agents = flags.agents.join(" ");
+    if !flags.wait {
+        return print(&format!("'platformd agents activate {agents}' ends the drain\n"));
+    }
+    let cancel_hint = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
+    let following = async { follow(&with_members(master).await, drains, &cancel_hint).await };
+    tokio::select! {
+        end = following => end,
+        _ = interrupt => Err(ExitError::new(exit_code::FAILED, format!("interrupted; {cancel_hint}"))),
+    }
+}
+
+async fn start(master: &MasterClient, flags: &DrainFlags) -> Result<Vec<Progress>, ExitError> {
     let deadline_seconds = flags.deadline.map(|deadline| match deadline {
         Deadline::Never => None,
         Deadline::After(time) => Some(time.as_millis().div_ceil(1000)),
@@ -77,18 +101,7 @@ pub async fn drain(master: &MasterClient, flags: &DrainFlags) -> Result<(), Exit
         print(&format!("draining {}, {deadline}\n{}", name(&started), progress.update(&started)))?;
         drains.push(progress);
     }
-    let agents = flags.agents.join(" ");
-    if !flags.wait {
-        return print(&format!("'platformd agents activate {agents}' ends the drain\n"));
-    }
-    let cancel_hint = format!("the drain goes on; 'platformd agents activate {agents}' cancels it");
-    let masters = with_members(master).await;
-    tokio::select! {
-        end = follow(&masters, drains, &cancel_hint) => end,
-        _ = tokio::signal::ctrl_c() => {
-            Err(ExitError::new(exit_code::FAILED, format!("interrupted; {cancel_hint}")))
-        }
-    }
+    Ok(drains)
 }
 
 /// Ends the drain of agents.

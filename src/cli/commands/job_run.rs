@@ -1,9 +1,12 @@
 //! Starts a job and waits for its end.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
 
 use hyper::Method;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
 use super::job_console::{Console, attach};
 use super::job_logs::follow;
@@ -16,6 +19,9 @@ use crate::output::print_note;
 use crate::{ExitError, LogRange, exit_code};
 use platformd_core::domain::Timestamp;
 
+/// How long an interrupted command waits for the id of its run, which it needs to stop the run.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Starts a job. Unless `detach` is set, follows its runs, and stops them when interrupted.
 pub(crate) async fn start(
     master: &MasterClient,
@@ -23,8 +29,22 @@ pub(crate) async fn start(
     detach: bool,
     console: Option<Console>,
 ) -> Result<(), ExitError> {
-    let started = send_change(master, Method::POST, &path(job, "/runs"), None).await?;
-    let started: Run = result_of(master, job, started)?;
+    let mut interrupt = pin!(interrupted());
+    let mut starting = pin!(async {
+        result_of(master, job, send_change(master, Method::POST, &path(job, "/runs"), None).await?)
+    });
+    let started: Run = tokio::select! {
+        // The first poll installs the handlers, which must precede the request.
+        biased;
+        () = &mut interrupt, if !detach => {
+            let started = timeout(START_TIMEOUT, starting).await.map_err(|_| {
+                let text = "interrupted; the run may have started; 'platformd job ls' shows it";
+                ExitError::new(exit_code::FAILED, text)
+            })??;
+            return cancel(master, job, &started).await;
+        }
+        started = &mut starting => started?,
+    };
     let run = &started.id;
     if detach {
         return print(&format!("{run}\n"));
@@ -37,11 +57,14 @@ pub(crate) async fn start(
     };
     tokio::select! {
         result = following => result,
-        () = interrupted() => {
-            stop_all(master, job, &started).await?;
-            Err(ExitError::new(exit_code::FAILED, format!("run {run} was stopped")))
-        }
+        () = interrupt => cancel(master, job, &started).await,
     }
+}
+
+/// Stops the runs, and fails the command.
+async fn cancel(master: &MasterClient, job: &str, started: &Run) -> Result<(), ExitError> {
+    stop_all(master, job, started).await?;
+    Err(ExitError::new(exit_code::FAILED, format!("run {} was stopped", started.id)))
 }
 
 async fn interrupted() {

@@ -22,6 +22,7 @@ mod harness;
 mod health;
 pub mod host_names;
 mod inputs;
+mod interrupts;
 mod jobs;
 mod kv;
 mod leftovers;
