@@ -76,7 +76,10 @@ async fn ping(State(context): State<Context>, headers: HeaderMap) -> Response {
 /// `GET /ready`: whether this master can handle requests. A master that waits to become a member is not
 /// ready, although `/ping` succeeds.
 async fn ready(State(context): State<Context>) -> Response {
-    let (status, body) = match context.not_ready_reason() {
+    // Until its first leader has given it an id and a level, a cluster refuses backups and newer features.
+    let is_new = context.store().snapshot().cluster.is_none();
+    let starting = || is_new.then(|| "The cluster is starting. Try again.".to_owned());
+    let (status, body) = match context.not_ready_reason().or_else(starting) {
         None => (StatusCode::OK, json!({ "ready": true })),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, json!({ "ready": false, "message": reason })),
     };

@@ -1,6 +1,8 @@
 //! Behaviour that all endpoints share, and endpoints outside of `/v2`.
 
 use axum::http::Method;
+use platformd::domain::ClusterId;
+use platformd::state::Command;
 use serde_json::{Value, json};
 
 use super::test_api::{PANICS, TestApi, UNREACHABLE};
@@ -86,6 +88,9 @@ async fn ping_negotiates_format_and_reflects_readiness() {
     assert_eq!(ping("application/json").await, (200, "\"pong\"".into(), "application/json".into()));
     assert_eq!(ping("text/html;q=0.9,*/*;q=0.1").await, (200, "pong".into(), "text/html".into()));
     assert_eq!(ping("image/png").await.0, 204);
+    let why = "The cluster is starting. Try again.";
+    api.get("/ready").await.expect(503, json!({"ready": false, "message": why}));
+    api.record(Command::InitializeCluster { cluster: ClusterId::new("c"), epoch: 1 });
     api.get("/ready").await.expect(200, json!({"ready": true}));
     *api.fakes.not_ready.lock().unwrap() = Some("no agent has registered".into());
     assert_eq!(ping("*/*").await, (503, "not ready: no agent has registered".into(), "text/plain".into()));
