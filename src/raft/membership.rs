@@ -18,7 +18,7 @@ use super::address_book::AddressBook;
 use super::local_node::LocalNode;
 use super::membership_status::MembershipStatus;
 use super::peer_discovery::exchange_peer_info;
-use super::types::{MasterNode, TypeConfig};
+use super::types::{MasterNode, Metrics, TypeConfig};
 use platformd_base::store::MASTERS_MAX;
 use platformd_base::transport::Security;
 use platformd_core::domain::Level;
@@ -46,7 +46,7 @@ const READY_POLL_PAUSE: Duration = Duration::from_millis(50);
 pub struct Member {
     pub node: u64,
     pub at: MasterNode,
-    /// False for learners.
+    /// False for learners, and until the change that gives a master its vote is complete.
     pub is_voter: bool,
     /// May be outdated if this master is not the leader.
     pub is_leader: bool,
@@ -135,7 +135,7 @@ impl Membership {
             return reported.map(|(node, recorded)| member(node, recorded, true)).collect();
         }
         let config = &metrics.membership_config;
-        let voters: BTreeSet<u64> = config.voter_ids().collect();
+        let voters = settled_voters(&metrics);
         config.nodes().map(|(node, at)| member(*node, at.clone(), voters.contains(node))).collect()
     }
 
@@ -385,12 +385,26 @@ impl Membership {
     }
 
     async fn change(&self, change: ChangeMembers<u64, MasterNode>) -> Result<(), MembershipError> {
-        let changing = timeout(CHANGE_TIMEOUT, self.local_node.raft.change_membership(change, false)).await;
-        changing
-            .map_err(|_| MembershipError::TimedOut("a majority to commit the change"))?
-            .map_err(|error| membership_error(&error))?;
-        Ok(())
+        let raft = &self.local_node.raft;
+        let changing = async {
+            let changed =
+                raft.change_membership(change, false).await.map_err(|error| membership_error(&error))?;
+            // The list of members comes from the metrics, which may follow the response.
+            let is_listed = |now: &Metrics| *now.committed_membership_config.log_id() >= Some(changed.log_id);
+            let _raft_may_have_stopped = raft.wait(None).metrics(is_listed, "membership is committed").await;
+            Ok(())
+        };
+        let changing = timeout(CHANGE_TIMEOUT, changing).await;
+        changing.map_err(|_| MembershipError::TimedOut("a majority to commit the change"))?
     }
+}
+
+/// While the voters change, these are the old ones, because the cluster still needs a majority of them.
+fn settled_voters(metrics: &Metrics) -> BTreeSet<u64> {
+    // Only the leader is sure to know what is committed. A new cluster has committed nothing yet.
+    let committed = metrics.state.is_leader().then_some(&metrics.committed_membership_config);
+    let mut configs = committed.into_iter().chain([&metrics.membership_config]);
+    configs.find_map(|config| config.membership().get_joint_config().first().cloned()).unwrap_or_default()
 }
 
 fn membership_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {

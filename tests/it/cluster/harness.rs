@@ -14,7 +14,7 @@ pub struct Cluster {
     pub dir: tempfile::TempDir,
     /// HTTP addresses of the masters.
     pub http: Vec<String>,
-    pub cluster: Vec<String>,
+    cluster: Vec<String>,
     pub masters: Vec<Option<Process>>,
     pub agents: Vec<Option<Process>>,
     resources: Vec<String>,

@@ -5,8 +5,9 @@ use std::process::Output;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::disks::SlowDisk;
 use super::harness::{Cluster, Process, eventually, get, http};
-use crate::spawned::platformd;
+use crate::spawned::{free_addresses, platformd};
 
 /// Runs `platformd members`. Returns its exit code and output.
 fn members(url: &str, args: &[&str]) -> (Option<i32>, String) {
@@ -228,6 +229,30 @@ fn replaced_master_does_not_serve_old_state() {
             (apps["apps"].as_array()?.len() == 2).then_some(())
         });
     }
+}
+
+#[test]
+fn survives_loss_of_first_master_as_soon_as_three_voters_are_listed() {
+    let mut cluster = Cluster::start(1, 0, "process");
+    let disk = SlowDisk::new(cluster.dir.path());
+    disk.set_millis(300);
+    cluster.prelude = disk.prelude();
+    cluster.masters[0] = None;
+    cluster.start_master(0);
+    let addresses = free_addresses(4);
+    let _joined = [0, 2].map(|n| {
+        let (dir, first) = (cluster.data_dir(&format!("joined{n}")), cluster.cluster_address(0));
+        let (api, at) = (&addresses[n], &addresses[n + 1]);
+        Process::start(&["master", "--data-dir", &dir, "--http", api, "--cluster", at, "--join", first])
+    });
+    eventually("three masters vote", || {
+        let list = get(&cluster.http[0], "/v1/members")?.json();
+        (list["members"].as_array()?.iter().filter(|it| it["isVoter"] == true).count() == 3).then_some(())
+    });
+    cluster.masters[0] = None;
+    eventually("the other two accept a write", || {
+        http(&addresses[0], "PUT", "/v1/kv/after", &[], "1").filter(|it| it.status == 200)
+    });
 }
 
 #[test]

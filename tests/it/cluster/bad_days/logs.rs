@@ -94,7 +94,7 @@ fn follower_that_lost_the_end_of_its_log_catches_up() {
     let warnings = |cluster: &Cluster, master: usize| {
         let text = cluster.masters[leader].as_ref().unwrap().text();
         let losses = text.lines().filter(|line| line.contains("has lost the end of its log"));
-        losses.filter(|line| line.contains(&cluster.cluster[master])).count()
+        losses.filter(|line| line.contains(cluster.cluster_address(master))).count()
     };
     put_key(&api, "first", "1");
     (0..3).for_each(|master| wait_for_key(&cluster, master, "first"));
