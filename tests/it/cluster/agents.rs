@@ -5,6 +5,15 @@ use serde_json::{Value, json};
 use super::disks::SmallDisk;
 use super::harness::{Cluster, Process, apply, eventually, get, http, put};
 
+/// Waits until the master counts its only agent as connected, or no longer does.
+fn wait_for_connection(cluster: &Cluster, is_connected: bool) {
+    eventually(&format!("the agent is connected: {is_connected}"), || {
+        let metrics = get(&cluster.http[0], "/metrics")?.body;
+        let line = "platformd_agents{status=\"ready\",presence=\"connected\"} 1";
+        (metrics.contains(line) == is_connected).then_some(())
+    });
+}
+
 #[test]
 fn keeps_tasks_after_agent_restart() {
     let mut cluster = Cluster::start(1, 1, "process");
@@ -21,10 +30,7 @@ fn keeps_tasks_after_agent_restart() {
     cluster.agents[0].as_mut().unwrap().kill();
     assert!(std::path::Path::new(&format!("/proc/{}", first.trim())).exists(), "the task survives its agent");
     cluster.start_agent(0);
-    eventually("the agent is registered again", || {
-        let metrics = get(&cluster.http[0], "/metrics")?.body;
-        metrics.contains("platformd_agents{status=\"ready\",presence=\"connected\"} 1").then_some(())
-    });
+    wait_for_connection(&cluster, true);
     let after = cluster.running("/a", 1);
     assert_eq!(before[0]["id"], after[0]["id"]);
     let still = std::fs::read_to_string(format!("/proc/{}/cmdline", first.trim())).unwrap();
@@ -67,9 +73,12 @@ fn rejects_agent_with_copied_data_directory() {
 fn accepts_original_agent_after_copy_stops() {
     let mut cluster = Cluster::start(1, 1, "process");
     cluster.agents[0].take().unwrap().stop(rustix::process::Signal::TERM);
+    wait_for_connection(&cluster, false);
     cluster.copy_data_dir("agent0", "copy");
     let mut copy = cluster.spawn_agent(0, "copy");
     copy.word_after("registered with the");
+    // The master opens the session after its response. Until then, the original would win.
+    wait_for_connection(&cluster, true);
     cluster.start_agent(0);
     let original = cluster.agents[0].as_mut().unwrap();
     original.word_after("registration refused");
