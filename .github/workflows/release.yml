@@ -1,4 +1,4 @@
-# Builds the packages for a tag such as v0.3.0, and attaches them with their checksums to its release.
+# Builds the packages for a tag such as v0.3.0, and attaches them with their checksums to its release if the tests pass.
 name: release
 
 on:
@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
   package:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
@@ -46,7 +49,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: package
+    needs: [test, package]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
