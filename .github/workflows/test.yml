@@ -25,6 +25,8 @@ jobs:
           rustup toolchain install "$rust_version" --profile minimal
           rustup default "$rust_version"
           sudo .ci/install --tests
+          # The examples name the PostgreSQL of Debian 12, and this system has version 16.
+          sudo ln -s 16 /usr/lib/postgresql/15
       # Some tests mount file systems and create namespaces. With CI=true, a test that cannot run fails.
       - name: Run the tests as root
         run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true .ci/test
