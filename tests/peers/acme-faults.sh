@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 install_from_debian 'has_programs pebble pebble-challtestsrv openssl python3' pebble openssl python3 ||
-    { echo "pebble is not installed (Debian: apt-get install pebble openssl python3)"; exit 77; }
+    not_run "pebble is not installed (Debian: apt-get install pebble openssl python3)"
 platformd=$(binary_under_test)
 . tests/peers/front_door.bash
 
@@ -41,21 +41,21 @@ get() { curl -sS --cacert "$dir/root.pem" --connect-to ::127.0.0.1: -o /dev/null
 touch "$dir/no-download"
 start
 # shellcheck disable=SC2119
-start_agent
+start_ingress_agent
 "$platformd" run --name wiki --port "$(free_port)" --host "$name" --allow-from 127.0.0.7 \
     -- "$platformd hello & while test -d $dir; do sleep 0.5; done; kill \$!" >"$dir/commands.log" 2>&1 ||
     fail "the app did not start"
 wait_for 90 "a download that fails" reports 503
 reports 503
-kill -KILL "$master"
-wait "$master" 2>/dev/null || true
+kill -KILL "${pid_of[master]}"
+wait "${pid_of[master]}" 2>/dev/null || true
 rm "$dir/no-download"
 start
 wait_for 90 "a trusted certificate" get
 expect "certificates issued for $(grep -c 'certZ.* 503' "$dir/proxy.log") failed downloads and a restart" 1 issued
 expect "the page, for an allowed client" 200 get --interface 127.0.0.7
 
-expect "cert renew" "*obtained a certificate for $name*" "$platformd" cert renew "$name"
+expect_match "cert renew" "*obtained a certificate for $name*" "$platformd" cert renew "$name"
 has_issued 2 || fail "expected a second certificate"
 touch "$dir/revoked"
 wait_for 60 "the renewal that the server asks for" has_issued 3

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
 install_from_debian 'has_programs pebble pebble-challtestsrv openssl' pebble openssl ||
-    { echo "pebble is not installed (Debian: apt-get install pebble openssl)"; exit 77; }
+    not_run "pebble is not installed (Debian: apt-get install pebble openssl)"
 
 platformd=$(binary_under_test)
 unset PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
@@ -22,11 +22,6 @@ stop_all() {
     stop
 }
 trap stop_all EXIT
-fail() {
-    echo "error: $1" >&2
-    tail -n 20 "$dir"/*.log >&2
-    exit 1
-}
 
 name=shop.example.com lifetime=42
 acme=$(free_port) management=$(free_port) dns=$(free_port) http=$(free_port) https=$(free_port)
@@ -52,27 +47,17 @@ start_pebble example.net
 
 "$platformd" secret create >"$dir/cluster.secret"
 "$platformd" secret agent --cluster-secret-file "$dir/cluster.secret" >"$dir/agent.secret"
-apis=() clusters=() masters=()
-for n in 1 2 3; do apis[n]=127.0.0.1:$(free_port) clusters[n]=127.0.0.1:$(free_port); done
-all_masters=${clusters[1]},${clusters[2]},${clusters[3]}
-export PLATFORMD_URL=http://${apis[1]},http://${apis[2]},http://${apis[3]}
+start_masters 3 --cluster-secret-file "$dir/cluster.secret" --acme-email ops@example.com \
+    --acme-directory "https://127.0.0.1:$acme/dir" --acme-ca-file "$dir/pebble.pem"
 for n in 1 2 3; do
-    "$platformd" master --data-dir "$dir/master$n" --http "${apis[n]}" --cluster "${clusters[n]}" --masters "$all_masters" \
-        --dns off --cluster-secret-file "$dir/cluster.secret" --acme-email ops@example.com \
-        --acme-directory "https://127.0.0.1:$acme/dir" --acme-ca-file "$dir/pebble.pem" >"$dir/master$n.log" 2>&1 &
-    masters[n]=$!
-    pids+=($!)
-    "$platformd" agent --data-dir "$dir/agent$n" --http 127.0.0.1:0 --masters "$all_masters" --hostname "127.0.0.$n" \
-        --runtime process --dns off --cluster-secret-file "$dir/agent.secret" --proxy "127.0.0.$n" --resources "$task_ports" \
-        --ingress-http "127.0.0.$n:$http" --ingress-https "127.0.0.$n:$https" >"$dir/agent$n.log" 2>&1 &
-    pids+=($!)
+    start_agent "agent$n" --hostname "127.0.0.$n" --cluster-secret-file "$dir/agent.secret" --proxy "127.0.0.$n" \
+        --ingress-http "127.0.0.$n:$http" --ingress-https "127.0.0.$n:$https"
 done
 
 cat >"$dir/app.json" <<JSON
 {"id": "/shop", "cpus": 0.1, "mem": 16, "ports": [$(free_port)], "constraints": [["hostname", "IS", "127.0.0.1"]],
  "cmd": "$platformd hello & while test -d $dir; do sleep 0.5; done; kill \$!", "labels": {"PLATFORMD_0_HOST": "$name"}}
 JSON
-wait_for 60 "a leader" "$platformd" ps
 "$platformd" deploy "$dir/app.json" >"$dir/commands.log" 2>&1 || fail "the app did not start"
 
 get() { # get HOST_NUMBER
@@ -107,8 +92,8 @@ requests=$!
 pids+=("$requests")
 leader=$(curl -fsS "http://${apis[1]}/v2/leader")
 for n in 1 2 3; do [[ $leader != *"\"${apis[n]}\""* ]] || killed=$n; done
-kill -KILL "${masters[killed]}"
-wait "${masters[killed]}" 2>/dev/null || true
+kill -KILL "${pid_of[master$killed]}"
+wait "${pid_of[master$killed]}" 2>/dev/null || true
 wait_for 90 "the renewal" has_other_than "$first"
 second=$(serial 1)
 wait_for 30 "the renewed certificate on all hosts" all_serve "$second"

@@ -10,13 +10,9 @@ source tests/peers/common.bash
 # shellcheck source=tests/peers/backups.bash
 source tests/peers/backups.bash
 binary=$(binary_under_test)
-if ! install_from_debian "has_programs restic jq curl /usr/bin/python3" restic jq curl python3 || ! install_from_conda_forge rclone=1; then
-    echo "NOT RUN: $0: cannot install restic and rclone" >&2
-    exit 77
-fi
+{ install_from_debian "has_programs restic jq curl /usr/bin/python3" restic jq curl python3 && install_from_conda_forge rclone=1; } ||
+    not_run "cannot install restic and rclone"
 
-fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
 platformd() { "$binary" "$@"; }
 succeeds() { platformd "$@" >"$dir/out" 2>&1 || fail "'$*' failed: $(cat "$dir/out")"; cat "$dir/out" >>"$dir/printed"; }
 refuses() { # refuses TEXT ARGUMENT...
@@ -26,19 +22,12 @@ refuses() { # refuses TEXT ARGUMENT...
     echo "ok: $(grep ^error "$dir/out")"
 }
 
-cluster=127.0.0.1:$(free_port) store_address=127.0.0.1:$(free_port)
-PLATFORMD_URL=127.0.0.1:$(free_port)
-export PLATFORMD_URL
+store_address=127.0.0.1:$(free_port)
 url=s3:http://$store_address/backups
-declare -A agents
-start_agent() { # start_agent NAME: it finds restic only in $dir/path-NAME
-    PATH=$dir/path-$1 "$binary" agent --data-dir "$dir/$1" --http 127.0.0.1:0 --masters "$cluster" --hostname "$1" --runtime process \
-        --proxy off --dns off --resources "cpus:2;mem:1024;disk:1000;$task_ports" >>"$dir/$1.log" 2>&1 &
-    agents[$1]=$!
-    pids+=($!)
+start_named_agent() { # start_named_agent NAME: it finds restic only in $dir/path-NAME
+    PATH=$dir/path-$1 start_agent "$1" --hostname "$1" --resources "cpus:2;mem:1024;disk:1000;$task_ports"
 }
-kill_agent() { kill -9 "${agents[$1]}" && { wait "${agents[$1]}" || true; } 2>/dev/null; }
-are_ready() { [ "$(platformd agents list -o json | jq '[.agents[] | select(.status == "ready")] | length')" = 2 ]; }
+kill_agent() { kill -9 "${pid_of[$1]}" && { wait "${pid_of[$1]}" || true; } 2>/dev/null; }
 data() { echo "$dir/$(volume counter .hostname)/volumes/$(volume counter .id)/data"; }
 writer() { cat "$dir/writer.pid"; }
 is_running() { grep -q '^State:.[RSD]' "/proc/$(writer)/status"; }
@@ -70,13 +59,11 @@ ln -s "$dir/bin/restic" "$dir/path-h1"
 write_credentials "$dir/s3.env"
 write_credentials "$dir/wrong.env" not-the-key
 start_store
-"$binary" master --data-dir "$dir/master" --http "$PLATFORMD_URL" --cluster "$cluster" --dns off >"$dir/master.log" 2>&1 &
-pids+=($!)
-start_agent h1
-wait_for 60 "the master answers" platformd agents list
+start_master
+start_named_agent h1
 deploy '{}'
-start_agent h2
-wait_for 60 "the agents are ready" are_ready
+start_named_agent h2
+wait_for_agents 2
 
 refuses "Backups of volumes are off" volumes backup
 refuses "h2 has no restic" volumes backup-to "$url" --env-file "$dir/s3.env"
@@ -84,9 +71,10 @@ ln -s "$dir/bin/restic" "$dir/path-h2"
 refuses "signature" volumes backup-to "$url" --env-file "$dir/wrong.env"
 refuses "connection refused" volumes backup-to "s3:http://127.0.0.1:$(free_port)/backups" --env-file "$dir/s3.env"
 refuses "cannot write to $dir/missing" volumes backup-to "$dir/missing"
-expect "nothing was stored" "backups of volumes are off" "$(platformd volumes backup-to)$(ls "$dir/s3/backups")"
+expect "backups stay off" "backups of volumes are off" platformd volumes backup-to
+expect "nothing was stored" "" ls "$dir/s3/backups"
 (umask 077 && platformd volumes backup-to "$url" --env-file "$dir/s3.env" --schedule "$rare_schedule" >"$dir/backups.password" 2>>"$dir/printed")
-expect "the password is printed only once" "" "$(platformd volumes backup-to --keep 3d 2>/dev/null)"
+expect "the password is printed only once" "" platformd volumes backup-to --keep 3d
 
 first_writer=$(writer)
 hold_at paused-pass
@@ -99,18 +87,18 @@ sleep 2.5
 kill -CONT "$(cat "$dir/held")"
 wait_for_backup counter
 backup=$(backup_ids counter)
-expect "the backup is listed, and the checks have not ended the task" "$backup null $first_writer" \
-    "$(volume counter '"\(.backup.latest.id) \(.backup.failure)"') $(writer)"
+expect "the backup is listed" "$backup null" volume counter '"\(.backup.latest.id) \(.backup.failure)"'
+expect "the checks have not ended the task" "$first_writer" writer
 plain_restic app-counter restore --no-lock "$backup" --target "$dir/plain" >/dev/null
-expect "restic alone restores the files as they were in the pause" "$at_pause" "$(counters "$dir/plain/data")"
-expect "the metric has the volume" 1 "$(curl -s "$PLATFORMD_URL/metrics" | grep -c '^platformd_volume_backup_age_seconds{app="/counter"')"
+expect "restic alone restores the files as they were in the pause" "$at_pause" counters "$dir/plain/data"
+expect "the metric has the volume" 1 count_matching '^platformd_volume_backup_age_seconds{app="/counter"' curl -fsS "$PLATFORMD_URL/metrics"
 
 hold_at paused-pass
 succeeds volumes backup counter --detach
 wait_until_held
 kill_agent h1
 wait_for 10 "the task runs without its agent" is_running
-start_agent h1
+start_named_agent h1
 wait_for_backup counter
 has_problem volume_backup_failing >/dev/null || fail "status does not list the failed backup"
 deploy '{"pauseSeconds": 2}'
@@ -119,24 +107,29 @@ refuses "longer than the pause of 2 s" volumes backup counter
 is_running || fail "the task is still paused"
 deploy '{"before": "exit 3"}'
 refuses "backup.before of /counter has failed: exit code 3" volumes backup counter
-expect "no failed backup is listed, and the options have restarted nothing" "$backup $first_writer" "$(backup_ids counter) $(writer)"
+expect "no failed backup is listed" "$backup" backup_ids counter
+expect "the options have restarted nothing" "$first_writer" writer
 
 deploy '{"before": "echo dumped >data/dump", "pauseSeconds": 0}'
 succeeds volumes backup
-expect "only the complete snapshots are left" 2 "$(plain_restic app-counter snapshots --no-lock --json | jq length)"
+expect "only the complete snapshots are left" 2 eval 'plain_restic app-counter snapshots --no-lock --json | jq length'
 dumped=$(backup_ids counter | tail -n 1) replaced=$(volume counter .id)
 refuses "has no backup '00000000'" volumes restore --backup 00000000 --app counter --replace "$replaced"
 succeeds volumes restore --backup "$dumped" --app counter --agent h2 --replace "$replaced"
-expect "the backup is restored on another agent, and the replaced volume stays" "h2 dumped dumped" \
-    "$(volume counter .hostname) $(cat "$(data)/dump" "$dir/h1/volumes/$replaced/data/dump" | xargs)"
+expect "the backup is restored on another agent" h2 volume counter .hostname
+expect "with its files" dumped cat "$(data)/dump"
+expect "the replaced volume stays" dumped cat "$dir/h1/volumes/$replaced/data/dump"
 
 ln "$(data)/dump" "$(data)/link"
 /usr/bin/python3 -c 'import os, sys; os.setxattr(sys.argv[1], "user.note", b"two\nlines")' "$(data)/dump"
 succeeds volumes move counter --to h1
-expect "a move keeps hard links and extended attributes" "h1 2 b'two\\nlines'" "$(volume counter .hostname) $(stat -c %h "$(data)/link") $(
-    /usr/bin/python3 -c 'import os, sys; print(os.getxattr(sys.argv[1], "user.note"))' "$(data)/link")"
+expect "the volume has moved" h1 volume counter .hostname
+expect "a move keeps hard links" 2 stat -c %h "$(data)/link"
+expect "and extended attributes" "b'two\\nlines'" \
+    /usr/bin/python3 -c 'import os, sys; print(os.getxattr(sys.argv[1], "user.note"))' "$(data)/link"
 succeeds agents drain h1 --move-volumes --wait
-expect "a drain has moved the volume when it ends" "h2 dumped" "$(volume counter .hostname) $(cat "$(data)/dump")"
+expect "a drain has moved the volume when it ends" h2 volume counter .hostname
+expect "with its files" dumped cat "$(data)/dump"
 stopped=$(writer)
 kill -STOP "$stopped"
 wait_for 60 "the check ends a task that stops outside of a backup" test ! -e "/proc/$stopped"
@@ -155,6 +148,6 @@ refuses "mount it" volumes backup
 succeeds volumes backup-to --off
 
 expect "no log, argument or output has a secret" "" \
-    "$(grep -l -e the-secret-key -e not-the-key -e rest-secret -e "$(cat "$dir/backups.password")" "$dir"/*.log "$dir/printed" "$dir/restic-arguments" || true)"
+    matching -l -e the-secret-key -e not-the-key -e rest-secret -e "$(cat "$dir/backups.password")" "$dir"/*.log "$dir/printed" "$dir/restic-arguments"
 succeeds delete --yes counter
 echo "all checks passed"

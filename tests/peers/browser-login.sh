@@ -4,13 +4,11 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/browser.bash
 
-https=127.0.0.1:$(free_port) cluster=127.0.0.1:$(free_port)
+https=127.0.0.1:$(free_port)
 (umask 077 && echo "ann:pass wörd" >"$dir/credentials")
-start_master() {
-    "$platformd" master --data-dir "$dir/master" --http off --https "$https" --cluster "$cluster" --dns off \
-        --http-credentials "$dir/credentials" --audit-log "$dir/audit" >>"$dir/master.log" 2>&1 &
-    master=$!
-    pids+=("$master")
+prepare_cluster
+start_https_master() {
+    start_role master --http off --https "$https" --http-credentials "$dir/credentials" --audit-log "$dir/audit"
     wait_for 30 "master" curl -fsS --cacert "$dir/master/ca.pem" "https://$https/ready"
 }
 api() { # api METHOD PATH [BODY]
@@ -20,10 +18,8 @@ api() { # api METHOD PATH [BODY]
 api_has() { api GET "$1" | grep -F "$2"; }
 browse() { python3 -B tests/peers/browser_login.py "$1" "$driver" "https://$https" "$dir" "$screenshots"; }
 
-start_master
-"$platformd" agent --data-dir "$dir/agent" --masters "$cluster" --http 127.0.0.1:0 --hostname localhost --runtime process \
-    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/agent.log" 2>&1 &
-pids+=($!)
+start_https_master
+start_agent --resources "cpus:4;mem:4096;$task_ports"
 # Tasks outlive their agent, so they end with the directory.
 app="\"cpus\": 0.1, \"mem\": 32, \"cmd\": \"while test -d $dir; do echo tick \$((n += 1)); sleep 0.3; done\""
 api PUT /v2/apps/shop/web "{$app}" >/dev/null
@@ -36,8 +32,8 @@ api PUT /v2/apps/shop/web '{"env": {"A": "upgraded"}, "upgradeStrategy": {"minRe
 api PUT /v2/apps/shop/new "{$app}" >/dev/null
 wait_for 60 "the new app" api_has /v2/apps/shop/new '"tasksRunning":1'
 wait_for 60 "the upgrade" api_has /v2/apps/shop/web '"deployments":[]'
-kill "$master"
-wait "$master" || true
+kill "${pid_of[master]}"
+wait "${pid_of[master]}" || true
 "$platformd" backup restore "$dir/backup" --data-dir "$dir/master" >/dev/null
-start_master
+start_https_master
 browse brake

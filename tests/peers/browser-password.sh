@@ -5,13 +5,13 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/browser.bash
 install_from_debian 'has_programs htpasswd openssl' apache2-utils openssl ||
-    { echo "htpasswd is not installed (Debian: apt-get install apache2-utils openssl)"; exit 77; }
+    not_run "htpasswd is not installed (Debian: apt-get install apache2-utils openssl)"
 . tests/peers/front_door.bash
 
 service=$(free_port)
 start_master --service-ports "$service_ports"
 # shellcheck disable=SC2119
-start_agent
+start_ingress_agent
 self_signed wiki DNS:wiki.test,DNS:www.wiki.test
 set_users() { htpasswd -nbB ann "$1" | "$platformd" secret set wiki-users >>"$dir/commands.log" 2>&1; }
 set_users 'grüne Äpfel'

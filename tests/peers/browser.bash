@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 . tests/peers/common.bash
 install_from_debian 'has_programs chromium chromedriver python3' chromium chromium-driver python3 ||
-    { echo "Chromium is not installed (Debian: apt-get install chromium chromium-driver python3)"; exit 77; }
+    not_run "Chromium is not installed (Debian: apt-get install chromium chromium-driver python3)"
 
 screenshots=${CARGO_TARGET_DIR:-target}/browser/$(basename "$0" .sh)
 mkdir -p "$screenshots"

@@ -12,10 +12,6 @@ fi
 
 . tests/peers/browser.bash
 
-http=$(free_port)
-"$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 3 --runtime process \
-    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/dev.log" 2>&1 &
-pids+=($!)
-wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
+start_dev --agents 3
 
-python3 -B tests/peers/browser.py "$driver" "http://127.0.0.1:$http" "$screenshots"
+python3 -B tests/peers/browser.py "$driver" "$PLATFORMD_URL" "$screenshots"

@@ -10,11 +10,7 @@ cd "$(dirname "$0")/../.."
 trap 'end_processes; remove_containers_and_images; stop' EXIT
 start_registry
 images=127.0.0.1:$registry_port/$project
-http=127.0.0.1:$(free_port)
-export PLATFORMD_URL=http://$http
-"$binary" dev --data-dir "$dir/dev" --http "$http" --cluster 127.0.0.1:0 --dns off \
-    --resources "cpus:8;mem:8192;$task_ports" >"$dir/dev.log" 2>&1 &
-pids+=($!)
+start_dev --runtime= --proxy= --resources "cpus:8;mem:8192;$task_ports"
 wait_for 30 "registration" has /v1/agents '.agents[0].status == "ready"'
 api /v1/agents | jq -r '.agents[0].id' >"$dir/agent.id"
 

@@ -23,10 +23,10 @@ copy_example "$dir/laptop"
     # shellcheck disable=SC2016 # The inner shell expands it.
     here_on 3 env "XDG_CONFIG_HOME=$dir/laptop/.config" sh -c 'echo $$ >/run/dev.pid; exec platformd dev compose.yaml' >"$dir/dev.log" 2>&1 &
     wait_for 180 "the shop answers under dev" get 3 /health --fail
-    expect "the answers under dev" "$expected_answers" "$(answers 3 3)"
+    expect "the answers under dev" "$expected_answers" answers 3 3
     on 3 kill "$(cat "$dir/machine-3/run/dev.pid")"
     wait $! || fail "dev has failed"
-    expect "dev leaves no container running" "" "$(on 3 docker ps --quiet)"
+    expect "dev leaves no container running" "" on 3 docker ps --quiet
 ) &
 laptop=$!
 

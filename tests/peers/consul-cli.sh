@@ -6,29 +6,18 @@ cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
 command -v consul >/dev/null || install_from_conda_forge consul=1.7.3 ||
-    { echo "consul is not installed (micromamba install -c conda-forge consul)"; exit 77; }
+    not_run "consul is not installed (micromamba install -c conda-forge consul)"
 
 platformd=$(binary_under_test)
 
-http=$(free_port) cluster=$(free_port)
 (umask 077 && echo ann:secret >"$dir/users")
-"$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" --dns off \
-    --http-credentials "$dir/users" >"$dir/master.log" 2>&1 &
-pids+=($!)
-"$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns off \
-    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
-export PLATFORMD_URL=http://127.0.0.1:$http PLATFORMD_HTTP_CREDENTIALS=$dir/users
-export CONSUL_HTTP_ADDR=127.0.0.1:$http CONSUL_HTTP_TOKEN=ann:secret
-wait_for 20 "leader" curl -fsS "$PLATFORMD_URL/ready"
+start_master --http-credentials "$dir/users"
+start_agent
+export PLATFORMD_HTTP_CREDENTIALS=$dir/users
+export CONSUL_HTTP_ADDR=$api_address CONSUL_HTTP_TOKEN=ann:secret
 
-check() { # check PATTERN COMMAND...
-    local expected=$1 found
-    shift
-    found=$("$@" 2>&1) || true
-    [[ $found == $expected ]] || { echo "error: $*: expected $expected, found: $found" >&2; exit 1; }
-}
+check() { expect_match "${*:2}" "$@"; }     # check PATTERN COMMAND...
+refuses() { expect_failure "${*:2}" "$@"; } # refuses PATTERN COMMAND...
 watch() { # watch NAME ARGUMENTS...
     consul watch "${@:2}" "cat >>'$dir/$1.log'" >"$dir/$1-watch.log" 2>&1 &
     pids+=($!)
@@ -42,16 +31,16 @@ check '*localhost*127.0.0.1*dc1*' consul catalog nodes -service hello
 check '*localhost*alive*1.7.0*dc1*' consul members
 
 watch key -type key -key shop/color
-check '*403*' env CONSUL_HTTP_TOKEN=ann:wrong consul kv put shop/color red
+refuses '*403*' env CONSUL_HTTP_TOKEN=ann:wrong consul kv put shop/color red
 check 'Success!*' consul kv put -flags 7 shop/color red
 check red "$platformd" kv get shop/color
 index=$(consul kv get -detailed shop/color | awk '$1 == "ModifyIndex" { print $2 }')
 check 'Success!*' consul kv put -cas -modify-index "$index" shop/color blue
-check '*CAS failed*' consul kv put -cas -modify-index "$index" shop/color green
+refuses '*CAS failed*' consul kv put -cas -modify-index "$index" shop/color green
 wait_for 10 "value in consul watch" grep -q "$(printf blue | base64)" "$dir/key.log"
 consul kv export shop/ >"$dir/keys.json"
 check 'Success!*' consul kv delete -recurse shop/
-check '*No key exists*' consul kv get shop/color
+refuses '*No key exists*' consul kv get shop/color
 check 'Imported: shop/color' consul kv import "@$dir/keys.json"
 check shop/color:blue consul kv get -recurse shop/
 

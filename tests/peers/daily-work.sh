@@ -45,11 +45,12 @@ check_receivers() {
     /usr/bin/python3 "$fixtures/receiver.py" 198.51.100.254 9000 "$messages" 2>"$dir/receiver.out" &
     pids+=($!)
     wait_for 30 "the receiver listens" curl -fsS "$hook/ready"
-    expect_part "only admins add receivers" "role admin" "$(failure_of deployer notify add "$hook/mine")"
+    expect_failure "only admins add receivers" '*role admin*' deployer notify add "$hook/mine"
     quietly platformd notify add "$hook/hangs" --name dead
     quietly platformd notify add "$hook/secret-path" --name chat
     echo "$hook/beat" | quietly platformd notify add --heartbeat --name watchdog
-    expect "a test message arrives" "chat: delivered test" "$(platformd notify test chat 2>/dev/null) $(told 'webhook chat')"
+    expect "a test message is delivered" "chat: delivered" platformd notify test chat
+    expect "and arrives" test told 'webhook chat'
     wait_for 30 "a heartbeat arrives" grep -q /beat "$messages"
 }
 
@@ -59,32 +60,31 @@ check_directory() {
     # shellcheck disable=SC2016 # These are the fences of Markdown.
     sed -n '/^```yaml/,/^```$/{/```/d;p}' "$repository/docs/guides/daily-work.md" >platformd/jobs.yaml
     printf '%s\n' 'id: broken' 'run: {like: nothing}' >platformd/broken.yaml
-    expect_part "an error in a job names its file" "broken.yaml:1: shop.broken: Job shop.broken cannot run" "$(failure_of deployer deploy .)"
-    expect "and changes nothing" 0 "$(api /v2/apps | jq '.apps | length')"
+    expect_failure "an error in a job names its file" '*broken.yaml:1: shop.broken: Job shop.broken cannot run*' deployer deploy .
+    expect "and changes nothing" 0 eval "api /v2/apps | jq '.apps | length'"
     rm platformd/broken.yaml
-    expect "a dry run reports a difference" 8 "$(exit_code_of deployer deploy . --dry-run --exit-code)"
-    expect_part "with the job" "job shop.vacuum: would be created" "$(cat "$dir/last.out")"
+    expect "a dry run reports a difference" 8 exit_code_of deployer deploy . --dry-run --exit-code
+    expect_match "with the job" '*job shop.vacuum: would be created*' cat "$dir/last.out"
     quietly deployer deploy .
     wait_for 90 "the policy adds an instance" eval "api /v2/apps/shop/web | jq -e '.app.tasksHealthy == 2 and .app.deployments == []'"
     before=$(containers)
-    expect "a directory is applied again" 0 "$(exit_code_of deployer deploy .)"
-    expect_part "without a change of its job" "job shop.vacuum: unchanged" "$(cat "$dir/last.out")"
-    expect "or of its containers" "$before" "$(containers)"
-    expect "and a dry run reports no difference" 0 "$(exit_code_of deployer deploy . --dry-run --exit-code)"
-    expect "the job runs like its app" VACUUM "$(deployer job run shop.vacuum 2>/dev/null)"
+    expect_match "a directory is applied again without a change of its job" '*job shop.vacuum: unchanged*' deployer deploy .
+    expect "or of its containers" "$before" containers
+    expect "and a dry run reports no difference" 0 exit_code_of deployer deploy . --dry-run --exit-code
+    expect "the job runs like its app" VACUUM deployer job run shop.vacuum
     wait_for 30 "the deployment is announced" grep -q '/shop/web[^"]*: deployed' "$messages"
 }
 
 check_consoles() {
     local like=(job run --like shop/web)
     expect "a run gets the app's secrets" "postgres://shop:$DB_PASSWORD@db:5432/shop" \
-        "$(deployer "${like[@]}" -- python -c 'import os; print(os.environ["DATABASE_URL"])' 2>/dev/null)"
-    expect "but not its data" "" "$(deployer job run --like shop/db -- busybox ls /var/lib/postgresql/data 2>/dev/null)"
-    expect "a pipe is its input" 42 "$(echo 'SELECT 6 * 7' | deployer job run --like shop/migrate -i -- psql -tA --host db --username shop 2>/dev/null)"
+        deployer "${like[@]}" -- python -c 'import os; print(os.environ["DATABASE_URL"])'
+    expect "but not its data" "" deployer job run --like shop/db -- busybox ls /var/lib/postgresql/data
+    echo 'SELECT 6 * 7' | expect "a pipe is its input" 42 deployer job run --like shop/migrate -i -- psql -tA --host db --username shop
     # shellcheck disable=SC2016 # The shell in the container expands it.
-    expect "a shell returns its exit code" 5 "$(PLATFORMD_TOKEN=$token exit_code_of /usr/bin/python3 "$fixtures/terminal.py" \
-        'test -t 0 && echo "terminal of $REDIS_URL"; exit 5' platformd "${like[@]}" -it -- sh)"
-    expect_part "and has a terminal" "terminal of redis://cache:6379" "$(cat "$dir/last.out")"
+    PLATFORMD_TOKEN=$token expect "a shell returns its exit code" 5 exit_code_of /usr/bin/python3 "$fixtures/terminal.py" \
+        'test -t 0 && echo "terminal of $REDIS_URL"; exit 5' platformd "${like[@]}" -it -- sh
+    expect_match "and has a terminal" '*terminal of redis://cache:6379*' cat "$dir/last.out"
 }
 
 # Its end is checked last.
@@ -106,8 +106,8 @@ check_migration_across_kill() {
     forward=$!
     pids+=("$forward")
     wait_for 30 "the port is forwarded" grep -q Forwarding "$dir/forward.log"
-    expect "psql works through the forwarded port" "CREATE TABLE" "$(sql 'CREATE TABLE runs (id int)')"
-    expect "also with a long result" 3000001 "$(sql "SELECT repeat('x', 3000000)" | wc -c)"
+    expect "psql works through the forwarded port" "CREATE TABLE" sql 'CREATE TABLE runs (id int)'
+    expect "also with a long result" 3000001 eval "sql \"SELECT repeat('x', 3000000)\" | wc -c"
     wait_for 120 "machine 1 leads" let_first_machine_lead
     # shellcheck disable=SC2016 # These are quotes of SQL.
     deployer job run --like shop/migrate -- psql -q --host db --username shop -c 'INSERT INTO runs VALUES (1)' \
@@ -119,15 +119,20 @@ check_migration_across_kill() {
     wait_for 60 "the agents have a new leader" has_count 2 agents '"status": "ready"'
     wait_for 30 "the migration may end" sql 'INSERT INTO runs VALUES (2)'
     wait "$migration" || fail "the migration has failed"
-    expect "the migration has run once across the kill of the leader" 1 "$(sql 'SELECT count(*) FROM runs WHERE id = 1')"
+    expect "the migration has run once across the kill of the leader" 1 sql 'SELECT count(*) FROM runs WHERE id = 1'
 }
 
+answers_and_logs() {
+    platformd notify list -o json
+    platformd status
+    cat "$dir"/*.log
+}
 check_recovery() {
     quietly deployer update shop/crash --force -- sleep 600
     wait_for 180 "the recovery is announced" eval 'told /shop/crash | grep resolved'
-    expect "one message for the crash, and one for the recovery" "problem resolved" "$(told /shop/crash)"
-    expect "no text mentions anyone" "" "$(jq -r '.text // empty' "$messages" | grep @ || true)"
-    expect "no log or answer has a URL" "" "$({ platformd notify list -o json; platformd status; cat "$dir"/*.log; } 2>&1 | grep secret-path || true)"
+    expect "one message for the crash, and one for the recovery" "problem resolved" told /shop/crash
+    expect "no text mentions anyone" 0 count_matching @ jq -r '.text // empty' "$messages"
+    expect "no log or answer has a URL" 0 count_matching secret-path with_errors answers_and_logs
 }
 
 check_revocation() {

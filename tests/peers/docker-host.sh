@@ -10,8 +10,7 @@ if [ "${1:-}" != inside ] || [ $$ != 1 ]; then
     install_from_debian 'has_programs busybox' busybox-static || true
     if ! { command -v dockerd && command -v busybox && ! ldd "$(command -v busybox)" && [ -e /proc/net/if_inet6 ] &&
         unshare --mount --net true; } >/dev/null 2>&1; then
-        echo "this test needs root, IPv6, dockerd and busybox (Debian: apt-get install docker.io busybox-static)"
-        exit 77
+        not_run "this test needs root, IPv6, dockerd and busybox (Debian: apt-get install docker.io busybox-static)"
     fi
     PLATFORMD_TEST_BINARY=$(binary_under_test)
     export PLATFORMD_TEST_BINARY
@@ -61,24 +60,18 @@ create '{"id": "/web", "cmd": "echo started; busybox httpd -f -p 80 -h /", "cpus
     "portMappings": [{"containerPort": 80, "hostPort": 31500, "servicePort": 10000}]}}'
 wait_for 60 "the container is healthy" has web '"alive":true'
 
-failures=0
-expect() { # expect WHAT EXPECTED ACTUAL
-    [ "$2" = "$3" ] || { echo "error: $1 is '$3', expected '$2'" >&2; failures=$((failures + 1)); }
-}
 fetch() { curl -gfsS --noproxy '*' --max-time 5 --retry 5 --retry-delay 1 --retry-all-errors "http://$1/" 2>/dev/null; }
-expect "the log driver" '{"Type":"local","Config":{"max-size":"3m"}}' \
-    "$(docker inspect --format '{{json .HostConfig.LogConfig}}' "$(docker ps -q)")"
-expect "the output" started "$("$platformd" logs /web | grep -o started)"
-expect "the response of the host port" hello "$(fetch "[$address]:31500")"
-expect "the response of the host port over IPv4" hello "$(fetch 127.0.0.1:31500)"
-expect "the response of the service port" hello "$(fetch "[$address]:10000")"
+expect "the log driver" '{"Type":"local","Config":{"max-size":"3m"}}' docker inspect --format '{{json .HostConfig.LogConfig}}' "$(docker ps -q)"
+expect "the output" 1 count_matching started "$platformd" logs /web
+expect "the response of the host port" hello fetch "[$address]:31500"
+expect "the response of the host port over IPv4" hello fetch 127.0.0.1:31500
+expect "the response of the service port" hello fetch "[$address]:10000"
 
 # Requests would not reach this app.
 create '{"id": "/ipv4", "cmd": "exec busybox httpd -f -p 0.0.0.0:31501", "cpus": 0.1, "mem": 32, '"$check"',
     "ports": [31501], "requirePorts": true}'
 wait_for 30 "the process listens" curl -sS http://127.0.0.1:31501/
 wait_for 30 "the check has a result" has ipv4 '"alive":true\|"consecutiveFailures":[3-9]'
-expect "the health of an app without IPv6" unhealthy "$(has ipv4 '"alive":true' && echo healthy || echo unhealthy)"
+expect "an app without IPv6 is not healthy" 0 count_matching '"alive":true' curl -fsS "$PLATFORMD_URL/v2/apps/ipv4"
 
-[ "$failures" = 0 ] || exit 1
 echo "containers kept the log driver of $(dockerd --version), and answered over IPv6"

@@ -6,22 +6,15 @@ cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
 if ! exclusively pip python3 -m pip install -q --only-binary :all: --target "$dir/python" grpcio==1.66.2 >"$dir/pip.log" 2>&1; then
-    echo "grpcio cannot be installed (needs python3 with pip, and PyPI)"
-    exit 77
+    not_run "grpcio cannot be installed (needs python3 with pip, and PyPI)"
 fi
 
 platformd=$(binary_under_test)
 unset PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE
-http=$(free_port) cluster=$(free_port) ingress=$(free_port) service=$(free_port)
-export PLATFORMD_URL=http://127.0.0.1:$http
-"$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" --dns off \
-    >"$dir/master.log" 2>&1 &
-pids+=($!)
+ingress=$(free_port) service=$(free_port)
+start_master
 # The proxy outlives the agent, and ends when its directory is removed.
-"$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress" --dns off \
-    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
-wait_for 60 "the master" "$platformd" agents
+start_agent --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress"
+wait_for_agents 1
 
 PYTHONPATH=$dir/python python3 tests/peers/grpc_calls.py check "$platformd" "$dir" "$service" "$ingress"

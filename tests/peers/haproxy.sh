@@ -6,16 +6,13 @@ cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 
 install_from_debian 'has_programs haproxy python3' haproxy python3 ||
-    { echo "haproxy is not installed (Debian: apt-get install haproxy python3)"; exit 77; }
+    not_run "haproxy is not installed (Debian: apt-get install haproxy python3)"
 
 platformd=$(binary_under_test)
 
-http=$(free_port) port=$(free_port)
-"$platformd" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --agents 2 --runtime process \
-    --resources "cpus:4;mem:4096;$task_ports" --proxy off --dns off >"$dir/dev.log" 2>&1 &
-pids+=($!)
-wait_for 30 "cluster" curl -fsS "http://127.0.0.1:$http/ready"
-python3 tests/peers/haproxy.py "http://127.0.0.1:$http" "$dir" >"$dir/haproxy.log" 2>&1 &
+port=$(free_port)
+start_dev --agents 2
+python3 tests/peers/haproxy.py "$PLATFORMD_URL" "$dir" >"$dir/haproxy.log" 2>&1 &
 pids+=($!)
 
 # The app ignores SIGTERM and answers until it is killed, since HAProxy needs a moment to leave it out.
@@ -26,7 +23,7 @@ deploy() { # deploy GREETING INSTANCES
  "ports": [$port], "labels": {"HAPROXY_GROUP": "external"},
  "healthChecks": [{"protocol": "HTTP", "intervalSeconds": 1}]}
 JSON
-    "$platformd" deploy --url "http://127.0.0.1:$http" "$dir/web.json" >"$dir/deploy.log" 2>&1 ||
+    "$platformd" deploy --url "$PLATFORMD_URL" "$dir/web.json" >"$dir/deploy.log" 2>&1 ||
         { cat "$dir"/*.log >&2; exit 1; }
 }
 answer() { curl -fsS --max-time 5 "http://127.0.0.1:$port/"; }

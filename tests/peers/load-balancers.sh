@@ -4,18 +4,17 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
-PATH=$PATH:/usr/sbin
 install_from_debian 'has_programs haproxy nginx openssl' haproxy nginx-light openssl ||
-    { echo "HAProxy or nginx is not installed (Debian: apt-get install haproxy nginx-light openssl)"; exit 77; }
+    not_run "HAProxy or nginx is not installed (Debian: apt-get install haproxy nginx-light openssl)"
 has_programs traefik || install_from_conda_forge traefik=3.7.1 ||
-    { echo "traefik is not installed (micromamba install -c conda-forge traefik)"; exit 77; }
+    not_run "traefik is not installed (micromamba install -c conda-forge traefik)"
 . tests/peers/socketio.bash
 platformd=$(binary_under_test)
 . tests/peers/front_door.bash
 
 # The balancers connect from 127.0.0.1, the allowed client from 127.0.0.7.
 start_master --service-ports "$service_ports"
-start_agent --trusted-proxies 127.0.0.1
+start_ingress_agent --trusted-proxies 127.0.0.1
 self_signed shop DNS:shop.test,DNS:www.shop.test
 "$platformd" run --name shop --port "$(free_port)" --host shop.test --redirect-from www.shop.test --allow-from 127.0.0.7 --protected-paths /whoami \
     -- "${chat[*]} serve" >"$dir/commands.log" 2>&1 || fail "the app did not start"
@@ -94,12 +93,12 @@ for way in "$header HAProxy with X-Forwarded-Proto" "$protocol HAProxy with the 
     "$again HAProxy with TLS but no SNI" "$nginx nginx" "$traefik Traefik"; do
     read -r port name <<<"$way"
     wait_for 60 "$name" get 127.0.0.7 "https://shop.test:$port/whoami" -f
-    expect "$name" 'https 127.0.0.7*' get 127.0.0.7 "https://shop.test:$port/whoami"
-    expect "  another client" '*from 127.0.0.8 are not allowed*' \
+    expect_match "$name" 'https 127.0.0.7*' get 127.0.0.7 "https://shop.test:$port/whoami"
+    expect_match "  another client" '*from 127.0.0.8 are not allowed*' \
         get 127.0.0.8 "https://shop.test:$port/whoami" -H 'X-Forwarded-For: 127.0.0.7'
     expect "  www" "308 https://shop.test:$port/a" target "https://www.shop.test:$port/a"
 done
 expect "plain HTTP through HAProxy" '308 https://shop.test/a' target "http://shop.test:$plain/a"
-expect "a WebSocket behind Traefik" 'echo wss *' \
+expect_match "a WebSocket behind Traefik" 'echo wss *' \
     "${chat[@]}" websocket "wss://127.0.0.1:$traefik/ws" "shop.test:$traefik" "$dir/shop.crt"
 ! grep 'is DOWN' "$dir/haproxy.log" || fail "a check of HAProxy failed"

@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
 . tests/peers/prometheus.bash
-install_from_debian "has_programs restic" restic || { echo "NOT RUN: $0: cannot install restic" >&2; exit 77; }
+install_from_debian "has_programs restic" restic || not_run "cannot install restic"
 
 promtool check config examples/monitoring/prometheus.yml >/dev/null
 promtool check config --syntax-only examples/monitoring/prometheus-cluster.yml >/dev/null

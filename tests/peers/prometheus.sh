@@ -10,15 +10,10 @@ cd "$(dirname "$0")/../.."
 platformd=$(binary_under_test)
 
 # Only this script leaves DNS at its default port.
-http=$(free_port) cluster=$(free_port) agent=$(free_port) web=$(free_port)
-"$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \
-    >"$dir/master.log" 2>&1 &
-pids+=($!)
-"$platformd" agent --data-dir "$dir/agent" --http "127.0.0.1:$agent" --masters "127.0.0.1:$cluster" \
-    --hostname localhost --runtime process --proxy off \
-    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
-wait_for 20 "leader and agent" curl -fsS "http://127.0.0.1:$http/ping"
+agent=$(free_port) web=$(free_port)
+start_master --dns=
+start_agent --http "127.0.0.1:$agent" --dns=
+http=${api_address#*:}
 wait_for 20 "metrics of the agent" curl -fsS "http://127.0.0.1:$agent/metrics"
 # Creates request metrics.
 for path in /v2/apps /v2/info /v2/queue /nowhere; do curl -s "http://127.0.0.1:$http$path" >/dev/null; done
@@ -76,8 +71,5 @@ curl -fsS -X DELETE "http://127.0.0.1:$http/v2/apps/monitored?force=true" >/dev/
 wait_for 30 "end of the tasks" has_value 'count(up{job="apps"}) or vector(0)' 0
 wait_for 30 "end of the service" has_value 'count(up{job="services"}) or vector(0)' 0
 echo "Prometheus found the tasks with marathon_sd_configs"
-if $has_consul; then
-    echo "Prometheus found the tasks with consul_sd_configs"
-else
-    echo "NOT RUN: consul_sd_configs: this build of Prometheus has no Consul client"
-fi
+$has_consul || not_run "this build of Prometheus has no Consul client, and the one of conda-forge cannot be installed"
+echo "Prometheus found the tasks with consul_sd_configs"

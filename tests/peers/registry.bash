@@ -1,20 +1,19 @@
-# For the scripts that pull from a registry, after common.bash: a registry behind a password, images to push to it, a
-# cluster of one master and one agent, and checks that go on after a failure.
+# For the scripts that pull from a registry, after common.bash: a registry behind a password, images to push to it, an
+# agent with Docker, and checks that go on after a failure.
 # shellcheck shell=bash disable=SC2154
 
 # require PACKAGE:PROGRAM...
 require() {
     local entry
-    docker info >/dev/null 2>&1 || { echo "Docker does not answer"; exit 77; }
+    docker info >/dev/null 2>&1 || not_run "Docker does not answer"
     for entry in "$@"; do
         install_from_debian "has_programs ${entry#*:}" "${entry%:*}" ||
-            { echo "${entry#*:} is not installed (Debian: ${entry%:*})"; exit 77; }
+            not_run "${entry#*:} is not installed (Debian: ${entry%:*})"
     done
 }
 require docker-registry:docker-registry apache2-utils:htpasswd busybox-static:busybox jq:jq curl:curl
 if ldd "$(command -v busybox)" >/dev/null 2>&1; then
-    echo "busybox is not linked statically (Debian: busybox-static)"
-    exit 77
+    not_run "busybox is not linked statically (Debian: busybox-static)"
 fi
 
 binary=$(binary_under_test)
@@ -106,24 +105,11 @@ JSON
     digest=$(sha "$work/manifest")
 }
 
-start_master() {
-    : "${http:=$(free_port)}" "${cluster:=$(free_port)}"
-    export PLATFORMD_URL=http://127.0.0.1:$http
-    "$binary" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" --dns off \
-        >>"$dir/master.log" 2>&1 &
-    master_pid=$!
-    pids+=("$master_pid")
-    wait_for 30 "master" api /v2/apps
-}
-
-# start_agent FLAG...
-start_agent() {
+# start_docker_agent FLAG...
+start_docker_agent() {
     : "${agent_http:=$(free_port)}"
-    "$binary" agent --data-dir "$dir/agent" --http "127.0.0.1:$agent_http" --masters "127.0.0.1:$cluster" --proxy off \
-        --dns off --secrets-dir "$dir/secrets" --resources "cpus:8;mem:8192;$task_ports" "$@" \
-        >>"$dir/agent.log" 2>&1 &
-    agent_pid=$!
-    pids+=("$agent_pid")
+    start_agent --http "127.0.0.1:$agent_http" --hostname= --runtime= --secrets-dir "$dir/secrets" \
+        --resources "cpus:8;mem:8192;$task_ports" "$@"
     wait_for 30 "agent" curl -fsS "http://127.0.0.1:$agent_http/metrics"
     wait_for 30 "registration" has /v1/agents '.agents[0].status == "ready"'
     api /v1/agents | jq -r '.agents[0].id' >"$dir/agent.id"
@@ -185,5 +171,5 @@ check() {
 }
 
 finish() {
-    [ "$failures" = 0 ] || { tail -n 20 "$dir"/*.log >&2; echo "error: $failures checks failed" >&2; exit 1; }
+    [ "$failures" = 0 ] || fail "$failures checks failed"
 }

@@ -36,7 +36,7 @@ busybox httpd -f -p "$www" -h "$dir/www" &
 pids+=($!)
 
 start_master
-start_agent --docker-config "$dir/docker/config.json"
+start_docker_agent --docker-config "$dir/docker/config.json"
 
 pulls_non_root_image() {
     run deploy "$(app web "$images/web:1" "$with_secret")"
@@ -101,8 +101,8 @@ survives_restart() {
     soon has /v2/apps/web/tasks '[.tasks[].id | select(endswith(".2"))] | length == 2'
     soon answers web 2 two
 }
-kill "$master_pid"
-wait "$master_pid" || true
+kill "${pid_of[master]}"
+wait "${pid_of[master]}" || true
 start_master
 check "replacements keep the digest after a restart of the master" survives_restart
 

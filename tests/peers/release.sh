@@ -4,9 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . tests/peers/common.bash
-not_run() { echo "$1" && exit 77; }
 
-PATH=$PATH:/usr/sbin
 { [ "$UID" = 0 ] && docker version >/dev/null 2>&1; } || not_run "needs root and Docker"
 install_from_debian 'has_programs nginx busybox && compgen -G "/usr/lib/postgresql/*/bin/initdb"' nginx-light busybox-static postgresql ||
     not_run "nginx, BusyBox or PostgreSQL cannot be installed"
@@ -15,8 +13,8 @@ exclusively pip python3 -m pip install -q --only-binary :all: --target "$dir/pyt
 
 platformd=$(binary_under_test)
 unset PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE
-http=$(free_port) cluster=$(free_port) ingress=$(free_port) image=platformd-test-$$/shop
-export PLATFORMD_URL=http://127.0.0.1:$http
+ingress=$(free_port) image=platformd-test-$$/shop
+prepare_cluster
 has_no_deployments() { [ "$(curl -fsS "$PLATFORMD_URL/v2/deployments")" = "[]" ]; }
 clean_up() {
     if curl -fs -X DELETE "$PLATFORMD_URL/v2/groups/release?force=true" >/dev/null; then
@@ -37,15 +35,11 @@ for tag in bad 1 2; do
     touch "$dir/root/settings"
 done
 
-"$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" --dns off \
-    --service-ports "$service_ports" >"$dir/master.log" 2>&1 &
-pids+=($!)
+start_master --service-ports "$service_ports"
 # The proxy outlives the agent, and ends when its directory is removed.
-"$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress" --dns off --dns-for-tasks=false \
-    --resources "cpus:8;mem:8192;$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
-wait_for 60 "the master" "$platformd" agents
+start_agent --runtime= --proxy 127.0.0.1 --ingress-http "127.0.0.1:$ingress" --dns-for-tasks=false \
+    --resources "cpus:8;mem:8192;$task_ports"
+wait_for_agents 1
 
 [ $# != 0 ] || set -- versions nginx django group
 PYTHONPATH=$dir/python python3 tests/peers/release.py "$platformd" "$ingress" "$image" "$@"

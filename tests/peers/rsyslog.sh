@@ -5,13 +5,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/peers/common.bash
 . tests/peers/common.bash
-PATH=$PATH:/usr/sbin
 
 has_rsyslog() { command -v rsyslogd >/dev/null && compgen -G '/usr/lib/*/rsyslog/lmnsd_gtls.so' >/dev/null; }
 install_from_debian has_rsyslog rsyslog rsyslog-gnutls ||
-    { echo "rsyslog is not installed (apt-get install rsyslog rsyslog-gnutls)"; exit 77; }
-
-binary=$(binary_under_test)
+    not_run "rsyslog is not installed (apt-get install rsyslog rsyslog-gnutls)"
 
 new_certificate() { # new_certificate NAME OPTION...
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj "/CN=$1" \
@@ -21,12 +18,7 @@ new_certificate ca
 new_certificate server -CA "$dir/ca.pem" -CAkey "$dir/ca.key" -addext basicConstraints=CA:FALSE \
     -addext subjectAltName=IP:127.0.0.1
 
-http=$(free_port) cluster=$(free_port)
-"$binary" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" --dns off \
-    >"$dir/master.log" 2>&1 &
-pids+=($!)
-export PLATFORMD_URL=http://127.0.0.1:$http
-wait_for 60 "leader" curl -fsS "$PLATFORMD_URL/ready"
+start_master
 
 is_listening() { (exec 3<>"/dev/tcp/127.0.0.1/$1"); }
 # Starts an rsyslog that writes to NAME.txt, and an agent that sends to it. Runs a job on that agent.
@@ -44,10 +36,7 @@ CONF
     rsyslogd -n -f "$dir/$1.conf" -i "$dir/$1.pid" >"$dir/$1-rsyslog.log" 2>&1 &
     pids+=($!)
     wait_for 60 "rsyslog" is_listening "$port"
-    "$binary" agent --data-dir "$dir/$1" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --runtime process \
-        --proxy off --dns off --attributes "sink:$1" --log-sink "$4://127.0.0.1:$port$5" \
-        --resources "$task_ports" >"$dir/$1-agent.log" 2>&1 &
-    pids+=($!)
+    start_agent "$1-agent" --hostname= --attributes "sink:$1" --log-sink "$4://127.0.0.1:$port$5"
     curl -fsS -o /dev/null -H 'Content-Type: application/json' "$PLATFORMD_URL/v1/jobs" -d @- <<JSON
 {"id": "$1", "run": {"cmd": "sh $dir/write.sh", "cpus": 0.1, "mem": 32, "disk": 0,
  "placement": {"constraints": [{"attribute": "sink", "operator": "IS", "value": "$1"}]}}}

@@ -8,24 +8,20 @@ cd "$(dirname "$0")/../.."
 . tests/peers/prometheus.bash
 
 if ! exclusively pip python3 -m pip install -q --target "$dir/python" marathon==0.13.0 python-consul==1.1.0 >"$dir/pip.log" 2>&1; then
-    echo "marathon and python-consul cannot be installed (needs python3 with pip, and PyPI)"
-    exit 77
+    not_run "marathon and python-consul cannot be installed (needs python3 with pip, and PyPI)"
 fi
 
 platformd=$(binary_under_test)
-unset PLATFORMD_URL PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE
+unset PLATFORMD_HTTP_CREDENTIALS PLATFORMD_CA_FILE
 umask 077
 "$platformd" secret create >"$dir/cluster.secret"
 "$platformd" secret agent --cluster-secret-file "$dir/cluster.secret" >"$dir/agent.secret"
 echo "ann:$("$platformd" secret create)" >"$dir/credentials"
-https=$(free_port) cluster=$(free_port) web=$(free_port)
-"$platformd" master --data-dir "$dir/master" --http off --https "127.0.0.1:$https" --cluster "127.0.0.1:$cluster" --dns off \
-    --cluster-secret-file "$dir/cluster.secret" --http-credentials "$dir/credentials" >"$dir/master.log" 2>&1 &
-pids+=($!)
-"$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns off --cluster-secret-file "$dir/agent.secret" \
-    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
+https=$(free_port) web=$(free_port)
+prepare_cluster
+unset PLATFORMD_URL
+start_role master --http off --https "127.0.0.1:$https" --cluster-secret-file "$dir/cluster.secret" --http-credentials "$dir/credentials"
+start_agent --cluster-secret-file "$dir/agent.secret"
 wait_for 20 "the authority" test -e "$dir/master/ca.pem"
 fingerprint=$(openssl x509 -in "$dir/master/ca.pem" -noout -fingerprint -sha256)
 "$platformd" login "https://localhost:$https" --fingerprint "${fingerprint#*=}" <"$dir/credentials" >/dev/null

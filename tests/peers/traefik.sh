@@ -8,21 +8,18 @@ cd "$(dirname "$0")/../.."
 
 version=3.7.1
 [[ $(traefik version 2>&1) == *" $version"* ]] || install_from_conda_forge "traefik=$version" ||
-    { echo "traefik is not installed (micromamba install -c conda-forge traefik=$version)"; exit 77; }
+    not_run "traefik is not installed (micromamba install -c conda-forge traefik=$version)"
 
 binary=$(binary_under_test)
 
-http=$(free_port) web=$(free_port) api=$(free_port)
-"$binary" dev --data-dir "$dir/dev" --http "127.0.0.1:$http" --cluster 127.0.0.1:0 --runtime process --proxy off \
-    --dns off --resources "cpus:4;mem:1024;$task_ports" >"$dir/dev.log" 2>&1 &
-pids+=($!)
-url=http://127.0.0.1:$http
-wait_for 60 "leader" curl -fsS "$url/ready"
+web=$(free_port) api=$(free_port)
+start_dev --resources "cpus:4;mem:1024;$task_ports"
+url=$PLATFORMD_URL
 
 traefik --global.checkNewVersion=false --global.sendAnonymousUsage=false --api.insecure \
     --entryPoints.web.address="127.0.0.1:$web" --entryPoints.traefik.address="127.0.0.1:$api" \
     --providers.providersThrottleDuration=100ms --providers.consulCatalog.refreshInterval=200ms \
-    --providers.consulCatalog.exposedByDefault=false --providers.consulCatalog.endpoint.address="127.0.0.1:$http" \
+    --providers.consulCatalog.exposedByDefault=false --providers.consulCatalog.endpoint.address="$api_address" \
     >"$dir/traefik.log" 2>&1 &
 pids+=($!)
 
@@ -51,11 +48,6 @@ JSON
     wait_for 60 "route to $1" curl -fsS "http://127.0.0.1:$api/api/http/services/$1@consulcatalog"
     sleep 0.5 # It may have read the instances of web just before.
 }
-expect() { # expect VERSION WHEN
-    local found
-    found=$(versions)
-    [ "$found" = "$1" ] || { echo "error: $2: expected answers of $1 only, found: $found" >&2; exit 1; }
-}
 
 touch "$dir/old.ready"
 deploy old
@@ -65,12 +57,12 @@ wait_for 60 "answer through Traefik" answers old
 deploy new
 wait_for 60 "a new instance that is ready" count_without_requests 1
 wait_for_traefik before
-expect old "before the switch"
+expect "the versions before the switch" old versions
 
 touch "$dir/new.ready"
 wait_for 60 "switch" answers new
 wait_for 60 "old instances without requests" count_without_requests 2
 wait_for_traefik after
-expect new "during bakeSeconds"
+expect "the versions during bakeSeconds" new versions
 
 echo "Traefik $version sent requests only to the old version before the switch, and only to the new one after it"

@@ -2,11 +2,11 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 repository=$PWD store_address=198.51.100.254:9000
 export PGHOST=198.51.100.2 PGUSER=shop PGPASSWORD=only-for-this-example PGCONNECT_TIMEOUT=60
+PATH=$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
 
 install_backup_programs() {
     { install_from_conda_forge restic=0.18 && install_from_conda_forge rclone=1; } ||
-        { echo "NOT RUN: $0: cannot install restic and rclone from conda-forge" >&2; exit 77; }
-    PATH=$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
+        not_run "cannot install restic and rclone from conda-forge"
 }
 
 start_backups() {

@@ -10,15 +10,13 @@ has_no_containers() { [ -z "$(on 2 docker ps --all --quiet)$(on 3 docker ps --al
 current_image() { platformd images list -o json | jq -r --arg app "$1" '.images[] | select(.usedBy | index($app)).name'; }
 layers_of() { echo "$dir/machine-$1/lib/platformd/master/images"; }
 layer_count() { find "$(layers_of "$1")" -maxdepth 1 -name '*.gz' | wc -l; }
+stored_images() { platformd images list -o json | jq .images; }
 has_all_layers() { [ "$(layer_count "$1")" = "$(layer_count "$2")" ]; }
 has_problem() { platformd status -o json | jq -e --arg code "$1" 'any(.cluster.problems[]; .code == $code)'; }
-# Prints the output of a command that must fail.
-failure_of() { ! "$@" >"$dir/failure.out" 2>&1 || fail "'$*' has succeeded: $(cat "$dir/failure.out")"; cat "$dir/failure.out"; }
-expect_part() { [[ $3 == *"$2"* ]] || fail "$1: no '$2' in: $3"; echo "ok: $1"; }
 
 install_and_isolate_builds() { # install_and_isolate_builds SCRIPT
     install_from_debian "has_programs busybox nft jq setpriv /usr/bin/python3" busybox-static nftables jq util-linux python3 ||
-        { echo "NOT RUN: $1: cannot install Debian's packages" >&2; exit 77; }
+        not_run "cannot install Debian's packages"
     isolated_script=$1 isolate dockerd docker
 }
 
@@ -36,7 +34,8 @@ start_machines_with_engines() { # start_machines_with_engines [NUMBER...]: these
     for number in 2 3 4; do on "$number" dockerd >"$dir/dockerd-$number.out" 2>&1 & done
     for number in 2 3 4; do wait_for 90 "Docker answers on machine $number" on "$number" docker version; done
     for number in "$@"; do
-        expect_part "machine $number has containerd's image store" io.containerd.snapshotter "$(on "$number" docker info --format '{{.DriverStatus}}')"
+        expect_match "machine $number has containerd's image store" '*io.containerd.snapshotter*' \
+            on "$number" docker info --format '{{.DriverStatus}}'
     done
     mkdir "$dir/images"
     make_python | jq --slurp . >"$dir/images/manifest.json"
@@ -58,51 +57,49 @@ start_three_masters() { # start_three_masters [OPTION...]: the options are those
 }
 
 check_builds() {
-    local before output
+    local before number
     cp -r examples/build "$dir/site"
     cd "$dir/site" || return
     sed -i 's/"8000:/"10080:/' compose.yaml
-    before=$(platformd images list -o json | jq .images)
-    output=$(as_deployer deploy --dry-run compose.yaml 2>&1) || fail "$output"
-    expect "a dry run sends nothing" "$before" "$(platformd images list -o json | jq .images)"
+    before=$(stored_images)
+    quietly as_deployer deploy --dry-run compose.yaml
+    expect "a dry run sends nothing" "$before" stored_images
     quietly as_deployer deploy compose.yaml
     wait_for 30 "a project with build runs" serves Hello
-    expect "each agent runs an instance" "1 1" "$(container 2 /site/web | wc -l) $(container 3 /site/web | wc -l)"
-    before=$(containers) output=$(as_deployer deploy compose.yaml 2>&1) || fail "$output"
-    expect_part "an unchanged build sends nothing" "sent 0 of 2 layers" "$output"
-    expect "and restarts nothing" "$before" "$(containers)"
+    for number in 2 3; do expect "agent $number runs an instance" 1 count_lines container "$number" /site/web; done
+    before=$(containers)
+    expect_match "an unchanged build sends nothing" '*sent 0 of 2 layers*' as_deployer deploy compose.yaml
+    expect "and restarts nothing" "$before" containers
 
     echo "COPY missing /" >>Dockerfile
-    expect_part "a failed build names its place" "compose.yaml:4: the build of web failed" "$(failure_of as_deployer deploy compose.yaml)"
-    expect "and changes no app" "$before" "$(containers)"
+    expect_failure "a failed build names its place" '*compose.yaml:4: the build of web failed*' as_deployer deploy compose.yaml
+    expect "and changes no app" "$before" containers
     sed -i '$d' Dockerfile
 
     first_image=$(current_image /site/web)
     echo Changed >index.html
-    output=$(as_deployer deploy compose.yaml 2>&1) || fail "$output"
-    expect_part "a changed file sends one small layer" "sent 1 of 2 layers, 1 KiB" "$output"
+    expect_match "a changed file sends one small layer" '*sent 1 of 2 layers, 1 KiB*' as_deployer deploy compose.yaml
     wait_for 30 "the changed file is served" serves Changed
 }
 
+as_other() { PLATFORMD_TOKEN=$blog_token laptop platformd "$@"; }
 check_scopes() {
-    local token image id name
-    token=$(platformd token create blog-ci --role deployer --scope /blog 2>/dev/null) image=$(current_image /site/web)
-    as_other() { PLATFORMD_TOKEN=$token laptop platformd "$@"; }
-    expect_part "another scope sees no image" "No stored images" "$(as_other images list)"
-    expect_part "cannot push to its path" "limited to /blog" "$(failure_of as_other images push python:3.13-slim --app /site/web)"
-    expect_part "cannot run it by name" "pushed below cluster.invalid/blog" "$(failure_of as_other job run --image "$image" -- cat /srv/index.html)"
+    local image id name
+    blog_token=$(platformd token create blog-ci --role deployer --scope /blog 2>/dev/null) image=$(current_image /site/web)
+    expect_match "another scope sees no image" '*No stored images*' as_other images list
+    expect_failure "cannot push to its path" '*limited to /blog*' as_other images push python:3.13-slim --app /site/web
+    expect_failure "cannot run it by name" '*pushed below cluster.invalid/blog*' as_other job run --image "$image" -- cat /srv/index.html
     for number in 2 3; do
         id=$(on "$number" docker image inspect --format '{{.Id}}' "$image")
         for name in "${id:7:12}" "localhost/any@$id"; do
             echo '{"id": "blog.peek", "run": {"cpus": 0.1, "mem": 32, "disk": 0, "args": ["cat", "/srv/index.html"], "docker": {"image": "'"$name"'"},
                 "placement": {"constraints": [{"attribute": "hostname", "operator": "IS", "value": "198.51.100.'"$number"'"}]}}}' >"$dir/peek.json"
             quietly as_other job deploy "$dir/peek.json"
-            expect_part "nor by its id on machine $number" "image '$name'" "$(failure_of as_other job run blog.peek)"
+            expect_failure "nor by its id on machine $number" "*image '$name'*" as_other job run blog.peek
         done
     done
-    expect_part "and must send a layer itself that the cluster has" $'sent 1 of 1 layers' \
-        "$(as_other job run --local-image python:3.13-slim -- python -c 'print("ran")' 2>&1 | tee "$dir/job.out")"
-    expect_part "its own image runs" $'\nran' "$(cat "$dir/job.out")"
+    expect_match "and must send a layer itself that the cluster has, and then its own image runs" $'*sent 1 of 1 layers*\nran*' \
+        as_other job run --local-image python:3.13-slim -- python -c 'print("ran")'
 }
 
 remove_images_of_agents() {
@@ -111,7 +108,7 @@ remove_images_of_agents() {
     wait_for 60 "the containers are gone" has_no_containers
     for number in 2 3; do
         on "$number" docker images --format '{{.Repository}}:{{.Tag}}' | on "$number" xargs --no-run-if-empty docker rmi >/dev/null
-        expect "the engine of machine $number has no image" "" "$(on "$number" docker images --quiet)"
+        expect "the engine of machine $number has no image" "" on "$number" docker images --quiet
     done
 }
 
@@ -135,12 +132,12 @@ check_rollback_after_losses() {
     quietly platformd start site
     quietly as_deployer rollback site/web
     wait_for 30 "the first version is served" serves Hello
-    expect "a rollback works without the agents' images and the first leader" "$first_image" "$(current_image /site/web)"
+    expect "a rollback works without the agents' images and the first leader" "$first_image" current_image /site/web
     # Agents ask the masters in random order, so machine 3 is made to ask for it.
     mv "$(layers_of 3)/${file##*/}" "$dir/layer"
     wait_for 60 "the damaged layer is deleted" is_not_damaged "$file" "$sum"
     mv "$dir/layer" "$(layers_of 3)/${file##*/}"
     wait_for 60 "the layer is copied again" test -e "$file"
-    expect "a master replaces a damaged layer" "$sum" "$(sha256sum <"$file")"
+    expect "a master replaces a damaged layer" "$sum" sha256sum <"$file"
 }
 is_not_damaged() { [ ! -e "$1" ] || [ "$(sha256sum <"$1")" = "$2" ]; }

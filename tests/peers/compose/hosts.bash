@@ -10,8 +10,8 @@ source tests/peers/compose/images.bash
 install_and_isolate() { # install_and_isolate SCRIPT
     local programs=(busybox nft jq tcpdump setpriv redis-server redis-benchmark /usr/bin/python3)
     install_from_debian "has_programs ${programs[*]} && ls /usr/lib/postgresql/*/bin/initdb" busybox-static nftables jq tcpdump \
-        util-linux redis-server redis-tools python3 postgresql || { echo "NOT RUN: $1: cannot install Debian's packages" >&2; exit 77; }
-    install_from_conda_forge docker-compose=5 || { echo "NOT RUN: $1: cannot install Compose from conda-forge" >&2; exit 77; }
+        util-linux redis-server redis-tools python3 postgresql || not_run "cannot install Debian's packages"
+    install_from_conda_forge docker-compose=5 || not_run "cannot install Compose from conda-forge"
     isolated_script=$1 isolate dockerd docker
 }
 

@@ -29,7 +29,7 @@ Order 2: Ann's crème
 
 check_compose() { # check_compose MACHINE
     quietly here_on "$1" docker-compose up --wait
-    expect "the answers under Compose" "$expected_answers" "$(answers "$1" "$1")"
+    expect "the answers under Compose" "$expected_answers" answers "$1" "$1"
     quietly here_on "$1" docker-compose down --volumes
 }
 
@@ -37,15 +37,16 @@ check_compose() { # check_compose MACHINE
 deploy() { quietly platformd deploy "${two_hosts[@]}" "$@"; }
 in_db() { on 1 docker exec "$(container 1 /shop/db)" "$@"; }
 migrations() { in_db psql -U shop -tAc 'SELECT count(*) FROM migrations'; }
+placement() { for app in web db; do for number in 1 2; do count_lines container "$number" "/shop/$app"; done; done | xargs; }
 
 check_first_deployment() {
     deploy
-    expect "the web app and the database are on different machines" "0 1 1 0" \
-        "$(for app in web db; do for number in 1 2; do container "$number" "/shop/$app" | wc -l; done; done | xargs)"
-    expect "the answers on two agents" "$expected_answers" "$(answers 1 2)"
-    expect "the migration has run once" 1 "$(migrations)"
+    expect "the web app and the database are on different machines" "0 1 1 0" placement
+    expect "the answers on two agents" "$expected_answers" answers 1 2
+    expect "the migration has run once" 1 migrations
 }
 
+orders_of_load() { get 1 /orders | cut -d ' ' -f 2 | grep "^$(head -n 1 "$dir/placed" | cut -d - -f 1)-" | sort; }
 # Places orders through both machines from before the command until after it.
 under_load() { # under_load COMMAND...
     local load
@@ -55,8 +56,7 @@ under_load() { # under_load COMMAND...
     "$@"
     kill "$load"
     wait "$load" || fail "requests have failed during '$*'"
-    expect "$(cat "$dir/load.log"), and each order is stored once" "$(sort "$dir/placed")" \
-        "$(get 1 /orders | cut -d ' ' -f 2 | grep "^$(head -n 1 "$dir/placed" | cut -d - -f 1)-" | sort)"
+    expect "$(cat "$dir/load.log"), and each order is stored once" "$(sort "$dir/placed")" orders_of_load
 }
 
 check_upgrade_of_web() {
@@ -64,8 +64,10 @@ check_upgrade_of_web() {
     db=$(container 1 /shop/db) runs=$(migrations)
     export TAG=3.13
     under_load deploy
-    expect "the new version serves" "3.13 3.13" "$(version 1) $(version 2)"
-    expect "the migration has run once more, and the database has kept its container" "$((runs + 1)) $db" "$(migrations) $(container 1 /shop/db)"
+    expect "the new version serves on machine 1" 3.13 version 1
+    expect "the new version serves on machine 2" 3.13 version 2
+    expect "the migration has run once more" $((runs + 1)) migrations
+    expect "the database has kept its container" "$db" container 1 /shop/db
 }
 
 check_upgrade_of_database() {
@@ -74,6 +76,6 @@ check_upgrade_of_database() {
     export POSTGRES_TAG=17.6
     deploy
     # shellcheck disable=SC2016 # The shell of the container expands it.
-    expect "the database has the new image" 17.6 "$(in_db sh -c 'echo $PG_VERSION')"
-    expect "its rows have survived" "$orders" "$(get 2 /orders)"
+    expect "the database has the new image" 17.6 in_db sh -c 'echo $PG_VERSION'
+    expect "its rows have survived" "$orders" get 2 /orders
 }

@@ -1,8 +1,8 @@
 #!/bin/bash
 # Backups and moves of PostgreSQL under pgbench, on machines with Docker engines of their own, and with rclone as S3.
+# ../lost-cluster.sh restores a whole cluster.
 #
-# Usage: backups.sh [page] [backups] [moves]
-#   page      all machines are deleted, and the commands of docs/operations/disaster-recovery.md bring the shop back
+# Usage: backups.sh [backups] [moves]
 #   backups   the agent, the leader, restic and the store are each killed at each step of a backup
 #   moves     both agents, the leader and the store are each killed at each step of a move; restic has no part in it
 set -euo pipefail
@@ -17,48 +17,10 @@ source tests/peers/backups.bash
 source tests/peers/compose/bank.bash
 if [ "${1:-}" != inside ]; then
     install_backup_programs
-    [ $# != 0 ] || set -- page backups moves
+    [ $# != 0 ] || set -- backups moves
     for PART in "$@"; do (export PART && install_and_isolate tests/peers/full/backups.sh); done
     exit
 fi
-
-page() {
-    local number
-    start_hosts 4
-    on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init >"$dir/init.out" 2>&1
-    quietly on 2 platformd join "$(platformd token create --join 2>/dev/null)"
-    wait_for 60 "two agents are ready" has_count 2 agents '"status": "ready"'
-    cp -r examples/compose "$dir/shop"
-    echo 'services: {db: {ports: ["5432:5432"]}}' >"$dir/shop/port.yaml"
-    (cd "$dir/shop" && quietly platformd deploy compose.yaml port.yaml)
-    quietly on 1 curl --fail localhost:8000/orders --data teapot
-    start_load 2 30
-    start_backups
-    cp "$dir/confirmed" "$dir/expected"
-    platformd volumes backup
-    mkdir -m 700 "$dir/safe"
-    cp "$dir"/{s3.env,backups.password} "$dir/safe"
-    (umask 077 && grep -o 'platformd-recovery-1:[^ ]*' "$dir/init.out" >"$dir/safe/recovery.key")
-    stop_load
-
-    for number in 1 2; do
-        kill -9 "${holders[number]}"
-        { wait "${holders[number]}" || true; } 2>/dev/null
-        wait_for 60 "machine $number is gone" rm -r "$dir/machine-$number"
-    done
-    rm -r "$dir/shop" "$dir/ann/.config"
-    sed -e "s|https://s3.example|http://$store_address|" -e 's/10\.0\.0\./198.51.100./g' docs/operations/disaster-recovery.md >"$dir/page.md"
-    export PGHOST=198.51.100.3
-    on 3 env --chdir "$dir/safe" /usr/bin/python3 "$repository/tests/peers/full/shop/tour.py" "$dir/page.md" || fail "the page differs"
-    check_database "the restored shop" "$dir/expected"
-    quietly on 4 platformd join "$(platformd token create --join 2>/dev/null)"
-    wait_for 30 "the restored volume needs a backup" has_volume shop .backup.latest null
-    quietly platformd volumes backup-to --schedule '* * * * *'
-    wait_for 240 "the schedule makes a backup" has_volume shop '.backup.latest != null' true
-    expect "the new cluster makes backups beside the old ones" 2 "$(platformd volumes backups -o json | jq '[.backups[].volume] | unique | length')"
-    on 3 platformd doctor >"$dir/doctor.out" 2>&1 || true
-    grep 'are backed up to' "$dir/doctor.out" || fail "doctor does not know the backups: $(cat "$dir/doctor.out")"
-}
 
 unit_pid() { cat "$dir/machine-$1/run/platformd-$2.service.pid"; }
 kill_unit() { on "$1" kill -9 "$(unit_pid "$1" "$2")"; } # kill_unit MACHINE master|agent
@@ -175,9 +137,9 @@ backups() {
     done
     for victim in hanging-agent watchdog agent-and-watchdog unpause; do backup_with_fault paused-pass "$victim"; done
     platformd volumes backup bank
-    expect "the next backup leaves only complete snapshots" "$(backup_ids bank | wc -l)" "$(plain_restic app-bank snapshots --json | jq length)"
+    expect "the next backup leaves only complete snapshots" "$(backup_ids bank | wc -l)" eval 'plain_restic app-bank snapshots --json | jq length'
     quietly plain_restic app-bank check
-    expect "the database has kept its container" "$db" "$(container "$(machine_of_volume)" /bank/db)"
+    expect "the database has kept its container" "$db" container "$(machine_of_volume)" /bank/db
     check_database "the database" "$dir/confirmed"
 }
 
@@ -233,7 +195,7 @@ moves() {
 }
 
 case $PART in
-page | backups | moves) "$PART" ;;
-*) fail "unknown part '$PART'; expected page, backups or moves" ;;
+backups | moves) "$PART" ;;
+*) fail "unknown part '$PART'; expected backups or moves" ;;
 esac
 echo "all checks of '$PART' passed"

@@ -24,7 +24,8 @@ check_same_file() {
     local before runs
     before=$(containers) runs=$(migrations)
     deploy
-    expect "the same file restarts nothing, and does not run the migration" "$before $runs" "$(containers) $(migrations)"
+    expect "the same file restarts nothing" "$before" containers
+    expect "and does not run the migration" "$runs" migrations
 }
 
 deploy_broken_release() {
@@ -38,11 +39,13 @@ check_failing_migration() {
     web=$(container 2 /shop/web) runs=$(migrations)
     echo 'DROP TABLE no_such_table;' >>schema.sql
     under_load deploy_broken_release
-    expect "after a failed migration, the old version serves, and no migration was repeated" "3.13 $web $runs" \
-        "$(version 1) $(container 2 /shop/web) $(migrations)"
+    expect "after a failed migration, the old version serves" 3.13 version 1
+    expect "from the same containers" "$web" container 2 /shop/web
+    expect "and no migration was repeated" "$runs" migrations
     cp "$repository/examples/compose/schema.sql" .
     TAG=3.12 deploy
-    expect "the corrected release serves" "3.12 $((runs + 1))" "$(version 1) $(migrations)"
+    expect "the corrected release serves" 3.12 version 1
+    expect "and has run its migration" $((runs + 1)) migrations
     export TAG=3.12
 }
 
@@ -59,7 +62,7 @@ check_encryption() {
     kill "$capture"
     wait "$capture"
     expect "the link shows neither the order, nor the statement, nor the password" 0 \
-        "$(grep -ac -e confidential-item -e 'INSERT INTO' -e only-for-this-example "$dir/link.pcap" || true)"
+        matching -ac -e confidential-item -e 'INSERT INTO' -e only-for-this-example "$dir/link.pcap"
 }
 
 proxy_of() { on "$1" pgrep --newest --full 'platformd proxy'; }
@@ -90,7 +93,7 @@ check_lasting_connection() {
     done
     exec 3>&-
     wait "$session" || fail "psql has failed"
-    expect "one connection to the database has outlived the agents and proxies" 1 "$(cut -d '|' -f 2 "$dir/session.log" | sort -u | wc -l)"
+    expect "one connection to the database has outlived the agents and proxies" 1 count_lines sort -u -t '|' -k 2,2 "$dir/session.log"
 }
 
 reaches() { # reaches MACHINE PROJECT HOST: whether PostgreSQL answers there
@@ -98,19 +101,18 @@ reaches() { # reaches MACHINE PROJECT HOST: whether PostgreSQL answers there
     on "$1" docker exec "$(container "$1" "/$2/client")" pg_isready --quiet --host "$3" --timeout 5 || status=$?
     case $status in 0) echo yes ;; 2) echo no ;; *) echo "error-$status" ;; esac
 }
+reach_of() { reaches 1 "$1" "$2" && reaches 2 "$1" "$2" && reaches 1 "$1" "$3"; } # reach_of PROJECT BY_NAME DIRECT
 check_second_copy() {
     local token orders by_name direct
     token=$(platformd token create staging-ci --role deployer --scope /staging 2>/dev/null)
     orders=$(get 1 /orders)
     PLATFORMD_TOKEN=$token WEB_PORT=18000 deploy --name staging
-    expect "the second copy has its own database and cache" "$expected_answers" "$(port=18000 answers 2 1)"
-    expect "the first has kept its orders" "$orders" "$(get 1 /orders)"
+    port=18000 expect "the second copy has its own database and cache" "$expected_answers" answers 2 1
+    expect "the first has kept its orders" "$orders" get 1 /orders
     by_name=$(on 2 docker exec "$(container 2 /shop/web)" python -c 'import socket; print(socket.gethostbyname("db"))')
     direct=$(on 1 docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(container 1 /shop/db)")
-    expect "the first copy reaches its database at these addresses" "yes yes yes" \
-        "$(reaches 1 shop "$by_name") $(reaches 2 shop "$by_name") $(reaches 1 shop "$direct")"
-    expect "the second copy does not" "no no no" \
-        "$(reaches 1 staging "$by_name") $(reaches 2 staging "$by_name") $(reaches 1 staging "$direct")"
+    expect "the first copy reaches its database at these addresses" $'yes\nyes\nyes' reach_of shop "$by_name" "$direct"
+    expect "the second copy does not" $'no\nno\nno' reach_of staging "$by_name" "$direct"
     ! PLATFORMD_TOKEN=$token platformd delete --yes /shop >/dev/null 2>&1 || fail "the token of /staging has deleted /shop"
     PLATFORMD_TOKEN=$token quietly platformd delete --yes /staging
 }
@@ -118,22 +120,25 @@ check_second_copy() {
 has_no_containers() { [ -z "$(containers)" ]; }
 # The table of commands in the guide.
 check_commands() {
-    local orders runs before
+    local orders runs before after number
     orders=$(get 1 /orders) runs=$(migrations)
-    expect "exec reaches the database" "$runs" "$(platformd exec shop/db psql -U shop -tAc 'SELECT count(*) FROM migrations' 2>/dev/null)"
+    expect "exec reaches the database" "$runs" platformd exec shop/db psql -U shop -tAc 'SELECT count(*) FROM migrations'
     platformd logs shop/web >"$dir/web.out" 2>&1
     grep -q 'GET /orders' "$dir/web.out" || fail "the output of web lacks a request: $(cat "$dir/web.out")"
     quietly platformd scale shop/web 3
     quietly platformd stop --yes shop
     wait_for 60 "all containers have ended" has_no_containers
     quietly platformd start shop
-    expect "stop and start keep the rows and the number of instances" "$orders 3" "$(get 1 /orders) $(container 2 /shop/web | wc -l)"
+    expect "stop and start keep the rows" "$orders" get 1 /orders
+    expect "and the number of instances" 3 count_lines container 2 /shop/web
     before=$(containers)
     quietly platformd restart shop
-    expect "restart replaces every container, and keeps the rows" "$orders" "$(comm -12 <(echo "$before") <(containers))$(get 1 /orders)"
-    expect "none of these commands has run the migration" "$runs" "$(migrations)"
+    after=$(containers)
+    expect "restart replaces every container" "" comm -12 <(echo "$before") <(echo "$after")
+    expect "and keeps the rows" "$orders" get 1 /orders
+    expect "none of these commands has run the migration" "$runs" migrations
     quietly platformd deploy --prune compose.yaml two-hosts.yaml
-    expect "--prune removes a service" "" "$(container 1 /shop/client)$(container 2 /shop/client)"
+    for number in 1 2; do expect "--prune removes a service from machine $number" "" container "$number" /shop/client; done
 }
 
 check_delete() {
@@ -142,7 +147,7 @@ check_delete() {
     quietly platformd delete --yes /shop
     wait_for 60 "all containers have ended" has_no_containers
     deploy
-    expect "the rows survive delete and deploy" "$orders" "$(get 1 /orders)"
+    expect "the rows survive delete and deploy" "$orders" get 1 /orders
 }
 
 guide() {

@@ -11,10 +11,10 @@ binary=$(binary_under_test)
 if [ "${1:-}" != inside ]; then
     command -v musl-gcc >/dev/null || apt-get install -y -qq musl-tools >/dev/null 2>&1 || true
     for program in dockerd docker musl-gcc busybox curl dig iptables nsenter setpriv python3; do
-        command -v "$program" >/dev/null || { echo "NOT RUN: names in containers: $program is missing" >&2; exit 77; }
+        command -v "$program" >/dev/null || not_run "$program is missing"
     done
     isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
-    "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: names in containers: cannot create namespaces" >&2; exit 77; }
+    "${isolated[@]}" true 2>/dev/null || not_run "cannot create namespaces"
     PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "tests/peers/full/$(basename "$0")" inside
     exit
 fi
@@ -31,8 +31,6 @@ mount -t tmpfs none /run
 
 remove_containers() { docker ps -aq | xargs -r docker rm -f >/dev/null; }
 trap 'remove_containers || true; stop' EXIT
-fail() { echo "error: $*" >&2; tail -n 20 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; }
 
 python3 tests/peers/full/name_server.py 127.0.0.53 >"$dir/upstream.log" 2>&1 &
 pids+=($!)
@@ -80,12 +78,12 @@ start_client() { # start_client NAME [NETWORK]
 }
 name_servers() { docker inspect --format '{{range .HostConfig.Dns}}{{.}} {{end}}' "$(container "$1")" | xargs; }
 check() { # check CONTAINER ADDRESS: the app has this address, and other names resolve
-    expect "curl" hello "$(docker exec "$1" curl -sS -m 20 "$web" 2>&1)"
-    expect "musl" "$2" "$(docker exec "$1" musl-resolve web.service.consul)"
-    expect "mesos-dns" "$2" "$(docker exec "$1" musl-resolve web.marathon.mesos)"
-    expect "another zone" 203.0.113.7 "$(docker exec "$1" musl-resolve www.example.test)"
-    expect "an unknown app" "no such name" "$(docker exec "$1" musl-resolve nothing.service.consul)"
-    expect "an unknown name" "no such name" "$(docker exec "$1" musl-resolve nothing.example.test)"
+    expect "curl" hello docker exec "$1" curl -sS -m 20 "$web"
+    expect "musl" "$2" docker exec "$1" musl-resolve web.service.consul
+    expect "mesos-dns" "$2" docker exec "$1" musl-resolve web.marathon.mesos
+    expect "another zone" 203.0.113.7 docker exec "$1" musl-resolve www.example.test
+    expect "an unknown app" "no such name" docker exec "$1" musl-resolve nothing.service.consul
+    expect "an unknown name" "no such name" docker exec "$1" musl-resolve nothing.example.test
 }
 start() { # start LOG COMMAND...: sets `started` to the process id
     "${@:2}" >>"$dir/$1.log" 2>&1 &
@@ -112,15 +110,15 @@ pod_containers() { docker ps -q --filter label=platformd.app=/pod; }
 has_pod() { [ "$(pod_containers | wc -l)" = 2 ]; }
 wait_for 60 "the pod runs" has_pod
 check "$(container bridged)" 172.17.0.1
-expect "name servers" 172.17.0.1 "$(name_servers bridged)"
+expect "name servers" 172.17.0.1 name_servers bridged
 check "$(container own)" 172.30.0.1
 check "$(container on-host)" 127.0.0.1
-expect "an admin's job" hello "$("$binary" job run --image names:1 -- curl -sS -m 20 "$web" 2>"$dir/job.log")"
+expect "an admin's job" hello "$binary" job run --image names:1 -- curl -sS -m 20 "$web"
 for id in $(pod_containers); do check "$id" 172.17.0.1; done
 ask() { nsenter -n -t "$(docker inspect --format '{{.State.Pid}}' "$(container bridged)")" dig @172.17.0.1 "$@"; }
-expect "TCP" 203.0.113.7 "$(ask +tcp +short www.example.test)"
-expect "TCP" 172.17.0.1 "$(ask +tcp +short web.service.consul)"
-expect "a failure of the other server" SERVFAIL "$(ask silent.example.test +tries=1 +time=30 | grep -o SERVFAIL)"
+expect "TCP" 203.0.113.7 ask +tcp +short www.example.test
+expect "TCP" 172.17.0.1 ask +tcp +short web.service.consul
+expect_match "a failure of the other server" '*SERVFAIL*' ask silent.example.test +tries=1 +time=30
 ! grep -E 'consul|mesos' "$dir/upstream.log" || fail "names of apps were forwarded"
 
 echo "dev: names of a linked datacenter"
@@ -158,7 +156,7 @@ wait_for 60 "the previous proxy ends" has_ended "$previous"
 check "$(container own)" 172.30.0.1
 docker exec "$(container bridged)" sh -c ': >/end'
 wait "$asking"
-expect "answers" "203.0.113.7 hello" "$(sort -u "$dir/answers" | xargs)"
+expect "answers" $'203.0.113.7\nhello' sort -u "$dir/answers"
 end "$started"
 remove_containers
 
@@ -196,12 +194,12 @@ iptables -A "${rule[@]}"
 start_client first
 wait_for 60 "the warning" warnings agent "firewall"
 start_client second
-expect "name servers behind a firewall" "" "$(name_servers second)"
+expect "name servers behind a firewall" "" name_servers second
 iptables -D "${rule[@]}"
 count=0
 uses_resolver() { count=$((count + 1)); start_client "later-$count"; [ "$(name_servers "later-$count")" = 172.17.0.1 ]; }
 wait_for 60 "containers use the resolver again" uses_resolver
-expect "warnings" 1 "$(warnings agent "")"
+expect "warnings" 1 warnings agent ""
 
 restart_agent() { # restart_agent LOG COMMAND...: with a new proxy, and without networks of earlier containers
     end "$agent"
@@ -213,9 +211,10 @@ restart_agent() { # restart_agent LOG COMMAND...: with a new proxy, and without 
 expect_one_warning() { # expect_one_warning LOG TEXT
     for name in "$1-a" "$1-b"; do
         start_client "$name"
-        expect "name servers" "" "$(name_servers "$name")"
+        expect "name servers" "" name_servers "$name"
     done
-    expect "warnings" "1 1" "$(warnings "$1" "") $(warnings "$1" "$2")"
+    expect "warnings" 1 warnings "$1" ""
+    expect "warnings with the reason" 1 warnings "$1" "$2"
 }
 
 echo "no permission for port 53"
@@ -225,10 +224,10 @@ expect_one_warning denied ip_unprivileged_port_start
 echo "--dns-for-tasks"
 restart_agent explicit "${platformd[@]}" agent --dns 172.17.0.1:53 --dns-for-tasks
 start_client explicit
-expect "curl" hello "$(docker exec "$(container explicit)" curl -sS -m 20 "$web" 2>&1)"
+expect "curl" hello docker exec "$(container explicit)" curl -sS -m 20 "$web"
 restart_agent off "${platformd[@]}" agent --dns-for-tasks=false
 start_client off
-expect "name servers" "" "$(name_servers off)"
+expect "name servers" "" name_servers off
 
 echo "port 53 is in use"
 start other python3 tests/peers/full/name_server.py 172.17.0.1

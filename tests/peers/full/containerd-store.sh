@@ -9,7 +9,6 @@ cd "$(dirname "$0")/../../.."
 source tests/peers/common.bash
 # shellcheck source=tests/peers/full/engine.bash
 source tests/peers/full/engine.bash
-not_run() { echo "NOT RUN: containerd's image store: $1" >&2; exit 77; }
 
 # The script starts again as process 1 of its namespaces, so that nothing outlives it.
 if [ $$ != 1 ]; then

@@ -15,8 +15,6 @@ cross=$(realpath -m "${CARGO_TARGET_DIR:-target}")/cross
 # They stay, because cargo builds again if their paths change.
 tools=$cross/tools
 
-fail() { echo "error: $*" >&2 && exit 1; }
-not_run() { echo "NOT RUN: cross builds: $1" >&2 && exit 77; }
 with_tools() { PATH=$tools/conda/bin:$tools/python/bin:$PATH CARGO_TARGET_DIR=$cross "$@"; }
 
 install_tools() {

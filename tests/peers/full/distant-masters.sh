@@ -5,7 +5,6 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
 source tests/peers/common.bash
-not_run() { echo "NOT RUN: distant masters: $1" >&2; exit 77; }
 
 for program in ip python3 cc; do
     command -v "$program" >/dev/null || not_run "$program is missing"

@@ -7,10 +7,6 @@ cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/peers/common.bash
 . tests/peers/common.bash
 
-not_run() {
-    echo "$1"
-    exit 77
-}
 docker info >/dev/null 2>&1 || not_run "Docker is not available"
 command -v jq >/dev/null || not_run "jq is not installed (Debian: apt-get install jq)"
 busybox=$(command -v busybox) || not_run "busybox is not installed (Debian: apt-get install busybox-static)"

@@ -17,8 +17,8 @@ if [ "${1:-}" != inside ]; then
     export PARTS=${*:-guide builds scopes buildkit podman large_push rollback_after_losses restore}
     export ENGINE_PACKAGES=${ENGINE_PACKAGES:-$dir/engine}
     [ -d "$ENGINE_PACKAGES" ] || unpack_engine ||
-        { echo "NOT RUN: $0: cannot download Docker from Debian's unstable release" >&2; exit 77; }
-    install_from_debian "has_programs podman" podman || { echo "NOT RUN: $0: cannot install Podman" >&2; exit 77; }
+        not_run "cannot download Docker from Debian's unstable release"
+    install_from_debian "has_programs podman" podman || not_run "cannot install Podman"
     install_and_isolate_builds tests/peers/full/images.sh
 fi
 repository=$PWD
@@ -34,7 +34,6 @@ check_guide() {
 }
 
 check_buildkit() {
-    local output
     mkdir "$dir/kit"
     cd "$dir/kit"
     echo s3cret >token
@@ -60,9 +59,8 @@ secrets:
 YAML
     quietly laptop platformd deploy compose.yaml
     expect "a build gets its arguments, secrets and other images" "two words s3cret shared" \
-        "$(laptop platformd job run --local-image kit-app -- cat /result 2>/dev/null)"
-    output=$(laptop platformd deploy --dry-run compose.yaml 2>&1)
-    expect_part "BuildKit's cache changes nothing" "/kit/app: unchanged" "$output"
+        laptop platformd job run --local-image kit-app -- cat /result
+    expect_match "BuildKit's cache changes nothing" '*/kit/app: unchanged*' laptop platformd deploy --dry-run compose.yaml
     quietly platformd delete --yes kit
 }
 
@@ -75,7 +73,7 @@ check_podman() {
     printf '%s\n' 'FROM scratch' 'COPY busybox /' 'CMD ["/busybox", "sleep", "600"]' >Dockerfile
     echo 'services: {nap: {build: ., stop_grace_period: 0s}}' >compose.yaml
     quietly env "PATH=$dir/podman/bin" "$binary" deploy compose.yaml
-    expect_part "Podman builds, too" "/pod/nap: unchanged" "$(env "PATH=$dir/podman/bin" "$binary" deploy --dry-run compose.yaml 2>&1)"
+    expect_match "Podman builds, too" '*/pod/nap: unchanged*' env "PATH=$dir/podman/bin" "$binary" deploy --dry-run compose.yaml
     quietly platformd delete --yes pod
 }
 
@@ -95,7 +93,7 @@ check_large_push() {
         echo 5 >"/proc/$pid/clear_refs"
         rss[$pid]=$(kib "$pid" VmRSS)
     done
-    expect "the masters and agents are watched" 6 "${#rss[@]}"
+    expect "the masters and agents are watched" 6 echo "${#rss[@]}"
     before=$(term) started=$SECONDS
     peak=$(on 2 /usr/bin/python3 -c 'import resource, subprocess, sys
 subprocess.run(sys.argv[1:], check=True, stdout=sys.stderr)
@@ -111,12 +109,12 @@ print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 10)' platformd i
         echo "$(tr '\0' ' ' <"/proc/$pid/cmdline" | cut -d ' ' -f 4) $pid had ${rss[$pid]} KiB, and at most $(kib "$pid" VmHWM) KiB"
         [ "$added" -lt 100 ] || fail "a daemon needs too much memory"
     done
-    expect "the push and the load have caused no election" "$before" "$(term)"
+    expect "the push and the load have caused no election" "$before" term
     quietly platformd delete --yes large
 }
 
 check_restore() {
-    local number output
+    local number
     cd "$dir/site"
     quietly platformd backup save "$dir/cluster.backup"
     for number in 2 3; do on "$number" systemctl stop platformd-master.service; done
@@ -124,14 +122,13 @@ check_restore() {
     quietly on 2 platformd backup restore "$dir/cluster.backup" --data-dir /var/lib/platformd/master
     on 2 systemctl start platformd-master.service
     wait_for 60 "status names the image" has_problem image_missing
-    expect_part "status names the image to push again" "/site/web: no reachable master has its image $first_image" "$(platformd status || true)"
+    expect_match "status names the image to push again" "*/site/web: no reachable master has its image $first_image*" platformd status
     wait_for 60 "the agents are back" has_count 2 agents '"status": "ready"'
     quietly platformd brake release --force
     remove_images_of_agents
-    expect_part "an agent without the image says what to do" "deploy it again" "$(failure_of platformd start site)"
+    expect_failure "an agent without the image says what to do" '*deploy it again*' platformd start site
     echo Hello >index.html
-    output=$(as_deployer deploy --force compose.yaml 2>&1) || fail "$output"
-    expect_part "deploy sends the layers again" "sent 2 of 2 layers" "$output"
+    expect_match "deploy sends the layers again" '*sent 2 of 2 layers*' as_deployer deploy --force compose.yaml
     wait_for 90 "the site is back" serves Hello
     wait_for 30 "status no longer names the image" eval '! has_problem image_missing'
 }

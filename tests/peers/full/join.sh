@@ -12,37 +12,38 @@ source tests/peers/full/machines.bash
 
 umount --recursive --lazy /sys/fs/cgroup 2>/dev/null || true
 start_machines 5
-refusal() { # refusal NUMBER ARGUMENT...
-    if on "$1" platformd join "${@:2}" >"$dir/refusal" 2>&1; then echo accepted; else grep -o 'token \(expired\|was used\)' "$dir/refusal"; fi
-}
 
 on 1 env SUDO_UID=1000 SUDO_GID=1000 platformd init | tee "$dir/init.out"
 token=$(grep -o 'pdj_[A-Za-z0-9_-]*' "$dir/init.out")
-expect "the caller of sudo owns the login" "1000 1000 1000" "$(cd "$dir/ann" && stat -c %u .config .config/platformd{,/*.json} | xargs)"
-expect "the first agent is ready when init ends" 1 "$(count agents '"status": "ready"')"
+expect "the caller of sudo owns the login" $'1000\n1000\n1000' stat -c %u "$dir"/ann/.config{,/platformd{,/*.json}}
+expect "the first agent is ready when init ends" 1 count agents '"status": "ready"'
 short_lived=$(ann token create --join --ttl 1s 2>/dev/null)
 
 on 4 platformd join "$token"
 for_master=$(ann token create --join master 2>/dev/null)
 on 2 platformd join "$for_master" --master
-expect "a second master does not vote" "1 1" "$(count members '"isVoter": true') $(count members '"isVoter": false')"
-expect "a master's token works once" "token was used" "$(refusal 3 "$for_master" --master)"
+expect "the first master votes" 1 count members '"isVoter": true'
+expect "a second master does not vote" 1 count members '"isVoter": false'
+expect_failure "a master's token works once" '*token was used*' on 3 platformd join "$for_master" --master
 on 3 platformd join "$(ann token create --join master 2>/dev/null)" --master
 wait_for 30 "three masters vote" has_count 3 members '"isVoter": true'
 sleep 1 # The short-lived token has now expired, however fast the machine is.
-expect "an expired token is refused" "token expired" "$(refusal 5 "$short_lived")"
+expect_failure "an expired token is refused" '*token expired*' on 5 platformd join "$short_lived"
 on 5 platformd join - <<<"$token"
 wait_for 30 "five agents are ready" has_count 5 agents '"status": "ready"'
 
 ann ca >"$dir/ca.pem" 2>/dev/null
 password=$(cat "$dir/machine-1/etc/platformd/credentials")
-status() { curl -s -o /dev/null -w '%{http_code}' --cacert "$dir/ca.pem" "$@" || true; }
+status() { curl -s -o /dev/null -w '%{http_code}' --cacert "$dir/ca.pem" "$@"; }
 for host in 198.51.100.{1,2,3}; do
-    expect "$host has HTTPS with passwords, and no plain HTTP" "200 401 000" \
-        "$(status -u "$password" "https://$host:8443/v2/apps") $(status "https://$host:8443/v2/apps") $(status "http://$host:8080/ping")"
+    expect "$host has HTTPS" 200 status -u "$password" "https://$host:8443/v2/apps"
+    expect "$host needs a password" 401 status "https://$host:8443/v2/apps"
+    expect_failure "$host has no plain HTTP" 000 status "http://$host:8080/ping"
 done
-expect "the cluster port speaks TLS only" 1 "$(openssl s_client -connect 198.51.100.2:5050 </dev/null 2>&1 | grep -c 'alert handshake failure')"
-expect "agents have no secret of the cluster" "" "$(grep -rls -e platformd-cluster-1 -e platformd-agent-1 -e "${password#*:}" "$dir"/machine-{4,5} || true)"
+expect_failure "the cluster port speaks TLS only" '*alert handshake failure*' openssl s_client -connect 198.51.100.2:5050 </dev/null
+for secret in platformd-cluster-1 platformd-agent-1 "${password#*:}"; do
+    expect "agents have no secret of the cluster" "" files_with "$secret" "$dir"/machine-{4,5}
+done
 
 ann deploy - <<<'{"id": "/nap", "cmd": "echo awake; exec sleep 600", "instances": 5, "cpus": 0.1, "mem": 16,
     "constraints": [["hostname", "UNIQUE"]]}' >/dev/null
@@ -53,13 +54,14 @@ before=$(services)
 on 1 platformd init >/dev/null
 on 2 platformd join "$for_master" --master >/dev/null
 on 4 platformd join "$token" >/dev/null
-expect "repeated commands restart nothing" "$before" "$(services)"
+expect "repeated commands restart nothing" "$before" services
 on 1 env "XDG_CONFIG_HOME=$dir/ann/.config" platformd doctor | tee "$dir/doctor.out" || true
-expect "doctor finds three masters and no problem" "1 0" "$(grep -c '^ok  *masters  *3 vote' "$dir/doctor.out") $(grep -c ^PROBLEM "$dir/doctor.out")"
+expect "doctor finds three masters" 1 grep -c '^ok  *masters  *3 vote' "$dir/doctor.out"
+expect "and no problem" "" matching ^PROBLEM "$dir/doctor.out"
 
 on 1 kill -9 "$(cat "$dir/machine-1/run/platformd-master.service.pid")"
 api=(--url https://198.51.100.2:8443 --ca-file "$dir/ca.pem" --http-credentials "$dir/machine-1/etc/platformd/credentials")
 ann restart nap --detach "${api[@]}" >/dev/null 2>&1 || wait_for 30 "another master leads" ann restart nap --detach --force "${api[@]}"
 ann wait nap --timeout 2m "${api[@]}" >/dev/null || fail "the app was not restarted without the first master"
-expect "all agents find the next leader" 5 "$(ann agents list -o json "${api[@]}" | grep -c '"status": "ready"')"
+expect "all agents find the next leader" 5 count_matching '"status": "ready"' ann agents list -o json "${api[@]}"
 echo "all checks passed"

@@ -7,21 +7,20 @@
 isolate() { # isolate PROGRAM...
     local program isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     for program in ip nsenter curl "$@"; do
-        command -v "$program" >/dev/null || { echo "NOT RUN: $0: $program is missing" >&2; exit 77; }
+        command -v "$program" >/dev/null || not_run "$program is missing"
     done
-    "${isolated[@]}" true 2>/dev/null || { echo "NOT RUN: $0: cannot create namespaces" >&2; exit 77; }
-    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "${isolated_script:-tests/peers/full/$(basename "$0")}" inside
+    "${isolated[@]}" true 2>/dev/null || not_run "cannot create namespaces"
+    PLATFORMD_TEST_BINARY=$binary "${isolated[@]}" bash "${isolated_script:-tests/peers/full/$(basename "$0")}" inside || exit
     exit
 }
-
-fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
 
 on() { LOG_PREFIX=$dir/$1 nsenter --target "${holders[$1]}" --net --mount --uts "--pid=/proc/${holders[$1]}/ns/pid_for_children" "${@:2}"; }
 # Runs a command with the login that `init` has given to the user ann.
 ann() { XDG_CONFIG_HOME=$dir/ann/.config platformd "$@"; }
-count() { ann "$1" list -o json | grep -c "$2" || true; }
-has_count() { [ "$(count "${@:2}")" = "$1" ]; }
+count() { count_matching "$2" ann "$1" list -o json; }
+has_count() { local found && found=$(count "${@:2}") && [ "$found" = "$1" ]; }
+# Files of a running machine may vanish during the search, so only the paths themselves must exist.
+files_with() { ls -d "${@:2}" >/dev/null && { grep -rlsF -e "$1" "${@:2}" || true; }; } # files_with TEXT PATH...
 
 # Machine N has the address 198.51.100.N and the name mN. The script itself has 198.51.100.254.
 start_machines() { # start_machines COUNT

@@ -9,9 +9,8 @@ binary=$(binary_under_test)
 
 command -v lintian >/dev/null || apt-get install -y -qq --no-install-recommends lintian dpkg-dev >/dev/null 2>&1 || true
 for program in dpkg-shlibdeps lintian docker; do
-    command -v "$program" >/dev/null || { echo "NOT RUN: packages: $program is missing" >&2; exit 77; }
+    command -v "$program" >/dev/null || not_run "$program is missing"
 done
-fail() { echo "error: $*" >&2; exit 1; }
 
 DPKG_DEB_COMPRESSOR_LEVEL=0 .ci/package --binary "$binary" --out "$dir" >/dev/null
 version=$("$binary" --version)

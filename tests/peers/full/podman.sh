@@ -9,8 +9,7 @@ cd "$(dirname "$0")/../../.."
 # The script starts again as process 1 of its namespaces, so that nothing outlives it.
 if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
     if [ "$(id -u)" != 0 ] || ! unshare --mount --net true; then
-        echo "Podman needs root and its own namespaces"
-        exit 77
+        not_run "Podman needs root and its own namespaces"
     fi
     if ! { command -v catatonit && command -v iptables; } >/dev/null && command -v apt-get >/dev/null; then
         install=(apt-get install -y -q --no-install-recommends catatonit iptables)
@@ -19,8 +18,7 @@ if [ -z "${PODMAN_TESTS:-}" ] || [ $$ != 1 ]; then
     command -v podman >/dev/null || install_from_conda_forge podman=5.8.2 || true
     for program in podman catatonit iptables ip docker; do
         if ! command -v "$program" >/dev/null; then
-            echo "$program is not installed (Debian: apt-get install podman catatonit iptables iproute2 docker.io)"
-            exit 77
+            not_run "$program is not installed (Debian: apt-get install podman catatonit iptables iproute2 docker.io)"
         fi
     done
     [ -n "${PODMAN_TESTS:-}" ] ||

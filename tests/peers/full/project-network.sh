@@ -49,37 +49,41 @@ fetch() { # fetch MACHINE APP HOST:PORT
     on "$1" docker exec "$(container "$1" "$2")" busybox timeout 3 busybox wget -qO- "http://$3/" 2>/dev/null || echo closed
 }
 reaches() { [ "$(fetch "${@:2}")" = "$1" ]; }
-expect "each project reaches its own db" "/shop/db /blog/db" "$(fetch 1 /shop/web db:80) $(fetch 1 /blog/web db:80)"
-expect "the other direction" /shop/web "$(fetch 2 /shop/db web:80)"
+expect "the shop reaches its own db" /shop/db fetch 1 /shop/web db:80
+expect "the blog reaches its own db" /blog/db fetch 1 /blog/web db:80
+expect "the other direction" /shop/web fetch 2 /shop/db web:80
 
 db=$(container 2 /shop/db)
 host_port=$(on 2 docker port "$db" 80/tcp | sed -n '1s/.*://p')
 for target in 198.51.100.1:15432 198.51.100.2:15432 "198.51.100.2:$host_port"; do
-    expect "$target accepts its project and the machines" "/shop/db /shop/db /shop/db" \
-        "$(fetch 1 /shop/web "$target") $(on 1 curl -fsS -m 3 "$target") $(on 2 curl -fsS -m 3 "$target")"
-    expect "$target accepts no other container" "closed closed closed" \
-        "$(fetch 1 /blog/web "$target") $(fetch 2 /blog/db "$target") $(fetch 1 /plain "$target")"
+    expect "$target accepts its project" /shop/db fetch 1 /shop/web "$target"
+    for number in 1 2; do expect "$target accepts machine $number" /shop/db on "$number" curl -fsS -m 3 "$target"; done
+    expect "$target is closed to /blog/web" closed fetch 1 /blog/web "$target"
+    expect "$target is closed to /blog/db" closed fetch 2 /blog/db "$target"
+    expect "$target is closed to /plain" closed fetch 1 /plain "$target"
 done
 address=$(on 2 docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$db")
-expect "a container is closed to other projects" closed "$(fetch 2 /blog/db "$address:80")"
+expect "a container is closed to other projects" closed fetch 2 /blog/db "$address:80"
 on 1 systemctl restart platformd-agent.service
-expect "a restart of the agent changes nothing" "/shop/db closed" \
-    "$(fetch 1 /shop/web db:80) $(fetch 1 /blog/web 198.51.100.2:15432)"
+expect "after a restart of the agent, the shop reaches its db" /shop/db fetch 1 /shop/web db:80
+expect "and the blog does not" closed fetch 1 /blog/web 198.51.100.2:15432
 
 lists() { { ann status 2>&1 || true; } | grep -qF "$1"; }
 cp -a /etc/ufw /etc/default "$dir/machine-2/etc"
 on 2 ufw --force enable >/dev/null
-expect "ufw blocks the peer port" closed "$(fetch 1 /shop/web db:80)"
+expect "ufw blocks the peer port" closed fetch 1 /shop/web db:80
 wait_for 60 "status names the peer port" lists "cannot connect to the peer port"
 app /wiki/web 2 project >"$dir/wiki.json"
 ann deploy "$dir/wiki.json"
 wait_for 60 "status names the bridges" lists "ufw allow in on pd-+"
-rules=$({ on 2 platformd doctor 2>&1 || true; } | sed -n "s/.*fix: run '\(ufw [^']*\)'.*/\1/p")
+doctor() { on 2 platformd doctor 2>&1 || true; }
+rules=$(doctor | sed -n "s/.*fix: run '\(ufw [^']*\)'.*/\1/p")
 echo "doctor advises: $rules"
 on 2 sh -ec "${rules//CLUSTER_NETWORK/198.51.100.0/24}" >/dev/null
 wait_for 30 "machine 1 reaches machine 2" reaches /shop/db 1 /shop/web db:80
-expect "doctor's rules for ufw suffice" "/shop/web 1" \
-    "$(fetch 2 /shop/db web:80) $({ on 2 platformd doctor 2>&1 || true; } | grep -c '^ok  *firewall')"
+expect "doctor's rules for ufw suffice" /shop/web fetch 2 /shop/db web:80
+expect "doctor accepts them" 1 count_matching '^ok  *firewall' doctor
 
 on 2 platformd leave --local >"$dir/leave.out"
-expect "leave removes networks and rules" "" "$(on 2 docker network ls -q --filter name=pd-)$(on 2 nft list tables | grep platformd || true)"
+expect "leave removes the networks" "" on 2 docker network ls -q --filter name=pd-
+expect "and the rules" 0 count_matching platformd on 2 nft list tables

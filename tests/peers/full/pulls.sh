@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../../.."
 require python3:python3
 
 mkdir "$dir/disk" "$dir/secrets"
-mount -t tmpfs -o size=4g tmpfs "$dir/disk" 2>/dev/null || { echo "cannot mount a file system"; exit 77; }
+mount -t tmpfs -o size=4g tmpfs "$dir/disk" 2>/dev/null || not_run "cannot mount a file system"
 trap 'end_processes; remove_containers_and_images; umount "$dir/disk"; stop' EXIT
 # Changes how full the disk is without using memory. 32 MiB are in use.
 resize_disk() { mount -o "remount,size=$1" "$dir/disk"; }
@@ -26,7 +26,7 @@ docker_config "$front" >"$dir/docker/config.json"
 start_master
 flags=(--docker-config "$dir/docker/config.json" --docker-socket "$dir/engine.sock")
 export PLATFORMD_IMAGE_GC_THRESHOLD=5
-start_agent "${flags[@]}"
+start_docker_agent "${flags[@]}"
 
 push slow:1 one
 push slow:2 two 40960
@@ -118,10 +118,10 @@ is_deleted() { for image; do ! is_cached "$image" || return; done; }
 sleep 6 # The agent looks for unused images every 5 s.
 check "unused images stay while the disk has space" is_cached slow:1 fast:1
 
-kill "$agent_pid"
-wait "$agent_pid" || true
+kill "${pid_of[agent]}"
+wait "${pid_of[agent]}" || true
 resize_disk 512m
-start_agent "${flags[@]}"
+start_docker_agent "${flags[@]}"
 check "above the threshold, unused images are deleted, also after a restart of the agent" soon is_deleted slow:1 fast:1
 has_no_id() { for id; do ! docker image inspect "$id" >/dev/null || return; done; }
 check "the earlier image of a tag is deleted, too" soon has_no_id "${moved[@]}"

@@ -11,7 +11,7 @@ if [ "${1:-}" != inside ]; then
     # shellcheck source=tests/peers/full/machines.bash
     source tests/peers/full/machines.bash
     install_from_debian 'has_programs chromium chromedriver python3 pngquant && test -d /usr/share/fonts/opentype/inter' \
-        chromium chromium-driver python3 pngquant fonts-inter || { echo "NOT RUN: $0: cannot install Debian's packages" >&2; exit 77; }
+        chromium chromium-driver python3 pngquant fonts-inter || not_run "cannot install Debian's packages"
     binary=$(binary_under_test)
     # The images do not depend on the fonts of this machine.
     echo "<fontconfig><dir>/usr/share/fonts/opentype/inter</dir><cachedir>$dir/fonts</cachedir></fontconfig>" >"$dir/fonts.conf"

@@ -64,8 +64,8 @@ on 4 platformd join "$(ann token create --join 2>/dev/null)" --allow exec
 wait_for 30 "three masters vote" has_count 3 members '"isVoter": true'
 read -ra login < <(grep -o 'login https://.*' "$dir/join.out")
 ann token create ann --role admin 2>/dev/null | ann "${login[@]}"
-expect "lists name the machines" "m1 m2 m3 m4 m1 m2 m3" \
-    "$(ann agents | grep -ow 'm[0-9]' | xargs) $(ann members | grep -ow 'm[0-9]' | sort | xargs)"
+expect "the list of agents names the machines" "m1 m2 m3 m4" eval "ann agents | grep -ow 'm[0-9]' | xargs"
+expect "the list of members names the machines" "m1 m2 m3" eval "ann members | grep -ow 'm[0-9]' | sort | xargs"
 
 ann token create prometheus --role viewer >"$dir/platformd-token" 2>/dev/null
 ann ca >"$dir/platformd-ca.pem" 2>/dev/null
@@ -86,7 +86,7 @@ wait_for 60 "another master leads" ann kv put written later
 ann run "$hub:5000/web:1" --port 80 --host shop.example.com || fail "the private image did not start"
 get() { curl -fsS --max-time 5 --cacert "$dir/root.pem" --resolve "shop.example.com:443:198.51.100.$1" https://shop.example.com/; }
 wait_for 90 "a trusted certificate" get 2
-expect "a private image answers at a new host name with a trusted certificate" hello "$(get 2)"
+expect "a private image answers at a new host name with a trusted certificate" hello get 2
 has_backup() { find "$dir"/machine-[23]/lib/platformd/backups -type f 2>/dev/null | grep -q .; }
 wait_for 30 "a backup on the new leader" has_backup
 echo "ok: the new leader writes backups"
@@ -94,7 +94,7 @@ wait_for 60 "Prometheus scrapes the rest" has_targets "2:5051 2:8443 3:5051 3:84
 fires() { curl -fsS http://127.0.0.1:9090/api/v1/alerts | jq -e --arg name "$1" '.data.alerts[] | select(.state == "firing" and .labels.alertname == $name)'; }
 wait_for 60 "an alert for the target" fires PlatformdTargetDown
 echo "ok: Prometheus has all remaining targets as up, and an alert fires for the others"
-expect "no file of the cluster has the registry's password" "" "$(grep -rlsF "$password" "$dir"/machine-[1-4]/{etc,lib/platformd} "$dir"/*.log || true)"
+expect "no file of the cluster has the registry's password" "" files_with "$password" "$dir"/machine-[1-4]/{etc,lib/platformd} "$dir"/*.log
 
 cat >"$dir/open.json" <<JSON
 {"id": "/open", "cpus": 0.1, "mem": 32, "networks": [{"mode": "container/bridge"}], "labels": {"PLATFORMD_0_HOST": "open.localhost"},
@@ -115,8 +115,8 @@ reaches() { # reaches NUMBER: the assigned host port, container address and serv
 }
 all="hello hello hello hello hello" fixed="closed closed closed hello hello"
 has_reach() { [ "$(reaches "$1")" = "$2" ]; }
-expect "a machine of the cluster reaches all ports" "$all" "$(reaches 2)"
-expect "a further host reaches only the ports that a definition fixes" "$fixed" "$(reaches 5)"
+expect "a machine of the cluster reaches all ports" "$all" reaches 2
+expect "a further host reaches only the ports that a definition fixes" "$fixed" reaches 5
 ann settings set trusted-networks 198.51.100.5/32,198.51.100.4/30
 wait_for 30 "a trusted network reaches all ports" has_reach 5 "$all"
 ann settings set trusted-networks none
@@ -124,7 +124,7 @@ wait_for 30 "the ports are closed again" has_reach 5 "$fixed"
 ann settings unset trusted-networks
 wait_for 30 "all ports are open without the setting" has_reach 5 "$all"
 doctor() { on "$1" env "XDG_CONFIG_HOME=$dir/ann/.config" platformd doctor 2>&1 || true; }
-expect "doctor warns without the setting" 1 "$(doctor 2 | grep -c '^warning  *open ports')"
+expect "doctor warns without the setting" 1 count_matching '^warning  *open ports' doctor 2
 ann settings set trusted-networks none
 
 lists() { ann status | grep -F "$1"; }
@@ -141,7 +141,8 @@ wait_for 90 "status names an agent behind a firewall" lists "agent 198.51.100.4:
 rules=$(doctor 4 | sed -n "s/.*fix: run '\(ufw [^']*\)'.*/\1/p")
 echo "doctor advises: $rules"
 on 4 sh -ec "${rules//CLUSTER_NETWORK/198.51.100.0/24}" >/dev/null
-expect "doctor's rules for ufw suffice" "1 hello" "$(doctor 4 | grep -c '^ok  *firewall') $(get 4)"
+expect "doctor accepts its rules for ufw" 1 count_matching '^ok  *firewall' doctor 4
+expect "doctor's rules for ufw suffice" hello get 4
 
 on 4 sh -ec 'ip address delete 198.51.100.4/24 dev eth0; ip address add 198.51.100.44/24 dev eth0; ip route add default via 198.51.100.254'
 wait_for 90 "the agent has its new address" has_count 1 agents '"hostname": "198.51.100.44"'
@@ -150,10 +151,9 @@ echo "ok: a changed address is detected again"
 
 ann delete open >/dev/null
 on 4 env SUDO_UID=1000 SUDO_GID=1000 platformd leave --force
-expect "after leave, the machine has no process, container, rule or file of platformd" "0 0 0 0" "$(
-    on 4 pgrep -fc '^[^ ]*platformd |httpd' || true
-) $(on 4 docker ps -aq | wc -l) $(on 4 nft list tables | grep -c platformd || true) $(
-    find "$dir"/machine-4/{etc,lib} -type f -path '*platformd*' | wc -l
-)"
-expect "the cluster no longer lists it" 0 "$(count agents 198.51.100.44)"
+expect_failure "after leave, the machine has no process of platformd" 0 on 4 pgrep -fc '^[^ ]*platformd |httpd'
+expect "no container" "" on 4 docker ps -aq
+expect "no rule" 0 count_matching platformd on 4 nft list tables
+expect "and no file" "" find "$dir"/machine-4/{etc,lib} -type f -path '*platformd*'
+expect "the cluster no longer lists it" 0 count agents 198.51.100.44
 echo "all checks passed"

@@ -14,7 +14,6 @@ binary=$(binary_under_test)
 [ $# -gt 0 ] || set -- tests tour orders
 
 if [ "$1" != inside ]; then
-    not_run() { echo "NOT RUN: the shop: $*" >&2; exit 77; }
     isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     "${isolated[@]}" true 2>/dev/null || not_run "cannot create namespaces"
     packages=(libpostgresql-jdbc-java postgresql redis-server prometheus python3 curl iproute2)
@@ -44,8 +43,6 @@ ip link set lo up
 mount -t tmpfs none /var/tmp
 # All processes end with this one, so no agent could remove its cgroups.
 umount --recursive --lazy /sys/fs/cgroup 2>/dev/null || true
-fail() { echo "error: $*" >&2; tail -n 15 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
 
 tour() {
     python3 tests/peers/full/shop/tour.py examples/shop/README.md "examples/shop/shop.sh down=tests/peers/full/shop/monitoring.bash" || {
@@ -56,6 +53,7 @@ tour() {
     echo "ok: the tour"
 }
 
+stored_orders() { sed 's|.*|url = 127.0.0.1:10102/orders/&|' "$dir/placed" | curl -fsS --config - | cut -d '"' -f 4 | sort; }
 orders() {
     local masters=127.0.0.1:5050,127.0.0.1:5052,127.0.0.1:5054 processes=() round=0 load leader
     export PLATFORMD_URL=http://127.0.0.1:8080,http://127.0.0.1:8081,http://127.0.0.1:8082 CURL_CA_BUNDLE=$dir/ca.pem
@@ -98,9 +96,8 @@ orders() {
         # Three events list the products, and each order has one teapot.
         wait_for 120 "the read model counts $count orders" \
             bash -c "curl -fs 127.0.0.1:10102/sold | xargs | grep -x '$((count + 3)) pot $count'"
-        expect "each order is in the $1 exactly once" "$(sort "$dir/placed")" \
-            "$(sed 's|.*|url = 127.0.0.1:10102/orders/&|' "$dir/placed" | curl -fsS --config - | cut -d '"' -f 4 | sort)"
-        expect "the audit agrees" "the read model is correct up to event $((count + 3))" "$(platformd job run shop.audit)"
+        expect "each order is in the $1 exactly once" "$(sort "$dir/placed")" stored_orders
+        expect "the audit agrees" "the read model is correct up to event $((count + 3))" platformd job run shop.audit
     }
     check_model "read model"
     platformd restart shop/orders-db shop/events shop/catalog-db >>"$dir/upgrades.log" 2>&1 || fail "the databases do not restart"

@@ -121,4 +121,5 @@ for suite in "$@"; do
     fi
     pids=()
 done
+[ "$status" != 0 ] || [ -n "$previous${ONLY_PACKAGE:-}" ] || not_run "the upgrade from release 0.1.0 needs PLATFORMD_PREVIOUS_BINARY"
 exit "$status"

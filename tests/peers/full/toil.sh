@@ -7,12 +7,11 @@ cd "$(dirname "$0")/../../.."
 
 # Toil connects to fixed ports after a failure, so it gets a network of its own.
 if [ "${1:-}" != --inside ]; then
-    unshare --net true || { echo "cannot create a network namespace (needs root)"; exit 77; }
+    unshare --net true || not_run "cannot create a network namespace (needs root)"
     if ! install_from_conda_forge python=3.10 || ! {
         python -m venv "$dir/venv" && "$dir/venv/bin/pip" install -q --no-compile toil==8.2.0 pymesos==0.3.15
     } >"$dir/pip.out" 2>&1; then
-        echo "cannot install Python 3.10 with Toil (needs micromamba, conda-forge, PyPI and a C compiler)"
-        exit 77
+        not_run "cannot install Python 3.10 with Toil (needs micromamba, conda-forge, PyPI and a C compiler)"
     fi
     platformd=$(binary_under_test)
     PATH=$dir/venv/bin:$PATH PLATFORMD_TEST_BINARY=$platformd unshare --net tests/peers/full/toil.sh --inside

@@ -8,10 +8,6 @@ cd "$(dirname "$0")/../../.."
 source tests/peers/common.bash
 binary=$(binary_under_test)
 
-not_run() { echo "NOT RUN: Vagrant: $*" >&2; exit 77; }
-fail() { echo "error: $*" >&2; tail -n 30 "$dir"/*.log >&2; exit 1; }
-expect() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; echo "ok: $1"; }
-
 docker info >/dev/null 2>&1 || not_run "no Docker engine"
 packages=(vagrant vagrant-libvirt debootstrap dpkg-dev openssh-client)
 dpkg -s "${packages[@]}" >/dev/null 2>&1 || apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null 2>&1 ||
@@ -26,10 +22,10 @@ export IMAGE=${PLATFORMD_TEST_IMAGE:-platformd-test-$$}
 unset MASTERS AGENTS CPUS MEMORY
 
 PACKAGE=missing.deb vagrant validate >"$dir/validate.log" 2>&1 && fail "a missing package is accepted"
-expect "a missing package is reported" 1 "$(grep -c 'no Debian package' "$dir/validate.log")"
+expect "a missing package is reported" 1 grep -c 'no Debian package' "$dir/validate.log"
 PACKAGE=$(echo "$dir"/platformd_*.deb)
 export PACKAGE
-expect "vagrant validate" "Vagrantfile validated successfully." "$(vagrant validate 2>"$dir/validate.log")"
+expect "vagrant validate" "Vagrantfile validated successfully." vagrant validate
 
 # `vagrant validate` needs the hypervisor. This checks the settings of its provider with the same code, and without it.
 cat >"$dir/validate.rb" <<'RUBY'
@@ -45,7 +41,7 @@ env = Vagrant::Environment.new
 end
 RUBY
 expect "the settings for VirtualBox and libvirt are valid" "virtualbox debian/bookworm64 2 2048 libvirt debian/bookworm64 2 2048" \
-    "$(CPUS=2 MEMORY=2048 ruby "$dir/validate.rb" 2>"$dir/validate.log" | xargs)"
+    eval "CPUS=2 MEMORY=2048 ruby '$dir/validate.rb' | xargs"
 
 trap 'vagrant destroy --force >/dev/null 2>&1 || true; docker rmi "platformd-test-$$" >/dev/null 2>&1 || true; stop' EXIT
 if [ -z "${PLATFORMD_TEST_IMAGE:-}" ]; then
@@ -57,11 +53,11 @@ fi
 
 vagrant up >"$dir/up.log" 2>&1 || fail "vagrant up failed"
 ui=$(grep -o 'Web UI: .*' "$dir/up.log" | grep -o 'https://.*')
-expect "vagrant up prints the address of the UI" "https://$NETWORK.11:8443/ui/" "$ui"
+expect "vagrant up prints the address of the UI" "https://$NETWORK.11:8443/ui/" echo "$ui"
 on_first() { vagrant ssh --no-tty -c "$1" 2>>"$dir/ssh.log"; }
 on_first 'platformd ca' >"$dir/ca.pem"
 (umask 077 && on_first 'sudo cat /etc/platformd/credentials' >"$dir/credentials")
-expect "the UI answers" 200 "$(curl -s --noproxy '*' -o /dev/null -w '%{http_code}' --cacert "$dir/ca.pem" "$ui")"
+expect "the UI answers" 200 curl -s --noproxy '*' -o /dev/null -w '%{http_code}' --cacert "$dir/ca.pem" "$ui"
 count() {
     "$binary" "$1" list -o json --url "${ui%/ui/}" --ca-file "$dir/ca.pem" --http-credentials "$dir/credentials" | grep -c "$2" || true
 }

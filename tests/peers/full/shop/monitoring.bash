@@ -3,7 +3,6 @@
 set -euo pipefail
 # shellcheck source=tests/peers/common.bash
 source tests/peers/common.bash
-fail() { echo "error: $*" >&2; exit 1; }
 
 has_value() { curl -fsS --get --data-urlencode "query=$2" "$1:9090/api/v1/query" | grep -q "\"value\":\[[0-9.]*,\"$3\"\]"; }
 for address in 127.0.0.1 127.0.2.1; do

@@ -2,6 +2,7 @@
 
 `...` stands for any text, and alone for any lines. A command that only reads is repeated until its output matches, because
 the shop is eventually consistent. SCRIPT runs before COMMAND, and must succeed.
+So must each command, and each part of a pipeline.
 """
 
 import re
@@ -24,7 +25,9 @@ def main() -> None:
     steps = [step.splitlines() for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]]
     hooks = dict(hook.split("=", 1) for hook in sys.argv[2:])
     assert steps and set(hooks) <= {step[0] for step in steps}, "the page lacks commands"
-    shell = subprocess.Popen(["bash"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    shell = subprocess.Popen(
+        ["bash", "-o", "pipefail"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
 
     def run(command: str) -> tuple[str, int]:
         assert shell.stdin and shell.stdout
@@ -48,7 +51,8 @@ def main() -> None:
             output, status = run(command)
         print(*output.splitlines()[-6:], sep="\n", end="\n" if output else "", flush=True)
         if status != 0 or not matches(expected, output):
-            sys.exit(f"error: exit code {status}, and the output\n{output}\nbut the page has\n" + "\n".join(expected))
+            found = f"`{command}` has the exit code {status}, and the output:\n{output}"
+            sys.exit(f"error: {found}\nbut the page has\n" + "\n".join(expected))
 
 
 main()

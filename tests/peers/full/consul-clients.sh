@@ -2,35 +2,23 @@
 # Finds an app with unmodified clients: dig, HAProxy, and python-consul (see consul-clients.py), which also uses keys and locks.
 # Exits with 77 if they are not installed and cannot be.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 . tests/peers/common.bash
 
 install_from_debian 'has_programs dig haproxy' bind9-dnsutils haproxy ||
-    { echo "dig or haproxy is not installed (Debian: apt-get install bind9-dnsutils haproxy)"; exit 77; }
+    not_run "dig or haproxy is not installed (Debian: apt-get install bind9-dnsutils haproxy)"
 python3 -m venv "$dir/venv" >/dev/null 2>&1 &&
     exclusively pip "$dir/venv/bin/pip" install -q python-consul==1.1.0 >"$dir/pip.log" 2>&1 ||
-    { echo "python-consul cannot be installed (needs python3 with venv, and PyPI)"; exit 77; }
+    not_run "python-consul cannot be installed (needs python3 with venv, and PyPI)"
 
 platformd=$(binary_under_test)
 
-http=$(free_port) cluster=$(free_port) masters_dns=$(free_port) agents_dns=$(free_port)
-"$platformd" master --data-dir "$dir/master" --http "127.0.0.1:$http" --cluster "127.0.0.1:$cluster" \
-    --dns "127.0.0.1:$masters_dns" >"$dir/master.log" 2>&1 &
-pids+=($!)
-"$platformd" agent --data-dir "$dir/agent" --http 127.0.0.1:0 --masters "127.0.0.1:$cluster" --hostname localhost \
-    --runtime process --proxy off --dns "127.0.0.1:$agents_dns" \
-    --resources "$task_ports" >"$dir/agent.log" 2>&1 &
-pids+=($!)
-export PLATFORMD_URL=http://127.0.0.1:$http
-wait_for 20 "leader" curl -fsS "$PLATFORMD_URL/ready"
+masters_dns=$(free_port) agents_dns=$(free_port)
+start_master --dns "127.0.0.1:$masters_dns"
+start_agent --dns "127.0.0.1:$agents_dns"
 "$platformd" deploy examples/hello.json >"$dir/deploy.log" 2>&1 || { cat "$dir/deploy.log" >&2; exit 1; }
 
-check() { # check EXPECTED ARGUMENTS-OF-DIG...
-    local expected=$1 found
-    shift
-    found=$(dig +time=5 @127.0.0.1 "$@")
-    [[ $found == $expected ]] || { echo "error: dig $*: expected $expected, found: $found" >&2; exit 1; }
-}
+check() { expect_match "dig ${*:2}" "$1" dig +time=5 @127.0.0.1 "${@:2}"; } # check PATTERN ARGUMENTS-OF-DIG...
 wait_for 10 "copy of the agent" bash -c "dig @127.0.0.1 -p $agents_dns +short hello.service.consul | grep -q 127.0.0.1"
 for port in "$masters_dns" "$agents_dns"; do
     check 127.0.0.1 -p "$port" +short hello.service.consul
@@ -41,7 +29,7 @@ for port in "$masters_dns" "$agents_dns"; do
 done
 echo "$(dig -v 2>&1) found the app through master and agent"
 
-"$dir/venv/bin/python" tests/peers/consul-clients.py "$http"
+"$dir/venv/bin/python" tests/peers/full/consul-clients.py "${api_address#*:}"
 has_no_deployments() { [ "$(curl -fsS "$PLATFORMD_URL/v2/deployments")" = '[]' ]; }
 wait_for 30 "end of the deployment that stops the app" has_no_deployments
 

@@ -103,7 +103,7 @@ def main():
     failing.command.environment.variables.add(name="GREETING", value="hello from")
     files = http.server.HTTPServer(("127.0.0.1", 0), http.server.SimpleHTTPRequestHandler)
     threading.Thread(target=files.handle_request, daemon=True).start()
-    failing.command.uris.add(value=f"http://127.0.0.1:{files.server_port}/tests/peers/mesos_protobuf.py", output_file="input")
+    failing.command.uris.add(value=f"http://127.0.0.1:{files.server_port}/tests/peers/full/mesos_protobuf.py", output_file="input")
     # Unless KILL shortens its grace period, it finishes by itself.
     checked = new_task(offer, "checked", "trap '' TERM; touch up; sleep 100; echo late")
     checked.kill_policy.grace_period.nanoseconds = 1000 * 10**9

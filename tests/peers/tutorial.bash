@@ -7,7 +7,7 @@ store_address=$outside:9000 chat_address=$outside:9001 acme_address=$outside:140
 install_outside_services() {
     { install_from_debian 'has_programs pebble pebble-challtestsrv openssl' pebble openssl &&
         install_from_conda_forge restic=0.18 && install_from_conda_forge rclone=1; } ||
-        { echo "NOT RUN: $0: cannot install Pebble, restic and rclone" >&2; exit 77; }
+        not_run "cannot install Pebble, restic and rclone"
 }
 
 # The commands m1, m2 and m3 run their argument in a shell on that machine. Everything runs as root, so sudo only names the user.
