@@ -12,7 +12,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+
+use super::not_run::{is_collected, test_not_run};
 
 const REPOSITORY: &str = "platformd-test";
 const PROBE: &str = include_str!("probe.c");
@@ -48,9 +50,9 @@ impl TestImage {
     /// version is another image; use `v1` unless a test needs two. Returns `None` without a Docker engine.
     ///
     /// # Panics
-    /// If the image cannot be built, or if there is no engine and `CI` is set.
+    /// If the build fails, and as [`has_docker`].
     pub fn shared(version: &str) -> Option<Arc<Self>> {
-        if !has_docker() {
+        if !can_build() {
             return None;
         }
         let mut images = IMAGES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -72,7 +74,7 @@ impl TestImage {
     /// # Panics
     /// As [`TestImage::shared`].
     pub fn with_program(version: &str, program: &Path) -> Option<Self> {
-        has_docker().then(|| {
+        can_build().then(|| {
             let name = private_name(version);
             build(&name, version, Some(program));
             Self { name }
@@ -148,23 +150,37 @@ fn content_digest() -> String {
     format!("{:016x}", hasher.finish())
 }
 
-/// Whether a Docker engine is available. Reports a missing one as `NOT RUN`.
+/// Whether a Docker engine is available. If not, reports the calling test as `NOT RUN`.
 ///
 /// # Panics
-/// If it hangs, or if there is none and `CI` is set.
+/// If it hangs, or if there is none with `CI=true` outside `.ci/test`, where nothing would check the report.
 pub fn has_docker() -> bool {
     static HAS_DOCKER: OnceLock<bool> = OnceLock::new();
-    let has_docker = *HAS_DOCKER.get_or_init(|| {
-        // An engine whose networking is deadlocked still answers `docker version`.
-        let has_docker = docker(&["info"]).is_ok();
-        if !has_docker && !HAS_HUNG.load(Ordering::Relaxed) {
-            assert!(std::env::var_os("CI").is_none(), "no Docker engine, which CI requires");
-            super::not_run("tests with Docker", "no Docker engine available");
-        }
-        has_docker
-    });
+    // An engine whose networking is deadlocked still answers `docker version`.
+    let has_docker = *HAS_DOCKER.get_or_init(|| docker(&["info"]).is_ok());
     assert!(!HAS_HUNG.load(Ordering::Relaxed), "{}", describe_hang());
+    if !has_docker {
+        let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
+        assert!(!is_ci || is_collected(), "no Docker engine, which CI requires");
+        test_not_run("no Docker engine available");
+    }
     has_docker
+}
+
+/// Whether images can be built. If not, reports the calling test as `NOT RUN`.
+fn can_build() -> bool {
+    static HAS_STATIC_LIBC: LazyLock<bool> = LazyLock::new(|| {
+        // The compiler prints the bare name of a file that it does not find.
+        let found = Command::new("cc").arg("-print-file-name=libc.a").output();
+        found.is_ok_and(|output| output.stdout.starts_with(b"/"))
+    });
+    if !has_docker() {
+        return false;
+    }
+    if !*HAS_STATIC_LIBC {
+        test_not_run("the static C library (libc.a) is not installed");
+    }
+    *HAS_STATIC_LIBC
 }
 
 /// The socket that the `docker` command uses. `DOCKER_HOST` lets the tests run with another engine, such as Podman.
@@ -251,7 +267,9 @@ fn fill(root: &Path, version: &str, program: Option<&Path>) -> Result<(), String
 
 /// Paths of the shared libraries that a program loads.
 fn libraries(program: &Path) -> Result<Vec<PathBuf>, String> {
-    let output = Command::new("ldd").arg(program).output().map_err(|error| format!("ldd: {error}"))?;
+    // The library that `.ci/stress` preloads is no part of an image.
+    let output = Command::new("ldd").arg(program).env_remove("LD_PRELOAD").output();
+    let output = output.map_err(|error| format!("ldd: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(text.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from).collect())
 }

@@ -6,7 +6,7 @@ use platformd::agent::{FirewallRules, PortsAndAddresses};
 use platformd::domain::{AgentInfo, Level};
 use platformd::endpoints::{AppHosts, RoutingTable, ServiceRoutes, TrafficMode};
 use platformd::state::{ClusterState, Command};
-use platformd::testkit::{TestCluster, an_agent, an_app, not_run};
+use platformd::testkit::{TestCluster, an_agent, an_app, has_programs, test_not_run};
 
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::default();
@@ -120,13 +120,16 @@ nft list tables
 
 #[test]
 fn firewall_admits_only_hosts_of_the_cluster_to_private_ports() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let in_namespaces = || {
         let mut command = Process::new("unshare");
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c"]);
         command
     };
     if !in_namespaces().arg("nft list tables && ip link").output().is_ok_and(|it| it.status.success()) {
-        return not_run("firewall of private ports", "needs root, nft and ip");
+        return test_not_run("needs root, nft and ip");
     }
     let trusted = Some(
         ["192.0.2.2/32", "192.0.2.0/31", "192.0.2.1/32", "2001:db8::2/128"]

@@ -22,6 +22,8 @@ mod brake;
 #[cfg(not(feature = "sim"))]
 mod certificates;
 #[cfg(not(feature = "sim"))]
+mod ci_scripts;
+#[cfg(not(feature = "sim"))]
 mod cluster;
 #[cfg(not(feature = "sim"))]
 mod docker_proxy;

@@ -4,21 +4,21 @@ use std::io::Write;
 use std::process::Command;
 
 use platformd::domain::{ParsedSchedule, Timestamp};
-use platformd::testkit::not_run;
+use platformd::testkit::{has_programs, test_not_run};
 
 #[test]
 fn scheduled_times_match_independent_implementation() {
+    if !has_programs(&["python3"]) {
+        return;
+    }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/peers/schedules.py");
-    let output = Command::new("python3").arg(script).output();
-    let output = match output {
-        Ok(output) if output.status.success() => String::from_utf8(output.stdout).unwrap(),
-        Ok(output) => {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            assert!(errors.contains("ZoneInfoNotFoundError") || errors.contains("No module"), "{errors}");
-            return not_run("scheduled times", "python3 has no time zones");
-        }
-        Err(error) => return not_run("scheduled times", &format!("python3: {error}")),
-    };
+    let output = Command::new("python3").arg(script).output().unwrap();
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(errors.contains("ZoneInfoNotFoundError") || errors.contains("No module"), "{errors}");
+        return test_not_run("python3 has no time zones");
+    }
+    let output = String::from_utf8(output.stdout).unwrap();
     let (start, end) = (Timestamp::parse("2024-01-01T00:00:00Z"), Timestamp::parse("2026-01-01T00:00:00Z"));
     let mut compared = 0;
     for line in output.lines() {

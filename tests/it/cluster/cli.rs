@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use platformd::testkit::not_run;
+use platformd::testkit::{has_programs, part_not_run};
 use regex::Regex;
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
@@ -18,6 +18,9 @@ use crate::spawned::{free_addresses, platformd};
 
 /// Line of a transcript that stands for any number of lines.
 const ANY_LINES: &str = "...";
+
+/// Exit code of `timeout` if the time is up. Higher codes mean that a command did not start, or got a signal.
+const TIMED_OUT: i32 = 124;
 
 /// What differs between runs, and its replacement before the comparison.
 const VARIABLE: [(&str, &str); 17] = [
@@ -80,6 +83,13 @@ fn matches(expected: &[String], actual: &[String]) -> bool {
     }
 }
 
+/// A command must fail if its documented output has an error, and succeed otherwise. A page shows another failure with
+/// `|| echo "exit code $?"`. No command may end by a signal or by the time limit.
+fn is_documented_status(output: &[String], code: Option<i32>) -> bool {
+    let has_error = output.iter().any(|line| line.starts_with("error: "));
+    code.is_some_and(|code| if has_error { (1..TIMED_OUT).contains(&code) } else { code == 0 })
+}
+
 /// Also stops the tasks if the test fails.
 struct StateDir(tempfile::TempDir);
 
@@ -96,11 +106,17 @@ fn documented_commands_print_documented_output() {
 
 #[test]
 fn documented_queries_find_apps() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     run_transcripts(include_str!("../../../docs/guides/discovery.md"));
 }
 
 #[test]
 fn documented_key_value_commands_print_documented_output() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     run_transcripts(include_str!("../../../docs/guides/kv.md"));
 }
 
@@ -148,7 +164,7 @@ fn run_transcripts(document: &str) {
         };
         let program = command.split(' ').next().unwrap();
         if !run(&format!("command -v {program}")).status.success() {
-            not_run(&command, &format!("{program} is not installed"));
+            part_not_run(program, &format!("{program} is not installed"));
             continue;
         }
         let result = run(&command.replace("localhost:8080", &api).replace("-p 8600", &dns_port));
@@ -157,6 +173,11 @@ fn run_transcripts(document: &str) {
         let expected: Vec<String> = output.iter().map(|line| normalize(line)).collect();
         let actual: Vec<String> = text.lines().map(normalize).collect();
         assert!(matches(&expected, &actual), "$ {command}\n{text}\nexpected:\n{}", output.join("\n"));
+        assert!(
+            is_documented_status(&output, result.status.code()),
+            "$ {command}\n{text}\n{}",
+            result.status
+        );
     }
     assert_eq!(dev.stop(Signal::INT), Some(0));
 }
@@ -168,6 +189,16 @@ fn compares_transcripts_with_wildcards() {
     assert!(matches(&lines("in 4 s  on localhost:31001"), &lines("in 17 s on 127.0.0.1:31002")));
     assert!(!matches(&lines("a\n...\nd"), &lines("a\nb")));
     assert!(!matches(&lines("a"), &lines("a\nb")));
+}
+
+#[test]
+fn accepts_failure_only_where_transcript_shows_error() {
+    let (any, error) = ([ANY_LINES.to_owned()], [ANY_LINES.to_owned(), "error: no such app".to_owned()]);
+    assert!(is_documented_status(&any, Some(0)) && is_documented_status(&error, Some(6)));
+    assert!(!is_documented_status(&any, Some(1)) && !is_documented_status(&[], Some(1)));
+    for code in [Some(0), Some(TIMED_OUT), Some(127), None] {
+        assert!(!is_documented_status(&error, code), "{code:?}");
+    }
 }
 
 /// Runs a command to its end and returns its exit code, output and errors.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use platformd::testkit::image::TestImage;
-use platformd::testkit::not_run;
+use platformd::testkit::test_not_run;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ impl Shop {
 fn a_cluster(assigned: u16) -> Option<Cluster> {
     let has_nft = std::process::Command::new("nft").args(["list", "tables"]).output();
     if !has_nft.is_ok_and(|output| output.status.success()) {
-        not_run("Compose projects on an agent", "they need root and nft");
+        test_not_run("needs root and nft");
         return None;
     }
     let range: &str = format!("{assigned}-{assigned}").leak();

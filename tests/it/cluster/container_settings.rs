@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use platformd::testkit::has_programs;
 use platformd::testkit::image::{self, TestImage, docker};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -108,6 +109,9 @@ fn start_dev(dir: &Path, shell_command: &str, more: &[&str]) -> (Process, String
 
 #[test]
 fn agent_without_root_shares_and_deletes_files_of_containers() {
+    if !has_programs(&["setpriv"]) {
+        return;
+    }
     let Some(user) = TestImage::with_instructions("user-1004", &["USER 1004"]) else { return };
     let root = TestImage::shared("v1").unwrap();
     let dir = tempfile::tempdir().unwrap();

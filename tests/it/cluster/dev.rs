@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use platformd::testkit::has_programs;
 use platformd::testkit::image::{TestImage, docker};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -85,6 +86,9 @@ fn dev_runs_scales_updates_and_resumes_example_app() {
 #[test]
 fn dev_serves_apps_below_localhost_and_keeps_its_port() {
     use super::host_names::{HELLO, free_port, wait_for_answer};
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let dev = Dev::new();
     let start = || {
         let (mut process, api) = dev.start(&["--runtime", "process"]);

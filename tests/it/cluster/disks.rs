@@ -2,17 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use platformd::testkit::test_not_run;
+
 /// A small file system for the data directory of a master or an agent. Kills the tasks in it before it is unmounted.
 pub struct SmallDisk(pub tempfile::TempDir);
 
 impl SmallDisk {
-    /// Returns `None` without the permission to mount, except on CI, where that is an error.
+    /// Returns `None` without the permission to mount.
     pub fn new() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=64m", "none"]).arg(dir.path());
         if !mount.output().is_ok_and(|output| output.status.success()) {
-            platformd::testkit::not_run("full-disk tests", "cannot mount a file system");
+            test_not_run("cannot mount a file system");
             return None;
         }
         Some(Self(dir))

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use platformd::testkit::has_programs;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -46,6 +47,9 @@ impl Drop for SetOnDrop<'_> {
 
 #[test]
 fn answers_all_requests_by_name_during_upgrade_and_change_of_settings() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut cluster = Cluster::start(1, 0, "process");
     let (api, ingress) = (cluster.http[0].clone(), free_addresses(1).remove(0));
     cluster.proxy = "127.0.0.1";

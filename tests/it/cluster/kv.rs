@@ -5,6 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use platformd::testkit::image::TestImage;
+use platformd::testkit::part_not_run;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, eventually, get, http, put};
@@ -278,7 +279,9 @@ fn lock_passes_hangup_to_its_command() {
 fn example(command: &[&str], file: &str, user: &str, api: &str) -> Option<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(file);
     let program = command[0];
-    let version = Command::new(program).arg("--version").stderr(Stdio::null()).output();
+    // A Java runtime without the compiler cannot run a source file.
+    let needed = if program == "java" { "javac" } else { program };
+    let version = Command::new(needed).arg("--version").stderr(Stdio::null()).output();
     let version = version.ok().filter(|output| output.status.success());
     // Earlier versions of .NET run only projects, not files.
     let is_recent = |output: &Output| {
@@ -286,7 +289,7 @@ fn example(command: &[&str], file: &str, user: &str, api: &str) -> Option<String
         program != "dotnet" || major.is_some_and(|major: u32| major >= 10)
     };
     if !version.as_ref().is_some_and(is_recent) {
-        platformd::testkit::not_run(&format!("examples/{file}"), &format!("{program} is not installed"));
+        part_not_run(file, &format!("{needed} is not installed, or too old"));
         return None;
     }
     let mut running = Command::new(program);

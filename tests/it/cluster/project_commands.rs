@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use platformd::testkit::has_programs;
 use platformd::testkit::image::TestImage;
 use regex::Regex;
 use serde_json::{Value, json};
@@ -175,6 +176,9 @@ fn a_step_that_finishes_after_a_failure_needs_no_attention() {
 
 #[test]
 fn asks_on_a_terminal_before_it_deletes_a_group() {
+    if !has_programs(&["script"]) {
+        return;
+    }
     let cluster = Cluster::start(1, 0, "process");
     let api = &cluster.http[0];
     let mut db = service("my_db", "sleep 1000", &[]);

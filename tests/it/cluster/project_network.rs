@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use platformd::domain::AppId;
 use platformd::testkit::image::{TestImage, docker};
-use platformd::testkit::not_run;
+use platformd::testkit::test_not_run;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ use crate::spawned::free_addresses;
 fn image(version: &str) -> Option<TestImage> {
     let has_nft = std::process::Command::new("nft").args(["list", "tables"]).output();
     if !has_nft.is_ok_and(|output| output.status.success()) {
-        not_run("the networks of projects", "they need root and nft");
+        test_not_run("needs root and nft");
         return None;
     }
     TestImage::with_program(version, Path::new("/bin/bash"))

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use platformd::testkit::test_not_run;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -153,7 +154,7 @@ fn check_that_times_out_leaves_no_process() {
 #[test]
 fn blames_memory_only_for_recent_kill() {
     if !platformd::agent::driver::cgroup::Cgroups::detect().limits_memory() {
-        return platformd::testkit::not_run("kills for lack of memory", "needs a writable memory cgroup");
+        return test_not_run("needs a writable memory cgroup");
     }
     let scripts = Scripts::start(1);
     let note = "(earlier, the kernel killed 1 of its processes for lack of memory)";

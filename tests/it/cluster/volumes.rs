@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use platformd::testkit::{has_programs, has_root};
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, apply, eventually, get, http, put};
@@ -47,13 +48,15 @@ fn query(cluster: &Cluster, previous: &str, statement: &str) -> (String, String)
     })
 }
 
+/// `examples/postgres.json` runs Debian's PostgreSQL 15 as the user `postgres`.
+pub(super) fn can_run_postgres() -> bool {
+    has_root() && has_programs(&["psql", "/usr/lib/postgresql/15/bin/initdb"])
+}
+
 #[test]
 fn database_keeps_its_data_until_it_is_purged() {
-    if Command::new("psql").arg("--version").output().is_err() {
-        return platformd::testkit::not_run(
-            "persistent volumes with a database",
-            "PostgreSQL is not installed",
-        );
+    if !can_run_postgres() {
+        return;
     }
     let mut cluster = Cluster::start(1, 2, "process");
     // The database runs as another user.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use platformd::testkit::{has_root, test_not_run};
 use rustix::fs::{CWD, Mode, mkfifoat};
 use tokio_util::sync::CancellationToken;
 
@@ -125,8 +126,8 @@ async fn resets_signals_that_agent_ignores() {
 
 #[tokio::test]
 async fn protects_read_only_volumes() {
-    if !rustix::process::geteuid().is_root() {
-        return platformd::testkit::not_run("read-only volumes of processes", "needs root");
+    if !has_root() {
+        return;
     }
     let runtime = Processes::new();
     let driver = runtime.driver();
@@ -202,8 +203,8 @@ async fn names_unknown_user_in_error() {
 
 #[tokio::test]
 async fn runs_task_and_checks_as_configured_user() {
-    if !rustix::process::geteuid().is_root() {
-        return; // Only root may become another user.
+    if !has_root() {
+        return;
     }
     let runtime = Processes::new();
     // Other users must be able to traverse the directory.
@@ -396,7 +397,7 @@ async fn output_is_whole_or_missing_while_task_is_removed() {
 async fn reports_process_out_of_memory_kill() {
     let runtime = Processes::new();
     if !runtime.cgroups.limits_memory() {
-        return; // Memory limits are not supported here.
+        return test_not_run("needs a writable memory cgroup");
     }
     let driver = runtime.driver();
     let mut launch = runtime.launch("exec tail /dev/zero");

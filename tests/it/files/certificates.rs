@@ -3,6 +3,7 @@
 use platformd::domain::Level;
 use platformd::env::Clock as _;
 use platformd::state::Command;
+use platformd::testkit::has_programs;
 
 use super::Master;
 use crate::spawned::{Process, eventually, free_addresses, platformd};
@@ -38,6 +39,9 @@ async fn master() -> Master {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_pem_however_it_was_pasted() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let master = master().await;
     for script in [
         "printf %s \"$(cat leaf.pem)\" | cat - other.pem leaf.key",
@@ -58,6 +62,9 @@ async fn reads_pem_however_it_was_pasted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_other_formats_and_how_to_convert_them() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let master = master().await;
     for (script, key, part) in [
         ("openssl x509 -in leaf.pem -outform der", "leaf.key", "this is DER"),
@@ -96,6 +103,9 @@ async fn names_other_formats_and_how_to_convert_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trusts_a_self_signed_certificate_for_its_own_names_only() {
+    if !has_programs(&["openssl"]) {
+        return;
+    }
     let files = master().await;
     shell(&files, "sed -i 's/^/  /' leaf.key");
     let path = |name: &str| files.files.0.path().join(name).to_str().unwrap().to_owned();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use platformd::protocol::TrafficMode::{Http, Tcp};
-use platformd::testkit::not_run;
+use platformd::testkit::test_not_run;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -67,7 +67,7 @@ impl Host {
 #[test]
 fn gives_up_on_dead_host_but_waits_for_slow_instance() {
     let (Some(local), Some(remote)) = (Host::create(), Host::create()) else {
-        return not_run("a dead host behind the proxy", "cannot create network namespaces");
+        return test_not_run("cannot create network namespaces, which needs root and ip");
     };
     local.ip(&format!("link add near type veth peer name far address {REMOTE_MAC} netns {}", remote.0.id()));
     local.ip("address add 198.51.100.1/24 dev near");

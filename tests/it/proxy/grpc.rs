@@ -10,6 +10,7 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use platformd::protocol::{Endpoint, ServiceRoutes, TrafficMode};
+use platformd::testkit::has_programs;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
@@ -71,6 +72,9 @@ async fn open_stream(client: &mut SendRequest<Body>) -> (mpsc::Sender<Bytes>, Re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn balances_the_calls_of_one_connection() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, port) = (FrontDoor::start(&[]).await, free_port());
     let (a, b, gone) = (instance("a").await, instance("b").await, endpoint("gone", free_port()));
     door.agent.apply(table(port, &[&a, &b, &gone])).await;

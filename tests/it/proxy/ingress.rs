@@ -1,6 +1,7 @@
 //! Host names, TLS and the client's address.
 
 use platformd::protocol::{AcmeChallenge, HostCertificate, IngressChanges, TrafficMode};
+use platformd::testkit::has_programs;
 use platformd::transport::HttpsConnector;
 use rustls::HandshakeKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -20,6 +21,9 @@ fn challenge(token: &str) -> IngressChanges {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routes_by_most_exact_host_then_longest_path() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut door = FrontDoor::start(&[]).await;
     assert_eq!(door.status("http://shop.test/", &[]).await, "503");
     let (web, api, any) =
@@ -58,6 +62,9 @@ async fn routes_by_most_exact_host_then_longest_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_only_its_group_and_the_host_names_of_withheld_ports() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&["--ingress-group=external"]).await, Backend::http("web").await);
     let mut table = vec![app(&web, &["ours.test"]), app(&web, &["theirs.test"]), app(&web, &["task.test"])];
     table[0].exposure.group = Some("external".to_owned());
@@ -76,6 +83,9 @@ async fn serves_only_its_group_and_the_host_names_of_withheld_ports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chooses_certificate_by_name_and_keeps_it_if_the_next_is_unusable() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     door.agent.apply(vec![app(&web, &["*.shop.test", "other.test"])]).await;
     let (exact, wildcard) =
@@ -120,6 +130,9 @@ async fn resumes_sessions_and_upgrades_connections_over_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_challenges_before_it_redirects() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) =
         (FrontDoor::start(&["--trusted-proxies=127.0.0.2"]).await, Backend::http("web").await);
     let mut table = vec![app(&web, &["shop.test", "plain.test", "label.test"])];
@@ -142,6 +155,9 @@ async fn answers_challenges_before_it_redirects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn speaks_http2_to_clients_and_http1_to_instances() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web, api) =
         (FrontDoor::start(&[]).await, Backend::http("web").await, Backend::http("api").await);
     door.agent.apply(vec![app(&web, &["shop.test"]), app(&api, &["api.test"])]).await;
@@ -166,6 +182,9 @@ async fn speaks_http2_to_clients_and_http1_to_instances() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn believes_only_trusted_proxies() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) =
         (FrontDoor::start(&["--trusted-proxies=127.0.0.1/32,10.0.0.0/8"]).await, Backend::http("web").await);
     door.agent.apply(vec![app(&web, &["a", "shop.test"])]).await;
@@ -267,6 +286,9 @@ async fn closes_idle_connections_of_the_app_that_has_too_many() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hands_over_ports_certificates_and_challenges() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     // Leased, so that no other test gets the one that is closed below.
     let [http, https] = ["http", "https"].map(|it| format!("--ingress-{it}=127.0.0.1:{}", free_port()));
     let mut door = FrontDoor::of(Proxy::start_with(&[&http, &https])).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use platformd::protocol::{ServiceRoutes, TrafficMode};
+use platformd::testkit::has_programs;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -132,6 +133,9 @@ async fn names_what_the_client_got() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passes_over_a_route_that_has_had_no_instance_yet() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut door = FrontDoor::start(&[]).await;
     let backend = super::backend::Backend::http("old").await;
     let mut old =

@@ -1,7 +1,7 @@
 //! Private service ports, with a client on another host. The hosts are network namespaces of the test.
 
 use platformd::protocol::{IngressChanges, TrafficMode};
-use platformd::testkit::not_run;
+use platformd::testkit::test_not_run;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 
@@ -20,7 +20,7 @@ const REMOTE: &str = "198.51.100.2";
 #[test]
 fn admits_only_hosts_of_the_cluster_to_private_ports() {
     let (Some(local), Some(remote)) = (Host::create(), Host::create()) else {
-        return not_run("private service ports", "cannot create network namespaces");
+        return test_not_run("cannot create network namespaces, which needs root and ip");
     };
     local.ip(&format!("link add near type veth peer name far netns {}", remote.0.id()));
     local.ip(&format!("address add {LOCAL}/24 dev near"));

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use platformd::domain::{FileContent, Passwords, Protection};
 use platformd::protocol::{AcmeChallenge, IngressChanges, ServiceRoutes, SharedPort, TrafficMode};
+use platformd::testkit::has_programs;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::task::JoinSet;
@@ -53,6 +54,9 @@ async fn exchange_from(address: &str, port: u16, text: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn asks_for_password_under_every_name_and_on_the_service_port() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     let open = app(&web, &["a", "*.shop.test"]);
     let port = open.service_port;
@@ -99,6 +103,9 @@ async fn asks_for_password_under_every_name_and_on_the_service_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_nobody_if_the_protection_is_unusable() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     let open = app(&web, &["a"]);
     for (protection, expected) in [
@@ -120,6 +127,9 @@ async fn admits_nobody_if_the_protection_is_unusable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn protects_paths_in_every_spelling() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     let paths = Protection { paths: vec!["/admin".to_owned()], ..with_password("right", 4) };
     let by_paths = vec![protected(app(&web, &["a"]), paths)];
@@ -155,6 +165,9 @@ async fn protects_paths_in_every_spelling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allows_addresses_that_only_trusted_proxies_may_name() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut door = FrontDoor::start(&["--trusted-proxies=127.0.0.2"]).await;
     let (web, db) = (Backend::http("web").await, Backend::tcp("db").await);
     let table = [app(&web, &["a"]), routes(free_port(), TrafficMode::Tcp, &[&db])];
@@ -186,6 +199,9 @@ async fn allows_addresses_that_only_trusted_proxies_may_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn protects_datagrams_calls_and_the_default_route() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web, tls) =
         (FrontDoor::start(&[]).await, Backend::http("web").await, Backend::tcp("no handshake").await);
     let mut default = routes(door.https, TrafficMode::Tcp, &[&tls]);
@@ -237,6 +253,9 @@ async fn hides_protected_instances_from_programs_that_know_no_protection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_others_during_a_flood_of_wrong_passwords() {
     const FLOODERS: usize = 64;
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     let flooded = protected(app(&web, &["flooded"]), with_password("right", 10));
     let other = protected(app(&web, &["other"]), with_password("right", 4));

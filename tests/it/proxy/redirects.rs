@@ -1,6 +1,7 @@
 //! Redirects to another host name and to HTTPS, also behind a load balancer.
 
 use platformd::protocol::{HostCertificate, TrafficMode};
+use platformd::testkit::has_programs;
 use tokio::io::AsyncWriteExt as _;
 
 use super::backend::Backend;
@@ -18,6 +19,9 @@ async fn door_with_https(flags: &[&str]) -> FrontDoor {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redirects_to_the_first_name_in_one_step_and_keeps_plain_http_where_asked() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (door_with_https(&[]).await, Backend::http("web").await);
     let mut table = vec![app(&web, &["shop.test", "www.shop.test"]), app(&web, &["plain.test", "old.test"])];
     table[0].exposure.hosts[1].target = Some("shop.test".to_owned());
@@ -40,6 +44,9 @@ async fn redirects_to_the_first_name_in_one_step_and_keeps_plain_http_where_aske
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learns_from_a_trusted_proxy_that_the_client_has_used_https() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) =
         (door_with_https(&["--trusted-proxies=127.0.0.1"]).await, Backend::http("web").await);
     door.agent.apply(vec![app(&web, &["shop.test"])]).await;
@@ -72,6 +79,9 @@ async fn learns_from_a_trusted_proxy_that_the_client_has_used_https() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_load_balancers_that_name_no_host() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, web) = (FrontDoor::start(&[]).await, Backend::http("web").await);
     let ready = "://127.0.0.1/.well-known/platformd/ready";
     assert_eq!(door.status(&format!("http{ready}"), &[]).await, "503");
@@ -84,6 +94,9 @@ async fn answers_load_balancers_that_name_no_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_one_content_length_to_clients_of_http2() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut door = door_with_https(&[]).await;
     for (status, headers, body) in [
         ("200", "Content-Length: 2\r\nContent-Length: 2\r\n", "ok"),

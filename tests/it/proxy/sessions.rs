@@ -1,6 +1,7 @@
 //! Sticky sessions.
 
 use platformd::protocol::{ServiceRoutes, TrafficMode};
+use platformd::testkit::has_programs;
 
 use super::backend::Backend;
 use super::front_door::{FrontDoor, certificate, exposed};
@@ -24,6 +25,9 @@ async fn visit(port: u16, cookie: &str) -> (String, Option<String>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_client_with_its_instance_until_that_leaves_or_fails() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (mut door, port) = (FrontDoor::start(&[]).await, free_port());
     let (a, b, c) = (Backend::http("a").await, Backend::http("b").await, Backend::http("c").await);
     door.agent.apply(vec![sticky(port, &[&a])]).await;

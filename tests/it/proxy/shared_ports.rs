@@ -1,7 +1,7 @@
 //! Ports that projects publish, although the ingress or a master has them, and ports with both TCP and UDP.
 
 use platformd::protocol::{ServiceRoutes, SharedPort, TrafficMode};
-use platformd::testkit::not_run;
+use platformd::testkit::{has_programs, test_not_run};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -19,6 +19,9 @@ fn shared(mut service: ServiceRoutes, port: SharedPort) -> ServiceRoutes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gives_unknown_hosts_to_the_default_route() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let (web, plain, secure) =
         (Backend::http("web").await, Backend::http("plain").await, Backend::http("tls").await);
     // An app with a certificate of its own.
@@ -53,7 +56,7 @@ async fn gives_unknown_hosts_to_the_default_route() {
 #[test]
 fn leaves_loopback_to_the_api_and_forwards_both_protocols() {
     let Some(host) = Host::create() else {
-        return not_run("shared ports", "cannot create network namespaces");
+        return test_not_run("cannot create network namespaces, which needs root and ip");
     };
     host.ip("address add 198.51.100.1/32 dev lo");
     host.run(|| tokio::runtime::Runtime::new().unwrap().block_on(use_api_port(&host)));

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
 use platformd::testkit::image::{TestImage, has_docker, remove_containers_of};
+use platformd::testkit::part_not_run;
 use serde_json::json;
 
 use super::Cluster;
@@ -92,8 +93,12 @@ fn file_with_a_mode_belongs_to_the_user_of_the_task() {
         ("/process", json!(null), json!(null), own.as_str()),
         ("/container", json!({"image": image.name()}), json!("app"), "600 1002"),
     ];
-    // Only root can give a file away.
-    let apps = &apps[..if rustix::process::geteuid().is_root() { 2 } else { 1 }];
+    let apps = if rustix::process::geteuid().is_root() {
+        &apps[..]
+    } else {
+        part_not_run("container", "only root can give a file away");
+        &apps[..1]
+    };
     for (id, docker, user, _) in apps {
         let volume = json!({"containerPath": "key", "secret": "key", "fileMode": "0600"});
         let app = json!({

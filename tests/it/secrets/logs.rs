@@ -1,5 +1,6 @@
 //! No secret reaches the log of a master, an agent or a proxy, even with `--log trace`.
 
+use platformd::testkit::has_programs;
 use platformd::testkit::image::TestImage;
 
 use super::containers::WithContainers;
@@ -7,6 +8,9 @@ use super::*;
 
 #[test]
 fn trace_shows_no_password_token_login_or_key() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let Some(image) = TestImage::shared("v1") else { return };
     let mut cluster = Cluster::new();
     let secret = cluster.new_secret();

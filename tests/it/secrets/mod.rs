@@ -13,6 +13,7 @@ use std::process::Stdio;
 
 use base64::Engine as _;
 use platformd::api::routes;
+use platformd::testkit::has_programs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -296,6 +297,9 @@ fn sets_secrets_together_and_names_their_apps() {
 
 #[test]
 fn asks_on_a_terminal_before_it_restarts_an_app_with_a_volume() {
+    if !has_programs(&["script"]) {
+        return;
+    }
     let mut cluster = Cluster::new();
     cluster.start_master();
     cluster.set("/shop/db", "one");

@@ -1,5 +1,6 @@
 //! Clusters that serve nothing but HTTPS, with certificates from their own authority.
 
+use platformd::testkit::has_programs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -17,6 +18,9 @@ fn has_clear_key(file: &str) -> bool {
 
 #[test]
 fn cluster_without_plain_http_serves_all_commands_and_survives_its_masters() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let home = Home::new();
     let (https, cluster) = (free_addresses(3), free_addresses(3));
     let all = cluster.join(",");
@@ -114,6 +118,9 @@ fn cluster_without_plain_http_serves_all_commands_and_survives_its_masters() {
 
 #[test]
 fn authority_survives_first_secret_rotation_and_restore() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let home = Home::new();
     let https = &free_addresses(1)[0];
     let start = |dir: &str, flags: &str| {

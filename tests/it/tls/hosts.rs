@@ -1,6 +1,7 @@
 //! Certificates of host names on a real master: `platformd cert`, their own authority, and their keys in backups.
 
 use platformd::env::{Clock as _, SystemClock};
+use platformd::testkit::has_programs;
 use platformd::transport::Authority;
 use rustix::process::Signal;
 
@@ -9,6 +10,9 @@ use crate::spawned::{eventually, free_addresses};
 
 #[test]
 fn keeps_host_certificates_apart_from_the_api_and_encrypted_in_backups() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let home = Home::new();
     let [http, https] = &free_addresses(2)[..] else { unreachable!() };
     let start = |dir: &str, flags: &str| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use platformd::domain::{FileContent, Timestamp};
 use platformd::state::{AuthorityRow, Command, LogEntry, Sealed, codec};
+use platformd::testkit::has_programs;
 use platformd::transport::{AgentSecret, ClusterSecret, Purpose, Security, send_http};
 use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 
@@ -24,6 +25,9 @@ fn write_certificate(home: &Home, name: &str, last_year: i32) {
 
 #[test]
 fn reloads_certificate_files_and_keeps_the_old_pair_if_the_new_is_bad() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let home = Home::new();
     for (name, last_year) in [("old", 4000), ("new", 4000), ("expired", 2001)] {
         write_certificate(&home, name, last_year);
@@ -77,6 +81,9 @@ fn rejects_incomplete_settings() {
 
 #[test]
 fn serves_both_protocols_and_believes_only_masters_about_clients() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let home = Home::new();
     let addresses = free_addresses(3);
     let (plain, https, cluster) = (&addresses[0], &addresses[1], &addresses[2]);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use hickory_proto::op::ResponseCode;
+use platformd::testkit::has_programs;
 use serde_json::json;
 
 use crate::cluster::dns::ask;
@@ -15,6 +16,9 @@ use crate::spawned::free_addresses;
 
 #[test]
 fn serves_https_service_ports_and_dns_from_its_copy() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let mut cluster = Cluster::start(1, 0, "process");
     let (api, port) = (cluster.http[0].clone(), free_port());
     let [https, dns] = free_addresses(2).try_into().unwrap();
