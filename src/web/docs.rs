@@ -145,6 +145,9 @@ const GROUPS: &[(&str, &[Page])] = &[
     ),
 ];
 
+/// The list of all pages. The navigation takes its place, so links to it lead to the first page.
+const INDEX: &str = "docs/README.md";
+
 /// Addresses of earlier releases, and the page that each of them shows now.
 const MOVED: &[(&str, &str)] = &[
     ("gaps", "limitations"),
@@ -178,7 +181,7 @@ fn pages() -> impl Iterator<Item = &'static Page> {
 }
 
 impl Page {
-    /// The text to render. Omits the end of the README: the product comparison, and the list of pages, which repeats
+    /// The text to render. Omits the end of the README: the product comparison, and the links to pages, which repeat
     /// the navigation.
     fn markdown(&self) -> &'static str {
         let parts = self.text.split_once("\n## Comparison").filter(|_| self.name.is_empty());
@@ -197,6 +200,9 @@ impl Page {
 
 /// The address of a file of the repository, relative to `/ui/docs/`. `None` if it is not part of the binary.
 fn address_of(path: &str) -> Option<&'static str> {
+    if path == INDEX {
+        return pages().next().map(Page::address);
+    }
     let page = pages().find(|page| page.path == path).map(Page::address);
     page.or_else(|| FILES.iter().find(|(known, _)| *known == path).map(|(known, _)| file_address(known)))
 }

@@ -4,11 +4,15 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use platformd::testkit::has_programs;
+use regex::{Captures, Regex};
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::spawned::{Process, apply, eventually, free_addresses, get, hello_app, platformd, put};
+use super::spawned::{
+    Process, apply, eventually, free_addresses, get, hello_app, kill_tasks_below, platformd, put, task_ports,
+};
 
 /// Text before the address of the API in the output of `dev`.
 const API: &str = "API      http://";
@@ -285,11 +289,11 @@ fn commands_below(heading: &str, document: &'static str) -> &'static str {
 }
 
 /// Runs commands in `dir` with the tested binary as `platformd`. Fails the test if a command
-/// fails or curl gets an HTTP error. Ends background processes.
+/// fails or curl gets an HTTP error. Ends background processes. Returns the standard output.
 #[track_caller]
-fn run_shell(dir: &Path, api: &str, commands: &str) {
+fn run_shell(dir: &Path, api: &str, commands: &str) -> String {
     const PROLOGUE: &str = "set -euo pipefail; trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-        cargo() { :; }; curl() { command curl --fail --show-error \"$@\"; echo; }\n";
+        cargo() { :; }; curl() { command curl --fail --show-error \"$@\" && echo; }\n";
     let binaries = Path::new(env!("CARGO_BIN_EXE_platformd")).parent().unwrap().to_str().unwrap();
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("timeout");
@@ -304,10 +308,72 @@ fn run_shell(dir: &Path, api: &str, commands: &str) {
         shell.env("PATH", path).env("PLATFORMD_URL", format!("http://{api}")).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
     assert!(status.success(), "{status}\n{stdout}\n{stderr}");
+    stdout.into_owned()
+}
+
+/// Kills the tasks and the proxy that were started in it, also if the test fails.
+struct WorkDir(tempfile::TempDir);
+
+impl Drop for WorkDir {
+    fn drop(&mut self) {
+        kill_tasks_below(self.0.path());
+    }
+}
+
+#[test]
+fn readme_upgrades_app_with_master_agent_and_curl() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+    let dir = WorkDir(tempfile::tempdir().unwrap());
+    let ports = ["8080", "5050", "5051", "10001"];
+    let addresses = free_addresses(ports.len());
+    // One pass, because a free port can contain a documented one.
+    let documented = Regex::new(&format!(r"\b({})\b", ports.join("|"))).unwrap();
+    let commands = documented.replace_all(commands_below("Start a master", README), |found: &Captures| {
+        let at = ports.iter().position(|port| *port == &found[0]).unwrap();
+        addresses[at].replace("127.0.0.1:", "")
+    });
+    let settings = format!(
+        "unset PLATFORMD_PROXY
+        export PLATFORMD_DNS=off PLATFORMD_RUNTIME=process PLATFORMD_RESOURCES='cpus:2;mem:1024;{}'",
+        task_ports()
+    );
+    let output = run_shell(dir.0.path(), &addresses[0], &format!("{settings}\n{commands}"));
+    let mut rest = output.as_str();
+    for part in ["hello from /web", "welcome from /web", r#"platformd_app_instances_desired{app="/web"} 2"#] {
+        rest =
+            rest.split_once(part).unwrap_or_else(|| panic!("{part} is missing or too early in {output}")).1;
+    }
+}
+
+#[test]
+fn documentation_index_and_navigation_of_masters_list_every_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let [http, cluster] = free_addresses(2).try_into().unwrap();
+    let data_dir = dir.path().to_str().unwrap();
+    let _master = Process::start(&["master", "--data-dir", data_dir, "--http", &http, "--cluster", &cluster]);
+    let home = answer_with(&http, "/ui/docs/", "Start a master");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let index = std::fs::read_to_string(docs.join("README.md")).unwrap();
+    for folder in ["", "guides/", "operations/", "reference/", "internals/"] {
+        for entry in std::fs::read_dir(docs.join(folder)).unwrap() {
+            let path = format!("{folder}{}", entry.unwrap().file_name().display());
+            if path.ends_with(".md") && path != "README.md" {
+                assert!(index.contains(&format!("]({path})")), "add {path} to docs/README.md");
+                let text = std::fs::read_to_string(docs.join(&path)).unwrap();
+                let title = text.lines().next().unwrap().trim_start_matches("# ");
+                assert!(home.contains(&format!(">{title}</a>")), "the navigation lacks {path}");
+            }
+        }
+    }
 }
 
 #[test]
 fn readme_first_session_works() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
     assert_eq!(commands_below("Run a cluster", README), "cargo run -- dev examples/hello.json\n");
     assert_eq!(commands_below("Run all tests:", README), ".ci/test\n");
     let dir = tempfile::tempdir().unwrap();
