@@ -2,7 +2,7 @@
 # Runs examples/framework with pymesos on a cluster with a secret, and kills the agent while its executor has tasks. Then
 # reads the cluster with Mesos' command line. Exits with 77 if these cannot be installed.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 . tests/peers/common.bash
 
 if ! install_from_conda_forge python=3.10 || ! {
