@@ -106,7 +106,7 @@ fn restores_over_damaged_directory_and_keeps_it() {
 
 #[test]
 fn recovers_and_backs_up_data_of_earlier_releases() {
-    for release in ["fcb3dba", "a0f98b4", "b97b1a4"] {
+    for release in ["fcb3dba", "a0f98b4", "b97b1a4", "123edd4"] {
         let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release);
         let dir = tempfile::tempdir().unwrap();
         let mut tar = std::process::Command::new("tar");
@@ -127,6 +127,10 @@ fn recovers_and_backs_up_data_of_earlier_releases() {
             assert_eq!(saved.versions, state.versions, "{release}");
             assert_eq!(saved.instances, state.instances, "{release}");
             assert_eq!(saved.secret_values, state.secret_values, "{release}");
+            assert_eq!(saved.settings, state.settings, "{release}");
+            assert_eq!(saved.stored_images, state.stored_images, "{release}");
+            assert_eq!(saved.volume_backups, state.volume_backups, "{release}");
+            assert_eq!(saved.project_volumes, state.project_volumes, "{release}");
         }
     }
 }

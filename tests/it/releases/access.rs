@@ -2,11 +2,9 @@
 
 use std::fs;
 
+use super::GROUPS;
 use super::cluster::RecordedCluster;
 use crate::spawned::{eventually, get, platformd};
-
-/// What `record.py` has stored for the first group is in the snapshot, and for the second in the log.
-const GROUPS: [&str; 2] = ["snapshot", "log"];
 
 /// The master decrypts the secrets for new tasks, which print them.
 pub fn check_secrets(cluster: &RecordedCluster, agent: &str) {

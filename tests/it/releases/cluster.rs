@@ -4,20 +4,26 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::recording;
-use crate::spawned::{Process, eventually, free_addresses, get, kill_tasks_below};
+use crate::spawned::{Process, eventually, free_addresses, get, kill_tasks_below, platformd};
 
-/// Host name, resources and attributes. `record.py` has the same for `node-a` and `node-c`. No task listens on the ports.
-const AGENTS: [(&str, &str, &str); 3] = [
+/// Has the containers and volumes of the projects, in recordings from 0.3.0 on. It is too small for the other apps.
+pub const PROJECT_AGENT: &str = "node-p";
+
+/// Host name, resources and attributes. `record.py` has the same, except for `node-d`. No task listens on the ports.
+const AGENTS: [(&str, &str, &str); 5] = [
     (
         "node-a",
         "cpus:4;cpus(snapshot):0.5;cpus(log):0.5;mem:2048;disk:1000;ports:[30100-30199]",
         "rack:r1;disk:ssd",
     ),
+    ("node-b", "cpus:1;mem:512;disk:1000;ports:[30200-30299]", "rack:r2"),
     ("node-c", "cpus:4;mem:2048;disk:1000;ports:[30300-30399]", "rack:r3"),
     ("node-d", "cpus:1;mem:512;disk:1000;ports:[30400-30499]", "rack:r9"),
+    (PROJECT_AGENT, "cpus:0.09;mem:512;disk:1000;ports:[30500-30599]", "rack:r4"),
 ];
 
 pub struct RecordedCluster {
@@ -35,7 +41,7 @@ impl RecordedCluster {
     pub fn open(release: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xJf"]).arg(recording(release, "data.tar.xz")).current_dir(dir.path());
+        tar.args(["--no-same-owner", "-xpJf"]).arg(recording(release, "data.tar.xz")).current_dir(dir.path());
         assert!(tar.status().unwrap().success(), "{tar:?}");
         let [api, https, cluster] = <[String; 3]>::try_from(free_addresses(3)).unwrap();
         let mut this =
@@ -62,8 +68,19 @@ impl RecordedCluster {
                 arguments.extend(["--https", self.https.as_str()]);
             }
         }
-        let process = Process::start(&arguments);
-        self.processes.insert(name, process);
+        let mut command = platformd(&arguments);
+        // The paths in the recorded settings lead into the working directory.
+        command.current_dir(self.dir.path());
+        self.processes.insert(name, Process::spawn(command));
+    }
+
+    /// Runs a command of the client in the copy of the recording. Returns its standard output, and panics if it fails.
+    #[track_caller]
+    pub fn run(&self, arguments: &[&str]) -> Vec<u8> {
+        let mut command = platformd(arguments);
+        let output = command.env("PLATFORMD_URL", &self.api).current_dir(self.dir.path()).output().unwrap();
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        output.stdout
     }
 
     /// A file of the recording, in the copy that this cluster uses.
@@ -76,8 +93,8 @@ impl RecordedCluster {
         self.path("cluster.secret").exists()
     }
 
-    /// Waits until the agent can get tasks. Returns its HTTP address.
-    pub fn start_agent(&mut self, name: &'static str) -> String {
+    /// Returns its HTTP address.
+    pub fn spawn_agent(&mut self, name: &'static str) -> String {
         let (_, resources, attributes) = AGENTS.into_iter().find(|(known, ..)| *known == name).unwrap();
         let (http, masters) = (free_addresses(1).remove(0), self.cluster.clone());
         let flags = [
@@ -86,11 +103,23 @@ impl RecordedCluster {
             ["--resources", resources, "--attributes", attributes],
         ];
         self.spawn(name, "agent", &[flags.concat(), vec!["--hostname", name]].concat());
+        http
+    }
+
+    /// Waits until the agent can get tasks. Returns its HTTP address.
+    pub fn start_agent(&mut self, name: &'static str) -> String {
+        let http = self.spawn_agent(name);
         eventually(&format!("{name} is ready"), || {
             let offers = self.get("/v1/offers")?;
             offers["offers"].as_array()?.iter().any(|offer| offer["hostname"] == name).then_some(())
         });
         http
+    }
+
+    pub fn stop(&mut self, name: &str) {
+        let process = self.processes.remove(name).unwrap();
+        process.wait_for_term_handler();
+        assert_eq!(process.stop(Signal::TERM), Some(0));
     }
 
     /// `None` unless the master answers 200.

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value};
 
-use super::cluster::RecordedCluster;
+use super::cluster::{PROJECT_AGENT, RecordedCluster};
 use super::recording;
 use crate::spawned::eventually;
 
@@ -59,11 +59,16 @@ pub fn check_agent_returns(cluster: &mut RecordedCluster) -> String {
     let list =
         |cluster: &RecordedCluster, name: &str, path: &str| cluster.get(path)?[name].as_array().cloned();
     let old_tasks = list(cluster, "tasks", "/v2/tasks").unwrap();
+    let old_agents = list(cluster, "agents", "/v1/agents").unwrap();
     let address = cluster.start_agent("node-a");
-    assert_eq!(list(cluster, "agents", "/v1/agents").unwrap().len(), 2, "node-a has kept its id");
+    assert_eq!(
+        list(cluster, "agents", "/v1/agents").unwrap().len(),
+        old_agents.len(),
+        "node-a has kept its id"
+    );
     assert!(!cluster.output("node-a").contains("damaged"), "{}", cluster.output("node-a"));
-    // Instances of this app wait for its upgrade.
-    let is_replaced = |task: &&Value| task["appId"] != "/upgrading";
+    // Instances of this app wait for its upgrade, and the agent of the projects stays away.
+    let is_replaced = |task: &&Value| task["appId"] != "/upgrading" && task["host"] != PROJECT_AGENT;
     eventually("all tasks run again", || {
         let tasks = list(cluster, "tasks", "/v2/tasks")?;
         let is_new = |task: &&Value| {

@@ -6,31 +6,50 @@ mod access;
 mod cluster;
 mod data;
 mod interfaces;
+mod projects;
 
 use std::path::{Path, PathBuf};
+
+/// What `record.py` has stored for the first group is in the snapshot, and for the second in the log.
+const GROUPS: [&str; 2] = ["snapshot", "log"];
 
 fn recording(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden/releases").join(release).join(file)
 }
 
 macro_rules! releases {
-    ($($release:ident)*) => {
-        const RELEASES: &[&str] = &[$(stringify!($release)),*];
-        $(mod $release {
+    ($($module:ident = $release:literal $(with $projects:ident)?,)*) => {
+        const RELEASES: &[&str] = &[$($release),*];
+        $(mod $module {
             #[test]
             fn opens_data_and_keeps_api() {
-                super::check_data_and_api(stringify!($release));
+                super::check_data_and_api($release);
             }
 
             #[test]
             fn keeps_commands_settings_and_metrics() {
-                super::interfaces::check_without_cluster(stringify!($release));
+                super::interfaces::check_without_cluster($release);
             }
+
+            $(#[test]
+            fn opens_projects_images_and_settings() {
+                super::$projects::check_projects($release);
+            }
+
+            #[test]
+            fn restores_backups_of_volumes() {
+                super::$projects::check_volume_backups($release);
+            })?
         })*
     };
 }
 
-releases!(fcb3dba a0f98b4 b97b1a4);
+releases! {
+    fcb3dba = "fcb3dba",
+    a0f98b4 = "a0f98b4",
+    b97b1a4 = "b97b1a4",
+    v0_3_0 = "123edd4" with projects,
+}
 
 /// One test, because tasks of the recorded cluster have fixed ids, which name their cgroups. No two recordings share an id.
 fn check_data_and_api(release: &str) {

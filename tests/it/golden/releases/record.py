@@ -3,25 +3,30 @@
 
 Usage: record.py COMMIT BINARY
 
-BINARY must be built from COMMIT. Runs a small cluster on loopback for some minutes, and writes to the directory COMMIT
-beside this script:
+BINARY must be built from COMMIT. Runs a small cluster for some minutes, in namespaces with their own network, host name
+and Docker engine, and writes to the directory COMMIT beside this script:
 
 data.tar.xz     data directories of the master (a snapshot and a log) and of one agent; from 0.2.0 on also a backup,
-                logins, and the secrets and keys of this throwaway cluster
+                logins, and the secrets and keys of this throwaway cluster; from 0.3.0 on also Compose projects, their
+                agent with its volumes, a stored image, and the store with the backups of those volumes
 answers.json    what the release answers from this data while no agent is connected
 interfaces.txt  commands, flags, variables, TOML keys, routes, fields and metrics, one per line
 
 Parts of the scenario for which the release has no route are left out. When a release stores something new, extend the
 scenario. Never record a release again. The tests must pass at any date, so store nothing that expires, or leave it out
-of the answers. Needs openssl and curl.
+of the answers. Needs root, and the programs in PROGRAMS.
 """
 
 import base64
 import contextlib
+import gzip
+import hashlib
 import http.client
+import io
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -40,12 +45,18 @@ SNAPSHOT_ENTRIES = 50_000
 KEPT_ENTRIES = 10_000
 TIMEOUT_SECONDS = 180
 METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+PROGRAMS = ["cc", "curl", "dockerd", "ip", "mount", "nft", "openssl", "restic", "unshare"]
+# Where the temporary directory is mounted, so that the paths in the backups are the same on every machine.
+MOUNT = Path("/srv")
+STORE = MOUNT / "recorded-store"
 
 # Resources and attributes by host name. tests/it/releases/cluster.rs has the same.
 AGENTS = {
     "node-a": ("cpus:4;cpus(snapshot):0.5;cpus(log):0.5;mem:2048;disk:1000;ports:[30100-30199]", "rack:r1;disk:ssd"),
     "node-b": ("cpus:1;mem:512;disk:1000;ports:[30200-30299]", "rack:r2"),
     "node-c": ("cpus:4;mem:2048;disk:1000;ports:[30300-30399]", "rack:r3"),
+    # Runs the projects, and is too small for the other apps.
+    "node-p": ("cpus:0.09;mem:512;disk:1000;ports:[30500-30599]", "rack:r4"),
 }
 SLEEP = {"cmd": "exec sleep 3600", "cpus": 0.1, "mem": 16}
 ON_A = [["rack", "CLUSTER", "r1"]]
@@ -54,6 +65,51 @@ PENDING = "/" + "/".join(["pending"] * 19)
 GROUPS = ["snapshot", "log"]
 CREDENTIALS = "ann:recorded"
 CENTURY_SECONDS = 100 * 365 * 86_400
+
+# The only program of the stored image. It needs no library, so the image has a few kilobytes.
+PROGRAM = """
+#include <sys/syscall.h>
+#include <unistd.h>
+void _start(void) { for (;;) syscall(CALL, 0L, 0L, 0L, 0L); }
+"""
+COMPOSE_FILE = """\
+x-service: &service
+  image: $IMAGE
+  stop_grace_period: 1s
+  deploy: {placement: {constraints: [node.labels.rack == r4]}}
+services:
+  db:
+    <<: *service
+    command: /sleep
+    restart: always
+    environment: {DB_PASSWORD: "password of $GROUP"}
+    volumes: ["data:/data"]
+    healthcheck: {test: [CMD, /exit], interval: 10m, start_period: 1m, start_interval: 1s}
+    x-platformd: {backup: {pauseSeconds: 600}}
+  migrate:
+    <<: *service
+    command: /exit
+    depends_on: [db]
+  web:
+    <<: *service
+    command: /sleep
+    restart: always
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    networks: {default: {aliases: [front]}}
+    volumes: ["./site:/site:ro", "data:/data:ro"]
+    configs: [{source: motto, mode: 0440}]
+    healthcheck: {test: [CMD, /exit], interval: 10m, start_period: 1m, start_interval: 1s}
+    x-platformd: {host: "shop.$GROUP.example", port: 8000, allowFrom: 192.0.2.0/24, sticky: true}
+configs:
+  motto: {content: "motto of $GROUP"}
+volumes:
+  data:
+"""
+# The paths lead into the working directory of the master. No setting makes it connect to a server.
+SETTINGS = {
+    "snapshot": {"backup-dir": "/proc/self/cwd/scheduled", "backup-keep": "3", "image-store-size": "1G"},
+    "log": {"audit-log": "/proc/self/cwd/audit.log", "backup-every": "30d", "trusted-networks": "192.0.2.0/24"},
+}
 
 # Requests whose answers follow from the stored data alone.
 STORED = [
@@ -76,9 +132,12 @@ STORED = [
     "/v1/session/list",
     *[f"/v1/{name}" for name in ["autoscaling", "ca", "ca/hosts", "certificates", "datacenters", "frameworks", "hosts"]],
     *[f"/v1/{name}" for name in ["quotas", "secrets", "tokens", "volumes"]],
+    *[f"/v1/{name}" for name in ["backup-target", "images/stored", "receivers", "registries", "settings"]],
     *[f"/v1/frameworks/{group}" for group in GROUPS],
     *[f"/v1/{name}?app=/{group}/site" for name in ["definitions", "versions"] for group in GROUPS],
 ]
+# The same, for releases with projects.
+STORED_OF_PROJECTS = [f"/v1/definitions?app=/{group}/shop/{app}" for app in ["db", "migrate", "web"] for group in GROUPS]
 # Fields of these answers that depend on the date or on how long the master has run, or whose wording may change.
 UNSTABLE = {
     "/v1/autoscaling": {"state", "message"},
@@ -149,6 +208,8 @@ class Cluster:
         self.headers: dict[str, str] = {}
         # From 0.2.0 on, the cluster has a secret, with which it encrypts what it stores.
         self.is_secured = "--https" in self.output("master", "--help")
+        # From 0.3.0 on, it also has stored images, settings and backups of volumes.
+        self.has_projects = self.accepts("volumes", "backup-to")
         if self.is_secured:
             self.save("credentials", CREDENTIALS)
             self.save("cluster.secret", self.run("secret", "create"))
@@ -173,11 +234,13 @@ class Cluster:
 
     def spawn(self, name: str, role: str, flags: dict[str, str]) -> None:
         known = self.output(role, "--help")
-        flags |= {flag: "off" for flag in ["--dns", "--proxy"] if flag in known}
+        # The network of a project needs the proxy, and its name server.
+        if flags.get("--runtime") != "auto":
+            flags |= {flag: "off" for flag in ["--dns", "--proxy"] if flag in known}
         arguments = [word for flag in flags.items() for word in flag]
         with (self.root / f"{name}.log").open("a") as log:
             command = [str(self.binary), role, "--data-dir", name, *arguments]
-            environment = {"PATH": "/usr/bin:/bin"}
+            environment = {"PATH": f"{MOUNT}/bin:/usr/bin:/bin"}
             self.processes[name] = subprocess.Popen(command, env=environment, cwd=self.root, stdout=log, stderr=log)
 
     def start_master(self, *, with_password: bool = False) -> None:
@@ -200,14 +263,25 @@ class Cluster:
         self.run("join", "-", "--root", str(self.root / "joined"), "--address", "127.0.0.1", "--agent-port", port, text=token)
         (self.root / "joined/var/lib/platformd/agent").rename(self.root / name)
 
-    def start_agent(self, name: str) -> None:
+    def spawn_agent(self, name: str) -> None:
         resources, attributes = AGENTS[name]
-        flags = {"--http": self.agent_api[name], "--masters": self.cluster, "--runtime": "process"}
+        runtime = "auto" if name == "node-p" else "process"
+        flags = {"--http": self.agent_api[name], "--masters": self.cluster, "--runtime": runtime}
         if self.is_secured:
             key = f"{name}/agent.key"
             flags["--cluster-secret-file"] = key if (self.root / key).exists() else "agent.secret"
         self.spawn(name, "agent", flags | {"--hostname": name, "--resources": resources, "--attributes": attributes})
+
+    def start_agent(self, name: str) -> None:
+        self.spawn_agent(name)
         wait_for(f"{name} is ready", lambda: any(it["hostname"] == name for it in self.get("/v1/offers")["offers"]))
+
+    def start_engine(self) -> None:
+        self.save("engine.json", json.dumps({"data-root": str(MOUNT / "engine")}))
+        with (self.root / "engine.log").open("a") as log:
+            command = ["dockerd", "--config-file", "engine.json"]
+            self.processes["engine"] = subprocess.Popen(command, cwd=self.root, stdout=log, stderr=log)
+        wait_for("the engine listens", lambda: "API listen on" in (self.root / "engine.log").read_text())
 
     def stop(self, name: str) -> None:
         process = self.processes.pop(name)
@@ -302,6 +376,11 @@ def store_everything(cluster: Cluster, group: str) -> None:
     cluster.write("POST", f"{job}/schedules", {"id": "nightly", "cron": "0 3 * * *", "enabled": False})
     cluster.write("POST", f"{job}/runs")
     wait_for("the job has run", lambda: cluster.get(f"{job}?embed=history")["history"]["successCount"])
+    if cluster.has_projects:
+        store_settings(cluster, group)
+        store_project(cluster, group)
+        store_volume_backup(cluster, group)
+        store_moved_volume(cluster, group)
     if cluster.is_secured:
         store_tokens(cluster, group)
         store_site(cluster, group)
@@ -309,6 +388,76 @@ def store_everything(cluster: Cluster, group: str) -> None:
         store_link(cluster, group)
         store_framework(cluster, group)
         cluster.write("PUT", f"/v1/quotas/{group}", {"limits": {"cpus": 1000, "mem": 65536}, "weight": 2})
+
+
+def store_settings(cluster: Cluster, group: str) -> None:
+    """The receiver and the log sink are deleted again, so that no test sends requests to their ports."""
+    for name, value in SETTINGS[group].items():
+        cluster.write("PUT", f"/v1/settings/{name}", {"value": value})
+    cluster.write("PUT", f"/v1/registries/{free_address()}", {"username": group, "password": f"password of {group}"})
+    cluster.write("PUT", "/v1/settings/log-sink", {"value": f"syslog://{free_address()}"})
+    cluster.write("DELETE", "/v1/settings/log-sink")
+    cluster.write("PUT", f"/v1/receivers/{group}", {"url": f"http://{free_address()}/hook", "kind": "webhook"})
+    cluster.write("DELETE", f"/v1/receivers/{group}")
+
+
+def store_image(cluster: Cluster, group: str) -> str:
+    """Returns its name. The request that announces it is in the file GROUP/image.json."""
+    files = {"data/rows": (f"rows of {group}\n".encode(), 0o640)}
+    for name, call in [("sleep", "SYS_ppoll"), ("exit", "SYS_exit")]:
+        compiler = ["cc", "-static", "-nostartfiles", "-Os", "-s", f"-DCALL={call}", "-o", str(MOUNT / name), "-xc", "-"]
+        subprocess.run(compiler, input=PROGRAM, text=True, check=True)
+        files[name] = ((MOUNT / name).read_bytes(), 0o755)
+    layer = io.BytesIO()
+    with tarfile.open(fileobj=layer, mode="w") as tar:
+        for name, (content, mode) in files.items():
+            info = tarfile.TarInfo(name)
+            info.size, info.mode = len(content), mode
+            tar.addfile(info, io.BytesIO(content))
+    digest = f"sha256:{hashlib.sha256(layer.getvalue()).hexdigest()}"
+    architecture = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
+    config = {"os": "linux", "architecture": architecture, "config": {}, "rootfs": {"type": "layers", "diff_ids": [digest]}}
+    announcement = {"app": f"/{group}/shop/web", "config": json.dumps(config)}
+    cluster.save(f"{group}/image.json", json.dumps(announcement))
+    cluster.write("PUT", f"/v1/images/layers/{digest}", gzip.compress(layer.getvalue()))
+    wait_for("the image is stored", lambda: cluster.write("POST", "/v1/images", announcement)["isStored"])
+    return str(cluster.write("POST", "/v1/images", announcement)["name"])
+
+
+def store_project(cluster: Cluster, group: str) -> None:
+    """The project /GROUP/shop, from the files in the directory GROUP. Its volume gets the file `rows` from the image."""
+    (cluster.root / group / "site").mkdir(parents=True)
+    (cluster.root / group / "site/index.html").write_text(f"page of {group}\n")
+    cluster.save(f"{group}/compose.yaml", COMPOSE_FILE)
+    cluster.save(f"{group}/.env", f"GROUP={group}\nIMAGE={store_image(cluster, group)}\n")
+    cluster.run("deploy", group, "--name", f"{group}/shop", "--url", cluster.api, "--http-credentials", "credentials")
+    job = {"id": f"{group}.report", "run": {"like": f"/{group}/shop/web", "args": ["/exit"], "cpus": 0.01}}
+    cluster.write("POST", "/v1/jobs", job)
+
+
+def store_volume_backup(cluster: Cluster, group: str) -> None:
+    """The volume of the project gets the file `later` after its backup. No scheduled backup is due before 2100."""
+    STORE.mkdir(exist_ok=True)
+    target = {"url": str(STORE), "password": "password of the store", "schedule": "0 3 1 1 * 2100-2199"}
+    change = target if group == GROUPS[0] else {"keep": "3d,2w"}
+    # Every agent has to try the store, also the drained one.
+    cluster.spawn_agent("node-b")
+    wait_for("the store is accepted", lambda: send(cluster.api, "PUT", "/v1/backup-target", change, cluster.headers)[0] == 200)
+    cluster.stop("node-b")
+    wait_for("the state is in the store", lambda: (cluster.get("/v1/backup-target")["cluster"] or {}).get("latest"))
+    project = f"/{group}/shop"
+    cluster.run("volumes", "backup", project, "--url", cluster.api, "--http-credentials", "credentials")
+    [volume] = cluster.get(f"/v1/volumes?app={project}")["volumes"]
+    (cluster.root / "node-p/volumes" / volume["id"] / "data/later").write_text(f"later rows of {group}\n")
+
+
+def store_moved_volume(cluster: Cluster, group: str) -> None:
+    """An app whose volume has moved from node-p to node-a."""
+    app, volumes = f"/{group}/moved", [{"containerPath": "data", "mode": "RW", "persistent": {"size": 8}}]
+    moved = {"cmd": f"echo moved >data/file; {SLEEP['cmd']}", "cpus": 0.01, "constraints": [["rack", "CLUSTER", "r4"]]}
+    cluster.deploy(app, SLEEP | moved | {"portDefinitions": [], "container": {"type": "MESOS", "volumes": volumes}})
+    cluster.deploy(app, {"constraints": []})
+    cluster.run("volumes", "move", app, "--to", "node-a", "--url", cluster.api, "--http-credentials", "credentials")
 
 
 def store_tokens(cluster: Cluster, group: str) -> None:
@@ -422,6 +571,9 @@ def write_data(cluster: Cluster) -> None:
         cluster.join("node-a")
         cluster.save("recovery.key", cluster.write("POST", "/v1/recovery-key")["recoveryKey"])
     cluster.start_agent("node-a")
+    if cluster.has_projects:
+        cluster.start_engine()
+        cluster.start_agent("node-p")
     cluster.abandon(PENDING, SLEEP | {"cpus": 100}, lambda it: it.get("waiting") or it.get("pending"))
     # Fills the first segment of the log, so that the master deletes it after the snapshot.
     cluster.fill_log(SNAPSHOT_ENTRIES - KEPT_ENTRIES - 1_000)
@@ -442,7 +594,17 @@ def pack_data(cluster: Cluster, archive: Path) -> None:
     """Leaves out the directories of tasks, which contain absolute paths."""
     patterns = ["master/identity.json", "master/log/*.wal", "master/snapshots/*", "node-a/agent.state*"]
     patterns += ["node-a/agent.key", "*.secret", "recovery.key", "cluster.backup", "config/platformd/contexts.json"]
-    files = sorted(file for pattern in [*patterns, "node-a/checkpoints/*.task"] for file in cluster.root.glob(pattern))
+    patterns += ["node-?/checkpoints/*.task"]
+    if cluster.has_projects:
+        patterns += ["master/images/*.gz", "node-[bp]/agent.state*", "node-p/retained-volumes"]
+    files = sorted(file for pattern in patterns for file in cluster.root.glob(pattern))
+    # These keep their modes and their empty directories.
+    trees = {name: cluster.root / name for name in [*GROUPS, "node-p/volumes"]} | {"store": STORE}
+
+    def without_owner_and_time(info: tarfile.TarInfo) -> tarfile.TarInfo:
+        info.uid, info.gid, info.uname, info.gname, info.mtime = 0, 0, "", "", 0
+        return info
+
     with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT) as tar:
         for file in files:
             check_is_neutral(cluster, file)
@@ -450,13 +612,17 @@ def pack_data(cluster: Cluster, archive: Path) -> None:
             info.size, info.mode = file.stat().st_size, 0o600
             with file.open("rb") as content:
                 tar.addfile(info, content)
+        for name, tree in trees.items() if cluster.has_projects else []:
+            for file in filter(Path.is_file, tree.rglob("*")):
+                check_is_neutral(cluster, file)
+            tar.add(tree, name, filter=without_owner_and_time)
 
 
 def check_is_neutral(cluster: Cluster, file: Path) -> None:
     content = file.read_bytes()
-    for text in [str(cluster.root), str(cluster.binary.parent), socket.gethostname()]:
+    for text in [str(cluster.root), str(cluster.binary.parent)]:
         # Random bytes contain every short text.
-        if len(text) > 4 and text != "localhost" and text.encode() in content:
+        if len(text) > 4 and text.encode() in content:
             sys.exit(f"error: {file} contains '{text}'")
 
 
@@ -577,13 +743,16 @@ def record(cluster: Cluster, commit: str, target: Path) -> None:
     lines = [*command_lines(cluster, [], aliases), *toml_lines(cluster)]
     write_data(cluster)
     cluster.stop("node-a")
+    if cluster.has_projects:
+        cluster.stop("node-p")
     if cluster.is_secured:
         cluster.run("backup", "save", "cluster.backup", "--url", cluster.api, "--http-credentials", "credentials")
     cluster.stop("master")
     target.mkdir()
     pack_data(cluster, target / "data.tar.xz")
     cluster.start_master()
-    answers = {path: without(cluster.get(path), UNSTABLE.get(path, set())) for path in STORED if cluster.has(path)}
+    paths = STORED + (STORED_OF_PROJECTS if cluster.has_projects else [])
+    answers = {path: without(cluster.get(path), UNSTABLE.get(path, set())) for path in paths if cluster.has(path)}
     (target / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
 
     cluster.start_agent("node-a")
@@ -602,18 +771,47 @@ def record(cluster: Cluster, commit: str, target: Path) -> None:
         check_is_neutral(cluster, target / name)
 
 
+def prepare_namespaces(directory: str) -> None:
+    """Hides the machine's name and its Docker engine."""
+    programs = {name: os.path.realpath(shutil.which(name) or name) for name in ["nft", "restic"]}
+    socket.sethostname("recorded")
+    os.umask(0o022)
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    subprocess.run(["mount", "--bind", directory, MOUNT], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
+    MOUNT.chmod(0o755)
+    for name in ["bin", "cluster"]:
+        (MOUNT / name).mkdir()
+    for name, path in programs.items():
+        (MOUNT / "bin" / name).symlink_to(path)
+
+
 def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     commit, binary = sys.argv[1], Path(sys.argv[2]).resolve()
     if (HERE / commit).exists():
         sys.exit(f"error: {commit} is already recorded")
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
-        cluster = Cluster(binary, Path(root).resolve())
-        try:
-            record(cluster, commit, HERE / commit)
-        finally:
-            cluster.kill_all()
+    if MOUNT in [*HERE.parents, *binary.parents]:
+        sys.exit(f"error: the recording hides {MOUNT}; move the repository and the binary out of it")
+    if missing := [name for name in PROGRAMS if not shutil.which(name)]:
+        sys.exit(f"error: not installed: {', '.join(missing)}")
+    if not (directory := os.environ.get("RECORDING_DIRECTORY")):
+        unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        # The shell reaps the processes that have lost their parent.
+        command = [*unshare, "sh", "-c", '"$@"; exit', "sh", sys.executable, *sys.argv]
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+            sys.exit(subprocess.run(command, env=os.environ | {"RECORDING_DIRECTORY": directory}, check=False).returncode)
+    prepare_namespaces(directory)
+    cluster = Cluster(binary, MOUNT / "cluster")
+    try:
+        record(cluster, commit, HERE / commit)
+    except BaseException:
+        for log in sorted(cluster.root.glob("*.log")):
+            print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
+        raise
+    finally:
+        cluster.kill_all()
 
 
 if __name__ == "__main__":
