@@ -1,10 +1,11 @@
 #!/bin/bash
 # Usage: rolling-upgrade.sh [RELEASE [BINARY]]
 # Upgrades a cluster of each earlier release, or only of RELEASE, one machine at a time, and takes the way back: see
-# rolling_upgrade.py. Builds a release from git unless BINARY names it, or PLATFORMD_PREVIOUS_BINARY for a0f98b4. Exits
-# with 77 without the history.
+# rolling_upgrade.py. From 0.3.0 on, also upgrades one that runs a Compose project: see rolling-upgrade-project.bash. Builds a
+# release from git unless BINARY names it, or PLATFORMD_PREVIOUS_BINARY for a0f98b4. Exits with 77 without the history, or
+# without what the project needs.
 set -euo pipefail
-releases=(a0f98b4 b97b1a4)
+releases=(a0f98b4 b97b1a4 123edd4)
 if [ $# -gt 2 ] || { [ $# -gt 0 ] && [[ " ${releases[*]} " != *" $1 "* ]]; }; then
     echo "usage: $0 [RELEASE [BINARY]], where RELEASE is one of: ${releases[*]}" >&2
     exit 2
@@ -39,4 +40,8 @@ for release in "${releases[@]}"; do
     mkdir "$dir/$release"
     echo "upgrade from $release"
     python3 tests/peers/full/rolling_upgrade.py "$release" "$previous" "$platformd" "$dir/$release" "${ports[@]}"
+    case $release in
+    a0f98b4 | b97b1a4) ;; # These have no projects.
+    *) PLATFORMD_TEST_BINARY=$platformd PLATFORMD_RELEASE_BINARY=$previous bash tests/peers/full/rolling-upgrade-project.bash ;;
+    esac
 done

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 # Version and level of each release.
-RELEASES = {"a0f98b4": ("0.1.0", 0), "b97b1a4": ("0.2.0", 5)}
+RELEASES = {"a0f98b4": ("0.1.0", 0), "b97b1a4": ("0.2.0", 5), "123edd4": ("0.3.0", 6)}
 OLD_VERSION, OLD_LEVEL = RELEASES[sys.argv[1]]
 OLD, NEW, DIR = sys.argv[2], sys.argv[3], Path(sys.argv[4])
 PORTS = [int(port) for port in sys.argv[5:]]
@@ -24,9 +24,6 @@ API, CLUSTER, SERVICE_PORT = PORTS[0:3], PORTS[3:6], PORTS[6]
 MASTERS = ",".join(f"127.0.0.1:{port}" for port in CLUSTER)
 PROXIES = ["127.0.0.1", "127.0.0.2"]
 DEADLINE_SECONDS = 120
-LEVEL = 6
-# False only from a release until the next one gets its level and version.
-IS_NEWER = LEVEL > OLD_LEVEL
 # Needs level 1: agents of 0.1.0 do not know this parameter.
 NEW_FEATURE = {
     "instances": 0,
@@ -85,6 +82,18 @@ def start_agent(n, binary):
     resources = f"cpus:2;mem:1024;ports:[{30100 + 100 * n}-{30199 + 100 * n}]"
     flags = ["--http", f"127.0.0.1:{PORTS[7 + n]}", "--hostname", PROXIES[n], "--proxy", PROXIES[n]]
     start(f"agent{n}", binary, "agent", *flags, "--runtime", "process", "--resources", resources)
+
+
+def find_new_level():
+    """The level that a cluster of only new masters reaches."""
+    command = [NEW, "master", "--http", f"127.0.0.1:{API[0]}", "--cluster", f"127.0.0.1:{CLUSTER[0]}", "--dns", "off"]
+    with open(DIR / "single.log", "a") as log:
+        processes["single"] = subprocess.Popen([*command, "--data-dir", DIR / "single"], stdout=log, stderr=log, env=ENVIRONMENT)
+    wait_for("the single master is ready", lambda: request(API[0], "GET", "/ready")[0] == 200)
+    level = wait_for("it reports its level", lambda: read("/v1/members")["members"][0]["level"])
+    stop("single")
+    assert level >= OLD_LEVEL, level
+    return level
 
 
 def agents_have(**expected):
@@ -273,6 +282,10 @@ def kill_everything():
 
 
 try:
+    LEVEL = find_new_level()
+    # False only from a release until the next one gets its level and version.
+    IS_NEWER = LEVEL > OLD_LEVEL
+    print(f"from level {OLD_LEVEL} to level {LEVEL}")
     main()
 except BaseException:
     for log in sorted(DIR.glob("*.log")):
