@@ -28,8 +28,10 @@ impl Level {
     pub const DATACENTERS: Self = Self(5);
     /// Everything that release 0.3.0 adds. Release 0.2.0 has level 5.
     pub const V0_3: Self = Self(6);
+    /// Everything that release 0.4.0 adds.
+    pub const V0_4: Self = Self(7);
     /// The level of this binary. A feature names its own level instead, because this one rises.
-    pub const LATEST: Self = Self::V0_3;
+    pub const LATEST: Self = Self::V0_4;
 
     pub fn is_initial(&self) -> bool {
         *self == Self::INITIAL
